@@ -19,7 +19,7 @@ from pathlib import Path
 from extra_features import FEATURES, SUPPORT
 
 ROOT = Path(__file__).resolve().parents[1]
-ADVISE = "import sys; from psgdsim.base.extras import install_command; print(install_command(sys.argv[1]))"
+ADVISE = "import sys; from psgdsim.base.libraries.extras import install_command; print(install_command(sys.argv[1]))"
 TIMEOUT = 1800
 
 isolated = runpy.run_path(str(SUPPORT / "isolation.py"))["isolated"]

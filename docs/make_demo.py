@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import psgdsim
-from psgdsim.base.display import TextTable
+from psgdsim.base.output.display import TextTable
 from psgdsim.cli.output import show
 from psgdsim.report.units import bytes_text
 

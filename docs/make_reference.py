@@ -12,7 +12,7 @@ from command_reference import commands_page
 from names_reference import names_page
 from python_reference import escape, python_page
 
-from psgdsim.base.diagnostic_codes import NOTE_CODES, WARNING_CODES
+from psgdsim.base.output.diagnostic_codes import NOTE_CODES, WARNING_CODES
 from psgdsim.scenario.catalogue import ParameterRow, PartRow, catalogue, key_rows
 
 FOLDER = Path(__file__).parent / "reference"

@@ -7,8 +7,8 @@ from typing import Any
 
 from python_reference import escape
 
-from psgdsim.base.names import RejectedAlias, aliased_key, aliases_of
-from psgdsim.base.registry import PartRegistry
+from psgdsim.base.parts.aliases import RejectedAlias, aliased_key, aliases_of
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.advice import format_key_refusal
 from psgdsim.scenario.schema import Scenario

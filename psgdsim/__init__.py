@@ -59,7 +59,7 @@ __all__ = [
 ]
 
 if _typing.TYPE_CHECKING:
-    from psgdsim.base.names import also_called as also_called
+    from psgdsim.base.parts.aliases import also_called as also_called
     from psgdsim.codecs.base import register_codec as register_codec
     from psgdsim.comparisons import compare as compare
     from psgdsim.comparisons import plot as plot
@@ -85,7 +85,7 @@ if _typing.TYPE_CHECKING:
     from psgdsim.scenario import Scenario as Scenario
     from psgdsim.scripts.metrics import log as log
     from psgdsim.strategies.base import register_strategy as register_strategy
-    from psgdsim.strategies.coded.codes.parts import register_code as register_code
+    from psgdsim.strategies.coded.codes.registry import register_code as register_code
     from psgdsim.strategies.common.aggregation import register_aggregation as register_aggregation
     from psgdsim.strategies.common.attacks import register_attack as register_attack
     from psgdsim.strategies.federated.selection import register_client_selection as register_client_selection
@@ -97,7 +97,7 @@ else:
     _HOMES = {
         "RunResult": "report.results",
         "Scenario": "scenario",
-        "also_called": "base.names",
+        "also_called": "base.parts.aliases",
         "compare": "comparisons",
         "estimate": "planning",
         "explain": "explanations",
@@ -110,7 +110,7 @@ else:
         "register_assignment": "data.blocks.assignment",
         "register_attack": "strategies.common.attacks",
         "register_client_selection": "strategies.federated.selection",
-        "register_code": "strategies.coded.codes.parts",
+        "register_code": "strategies.coded.codes.registry",
         "register_codec": "codecs.base",
         "register_compute_time": "core.compute_times",
         "register_dataset": "data.base",

@@ -17,9 +17,9 @@ import pytest
 from gate.durations import without_group
 from hypothesis import HealthCheck, settings
 
+from psgdsim.base.output.wording import cli_wording
 from psgdsim.base.system import event_loop
 from psgdsim.base.system.platforms import IS_WINDOWS
-from psgdsim.base.wording import cli_wording
 from psgdsim.base.xla.jit import use_cache_on_disk
 from psgdsim.scenario.parts.families import FAMILIES
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from importlib import metadata
 from pathlib import Path
 
-from psgdsim.base.user_cache import user_cache_folder
+from psgdsim.base.system.user_cache import user_cache_folder
 
 TORCH = ("torch==2.13.0", "numpy")
 

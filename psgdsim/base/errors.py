@@ -16,8 +16,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.names import normalize_name
-
 _LETTERS_PER_TYPO: Final = (4, 10)
 """The least length of a name with one typing error, and with two."""
 
@@ -193,6 +191,16 @@ def name_hint(name: object, valid: Iterable[str]) -> str:
     return listing if close is None else f"did you mean {close!r}? ({listing})"
 
 
+def normalize_name(name: object) -> str:
+    """Return a name in the form in which names are compared.
+
+    Example:
+        >>> normalize_name("Top-K") == normalize_name("top_k")
+        True
+    """
+    return re.sub(r"[-_ ]", "", str(name)).lower()
+
+
 def closest_name(name: object, valid: Iterable[str]) -> str | None:
     """Return the valid name that was probably meant, or None; `name` may be misspelt or abridged.
 
@@ -215,7 +223,8 @@ def correct_typo(name: object, valid: Iterable[str]) -> str | None:
     Letter case, dashes and underscores are ignored.
 
     Example:
-        >>> [correct_typo(name, ["ring", "sgp", "linear_regression"]) for name in ("rnig", "ssp", "logistic_regression")]
+        >>> kinds = ["ring", "sgp", "linear_regression"]
+        >>> [correct_typo(word, kinds) for word in ("rnig", "ssp", "logistic_regression")]
         ['ring', None, None]
     """
     typed, matches = normalize_name(name), {}

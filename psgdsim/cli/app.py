@@ -10,10 +10,10 @@ from typing import Annotated
 
 import typer
 
-from psgdsim.base.diagnostics import check_silenced_codes
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.output.diagnostics import check_silenced_codes
+from psgdsim.base.output.wording import cli_wording
 from psgdsim.base.system import shell
-from psgdsim.base.wording import cli_wording
 from psgdsim.cli import (
     calibrate,
     certs,

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wrapping import wrap
+from psgdsim.base.output.wrapping import wrap
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import FileArgument, OverridesOption
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
-from psgdsim.base.log import print_note
+from psgdsim.base.output.log import print_note
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson, FoldersArgument, MetricOption
 

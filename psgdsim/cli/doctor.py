@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from psgdsim.base.display import TextTable
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.output.display import TextTable
+from psgdsim.base.output.text_tables import StyledText
 from psgdsim.base.system.platforms import require_unix
-from psgdsim.base.text_tables import StyledText
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, OverridesOption
 

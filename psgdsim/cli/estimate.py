@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from psgdsim.base.terminal import layout_for
+from psgdsim.base.output.terminal import layout_for
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import OverridesOption
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from psgdsim.base.log import messages_to, print_note
+from psgdsim.base.output.log import messages_to, print_note
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from psgdsim.base.display import TextTable
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.output.display import TextTable
 from psgdsim.cli.output import StreamingTable, page, print_json, print_message, show
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, OverridesOption
 

@@ -7,9 +7,9 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from psgdsim.base.display import DisplayBlock, TextTable
-from psgdsim.base.text_tables import StyledText, VerbatimText
-from psgdsim.base.wrapping import wrap
+from psgdsim.base.output.display import DisplayBlock, TextTable
+from psgdsim.base.output.text_tables import StyledText, VerbatimText
+from psgdsim.base.output.wrapping import wrap
 from psgdsim.scenario.catalogue import (
     FAMILY_OF_KEY,
     KEYS,

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import typer
 
-from psgdsim.base.display import DisplayableResult, DisplayBlock, TextTable, as_text
 from psgdsim.base.errors import error_notes
-from psgdsim.base.log import print_message as print_message  # noqa: PLC0414 - the commands take it from here
+from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable, as_text
+from psgdsim.base.output.log import print_message as print_message  # noqa: PLC0414 - the commands take it from here
+from psgdsim.base.output.terminal import TextLayout, layout_for
+from psgdsim.base.output.text_tables import StyledText
 from psgdsim.base.system import shell
 from psgdsim.base.system.streams import occupy_standard_streams, use_utf8_output
-from psgdsim.base.terminal import TextLayout, layout_for
-from psgdsim.base.text_tables import StyledText
 from psgdsim.core.run_checkpoints import saved_steps
 
 if TYPE_CHECKING:

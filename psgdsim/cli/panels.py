@@ -7,8 +7,7 @@ from typing import Any, Final
 import typer
 from typer.core import TyperGroup
 
-from psgdsim.base.errors import closest_name
-from psgdsim.base.names import normalize_name
+from psgdsim.base.errors import closest_name, normalize_name
 
 RUN_PANEL: Final = "Run a scenario"
 COMPARE_PANEL: Final = "Run many and compare"

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from psgdsim.base.log import print_note
+from psgdsim.base.output.log import print_note
 from psgdsim.cli.scenarios import FoldersArgument
 
 
@@ -57,7 +57,7 @@ def plot(
     title: Annotated[str | None, typer.Option(help="Title of the plot.")] = None,
 ) -> None:
     """Plot runs and sweeps."""
-    from psgdsim.base.log import messages_to
+    from psgdsim.base.output.log import messages_to
     from psgdsim.base.units import TIME
     from psgdsim.cli.output import check_target
     from psgdsim.report.compare.groups import read_named_runs

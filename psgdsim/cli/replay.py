@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from psgdsim.base.display import TextTable
+from psgdsim.base.output.display import TextTable
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 

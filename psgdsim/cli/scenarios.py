@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
-from psgdsim.base.diagnostics import with_code
 from psgdsim.base.errors import PsgdsimError, ScenarioError, StrategyError
+from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.system import shell
 from psgdsim.cli import output
 

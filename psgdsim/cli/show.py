@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from psgdsim.base.display import TextTable
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.output.display import TextTable
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson, FileArgument
 

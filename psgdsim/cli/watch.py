@@ -10,9 +10,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from psgdsim.base.display import TextTable
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.text_tables import VerbatimText
+from psgdsim.base.output.display import TextTable
+from psgdsim.base.output.text_tables import VerbatimText
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 

@@ -30,7 +30,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import flatten_util, jax, np
-from psgdsim.base.registry import PartRegistry
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.empty import passing_empty
 from psgdsim.codecs.other_names import CODEC_ALIASES

@@ -10,9 +10,9 @@ from typing import Annotated, Any, Final
 from pydantic import Field
 
 from psgdsim.base.errors import CodecError
-from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.names import also_called
+from psgdsim.base.libraries.extras import install_command
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.codecs.base import Codec, register_codec
 from psgdsim.codecs.shapes import payload_shapes

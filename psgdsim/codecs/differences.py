@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Share
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, register_codec
 from psgdsim.codecs.other_names import REJECTED_FEEDBACK_KEYS

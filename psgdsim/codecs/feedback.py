@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import also_called
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, Reduction, carry_over, register_codec
 from psgdsim.codecs.other_names import REJECTED_FEEDBACK_KEYS

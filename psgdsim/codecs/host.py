@@ -13,12 +13,12 @@ from contextlib import ExitStack, contextmanager
 from functools import cached_property
 from typing import Any, Final, Literal
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.tensors import is_tensor, tensor_copy, to_numpy
 from psgdsim.base.errors import CodecError, error_location
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.state.serialiser import UnsavableValueError
 from psgdsim.base.state.snapshots import ObjectSnapshotter
-from psgdsim.base.tensors import is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array, Key, Payload, PyTree
 from psgdsim.codecs.base import Codec
 
@@ -135,7 +135,7 @@ def _user_call_scope(name: str, seed: int) -> Iterator[None]:
 
     jax's arrays must have been read before: their computation may wait for the generators.
     """
-    from psgdsim.base.factory_rng import seeded_if_imported
+    from psgdsim.base.randomness.factory_rng import seeded_if_imported
 
     with seeded_if_imported(seed, "codec"), ExitStack() as stack:
         if (torch := sys.modules.get("torch")) is not None:

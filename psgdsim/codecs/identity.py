@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from psgdsim.base.names import also_called
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.codecs.base import Codec, register_codec, stateless
 
 

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 
 from pydantic import Field
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Payload, PyTree

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from psgdsim.base.layout import matrix_shape, to_matrix
+from psgdsim.base.arrays.layout import matrix_shape, to_matrix
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import RejectedAlias, accept_only, also_called
-from psgdsim.base.settings import Count
+from psgdsim.base.parts.aliases import RejectedAlias, accept_only, also_called
+from psgdsim.base.parts.settings import Count
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.base.xla.jit import traced_once
 from psgdsim.base.xla.products import matmul

@@ -9,8 +9,8 @@ from pydantic import Field
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp, np
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Decay, Positive, Share
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Decay, Positive, Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, carry_over, flat, has_momentum, register_codec
 from psgdsim.codecs.indices import IndexCoding

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from psgdsim.base.layout import Layout
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, Reduction, State

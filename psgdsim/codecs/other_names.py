@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any, Final
 
-from psgdsim.base.names import (
+from psgdsim.base.parts.aliases import (
     DTYPE_ALIASES,
     WHOLE_MAPPING,
     AliasError,

@@ -182,5 +182,6 @@ def _shift(values: jax.Array, places: int) -> jax.Array:
 def _check_nbytes(data: Any, nbytes: int, contents: str) -> None:
     if data.dtype != "uint8" or data.shape != (nbytes,):
         raise CodecError(
-            f"a payload is truncated or damaged: expected uint8[{nbytes}], {contents}; got {data.dtype}{list(data.shape)}"
+            f"a payload is truncated or damaged: expected uint8[{nbytes}], {contents}; got "
+            f"{data.dtype}{list(data.shape)}"
         )

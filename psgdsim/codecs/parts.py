@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Key, Payload, PyTree

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from psgdsim.base.content import content_digest
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import PyTree
+from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.host import ON_HOST_ADVICE
 from psgdsim.codecs.reach import ReachableState, ReachableVariable

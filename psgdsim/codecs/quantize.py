@@ -11,8 +11,8 @@ from pydantic import Field
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Positive
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Positive
 from psgdsim.codecs import elias_levels
 from psgdsim.codecs.base import Codec, Reduction, flat, leafwise, register_codec, stateless
 from psgdsim.codecs.levels import Norm, from_levels, level_bits, num_blocks, row_max, row_norm, to_blocks, to_levels

@@ -9,10 +9,10 @@ from contextlib import contextmanager, suppress
 from types import CellType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.content import content_digest, global_generator_digests
-from psgdsim.base.functions import closure_cells, code_names
-from psgdsim.base.generators import generator_state
-from psgdsim.base.sources import is_library
+from psgdsim.base.randomness.generators import generator_state
+from psgdsim.base.user_code.content_hash import content_digest, global_generator_digests
+from psgdsim.base.user_code.functions import closure_cells, code_names
+from psgdsim.base.user_code.sources import is_library
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.host import HostFunctions
 

@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError, error_location
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Payload, PyTree

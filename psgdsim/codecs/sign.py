@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from psgdsim.base.layout import to_matrix
+from psgdsim.base.arrays.layout import to_matrix
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import RejectedAlias, also_called
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
 from psgdsim.codecs.base import Codec, leafwise, register_codec, stateless
 from psgdsim.codecs.packing import pack_codes, unpack_codes
 

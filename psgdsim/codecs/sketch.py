@@ -7,8 +7,8 @@ from typing import Annotated, Any, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Share
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Share
 from psgdsim.codecs.base import Codec, Reduction, flat, has_momentum, register_codec
 from psgdsim.codecs.noise import hash_word
 from psgdsim.codecs.other_names import REJECTED_FEEDBACK_KEYS

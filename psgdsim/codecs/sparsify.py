@@ -9,8 +9,8 @@ from typing import Annotated, Any, Final, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp, np
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Count, Share
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Count, Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, carry_over, flat, register_codec, stateless
 from psgdsim.codecs.indices import IndexCoding

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params, PyTree

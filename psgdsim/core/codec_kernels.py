@@ -8,7 +8,8 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Final, Literal
 
-from psgdsim.base import rng, trees
+from psgdsim.base import rng
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Key, Payload, PyTree

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.base.lazy import jax
-from psgdsim.base.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.base.xla.passes import MemoryPass, count_passes
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.node import Kernel

@@ -11,13 +11,13 @@ import operator
 from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any
 
-from psgdsim.base.copies import frozen_copy, frozen_payload, match_array_types, writable_copy, writable_payload
+from psgdsim.base.arrays.tensors import is_tensor
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.log import warn
-from psgdsim.base.sources import is_built_in
-from psgdsim.base.tensors import is_tensor
+from psgdsim.base.output.log import warn
+from psgdsim.base.state.copies import frozen_copy, frozen_payload, match_array_types, writable_copy, writable_payload
 from psgdsim.base.types import Array, Params, Payload, PyTree
+from psgdsim.base.user_code.sources import is_built_in
 from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.node import ANY, Collective, Kernel, Message, Node, Take
 from psgdsim.core.wrapped_node import WrappedNode

@@ -11,12 +11,12 @@ from typing import Any
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax, jnp, np
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import cached_jit
 from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, EvaluationRow, ModelView
 from psgdsim.core.metrics.measures import MetricFailed, MetricSet, SamplePredictions, wrap_metric_errors
-from psgdsim.core.wrong_models import explain_param_mismatch
+from psgdsim.core.param_mismatch import explain_param_mismatch
 from psgdsim.data.base import Dataset
 from psgdsim.data.streams import MAX_STREAMED_EVAL_ROWS, BatchSlots, StreamedRows
 from psgdsim.models.base import Model, batch_key, split_state

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final, Literal
 from pydantic import BeforeValidator, Field, model_validator
 
 from psgdsim.base.errors import format_value, name_hint
-from psgdsim.base.settings import Section, Share
+from psgdsim.base.parts.settings import Section, Share
 from psgdsim.base.units import SIZE, Duration, Size
 
 

@@ -20,8 +20,8 @@ from functools import cached_property
 from typing import Any, Final, Literal, Protocol
 
 from psgdsim.base.errors import StrategyError
-from psgdsim.base.sources import is_built_in
 from psgdsim.base.types import Array, Params, Payload, PyTree
+from psgdsim.base.user_code.sources import is_built_in
 from psgdsim.core.fast_paths import FastPaths
 from psgdsim.core.views.protocol import MembershipRequest, View
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError, format_error, format_value
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Key, PyTree

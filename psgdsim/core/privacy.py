@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from psgdsim.base.extras import install_command
+from psgdsim.base.io.model_metadata import TrainingStage
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import TrainingStage
+from psgdsim.base.libraries.extras import install_command
 
 EPSILON_COLUMN: Final = "epsilon"
 """The column of `evals.csv`."""
@@ -58,7 +58,7 @@ class PrivacyAccountant:
 
 @dataclass(frozen=True)
 class PrivacyBudget:
-    """The privacy that a strategy declares: the fields of `PrivacyAccountant`, with either `noise` or the final `epsilon`."""
+    """A strategy's privacy: the fields of `PrivacyAccountant`, with either `noise` or the final `epsilon`."""
 
     sampling_rate: float
     delta: float

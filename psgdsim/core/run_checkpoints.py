@@ -15,12 +15,12 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.io.row_series import LINK_KEY, RowSeries
-from psgdsim.base.io.stored import StoredArray, to_stored_array
+from psgdsim.base.io.stored_arrays import StoredArray, to_stored_array
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.state.serialiser import from_outline, outline
 from psgdsim.compat.checkpoints import FORMER_FORMAT, with_present_keys
@@ -188,7 +188,8 @@ def _unpack_tree(name: object, arrays: Mapping[str, Any], metadata: Mapping[str,
     if metadata.get("run format") not in [str(number) for number in range(FORMER_FORMAT, FORMAT + 1)]:
         version = metadata.get("run format", "no run at all")
         raise CheckpointError(
-            f"{name}: expected a run in format {FORMER_FORMAT} to {FORMAT}; got {version}: use the psgdsim that wrote it"
+            f"{name}: expected a run in format {FORMER_FORMAT} to {FORMAT}; got {version}: use the psgdsim that wrote "
+            "it"
         )
     try:
         structure, names = msgspec.json.decode(metadata["run"])

@@ -7,7 +7,7 @@ from typing import Any
 
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Array, Params
-from psgdsim.core.own_loss import CustomLossEvaluator
+from psgdsim.core.custom_loss_evaluation import CustomLossEvaluator
 
 
 @dataclass(frozen=True)

@@ -11,10 +11,11 @@ from dataclasses import dataclass, field, fields, replace
 from functools import cached_property, wraps
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from psgdsim.base import rng, trees
-from psgdsim.base.layout import Layout
+from psgdsim.base import rng
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.layout import Layout
+from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import jax, jnp, np
-from psgdsim.base.meaning import ModelMetadata
 from psgdsim.base.types import Array, Key, Params, PyTree
 from psgdsim.base.xla import host_arrays
 from psgdsim.base.xla.jaxprs import equations
@@ -25,16 +26,16 @@ from psgdsim.compat.arguments import with_last_ended
 from psgdsim.core.accumulation import with_accumulation
 from psgdsim.core.backward import BackwardKernels
 from psgdsim.core.codec_kernels import UPLINK, CodecKernels, OnNonfinite
-from psgdsim.core.direct import direct_gradient
+from psgdsim.core.custom_loss_evaluation import CustomLossEvaluator
+from psgdsim.core.direct_gradients import direct_gradient
 from psgdsim.core.evaluation import Evaluator, MetricSet
-from psgdsim.core.masked import MaskedEvaluator
+from psgdsim.core.masked_evaluation import MaskedEvaluator
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
-from psgdsim.core.own_loss import CustomLossEvaluator
+from psgdsim.core.param_mismatch import explain_param_mismatch
 from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.stream_evaluation import StreamEvaluator
-from psgdsim.core.wrong_models import explain_param_mismatch
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.blocks.order import SampleOrder, apportion_rows, split_rows
 from psgdsim.data.blocks.stream_order import StreamDataset

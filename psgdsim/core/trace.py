@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
 
-from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.io.row_file import RowFile, RowLink
 from psgdsim.base.io.row_series import LINK_KEY, chain_rows
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.core.columns import ACTIVITIES, Activity, StepMeasurements, recorded_columns, step_row
 from psgdsim.core.run_checkpoints import RunState
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
+from psgdsim.base.io.model_metadata import ColumnScale
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import ColumnScale
-from psgdsim.base.registry import PartRegistry
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.types import Array, Key, TorchSampleReader
 from psgdsim.data.other_names import DATASET_NAMES, PARTITION_NAMES
 from psgdsim.data.source import DataProvenance

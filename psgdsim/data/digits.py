@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from psgdsim.base.lazy import np
-from psgdsim.base.names import RejectedAlias, also_called
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
 from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
 from psgdsim.data.preprocessing import CropPadding, PixelScale, preprocess_images, scale_pixels
 from psgdsim.data.reading.files import DataFile

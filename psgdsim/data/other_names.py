@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from psgdsim.base.names import AliasError, AliasInput, FamilyAliases, RejectedAlias, accept_only
+from psgdsim.base.parts.aliases import AliasError, AliasInput, FamilyAliases, RejectedAlias, accept_only
 
 _TABLE_EXAMPLE: Final = "{kind: table, path: data.csv, target: label}"
 _DIRICHLET_EXAMPLE: Final = "{kind: dirichlet_per_class, alpha: 0.5}"

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import MAX_NAME_LENGTH, format_list
 from psgdsim.base.lazy import np
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.data.base import Dataset
 from psgdsim.data.blocks.stream_order import StreamDataset
 from psgdsim.data.streams import BatchSlots, StreamedRows

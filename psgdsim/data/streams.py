@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from psgdsim.base.home_thread import call_in_home_thread
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.system.limits import address_limit
 from psgdsim.base.tables import cells
+from psgdsim.base.user_code.home_thread import call_in_home_thread
 
 MAX_LOADED_NBYTES: Final = 2**30
 """Larger data is streamed, unless the scenario says otherwise [byte]."""
@@ -123,7 +123,7 @@ def row_chunks(num_rows: int, row_nbytes: int) -> Iterator[slice]:
 
 
 def as_kernel_argument(rows: np.ndarray | StreamedRows | BatchSlots, *, is_redrawn: bool = False) -> Any:
-    """Return an argument for compiled functions that they can index with sample ids; `is_redrawn` is for `RedrawnRows`."""
+    """Return an argument that compiled functions can index by sample ids; `is_redrawn` is for `RedrawnRows`."""
     if isinstance(rows, BatchSlots):
         return _register_static(_IdentityRows)()
     if not isinstance(rows, StreamedRows):

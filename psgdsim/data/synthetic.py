@@ -8,8 +8,8 @@ from pydantic import Field
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import np
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import NonNegative
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import NonNegative
 from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
 
 MAX_SAMPLES = 10_000_000

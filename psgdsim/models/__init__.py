@@ -7,7 +7,7 @@ initial weights, freezing and LoRA; `pytorch` does both for PyTorch modules. Gra
 Read `base` first: it defines the interface.
 """
 
-from psgdsim.base.layout import Layout
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, Stage, compose, models, register_model
 from psgdsim.models.binary_linear import binary_linear

@@ -7,13 +7,13 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, get_args
 
-from psgdsim.base.diagnostics import with_code
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.errors import name_hint
-from psgdsim.base.layout import Layout
+from psgdsim.base.io.model_metadata import ColumnScale, ModelMetadata
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.meaning import ColumnScale, ModelMetadata
-from psgdsim.base.registry import PartRegistry
-from psgdsim.base.settings import DataPath
+from psgdsim.base.output.diagnostics import with_code
+from psgdsim.base.parts.registry import PartRegistry
+from psgdsim.base.parts.settings import DataPath
 from psgdsim.base.types import Params, TorchSampleReader
 from psgdsim.base.xla.jit import HeldArrays
 from psgdsim.compat.arguments import MODEL_ARGUMENTS, with_flat_names

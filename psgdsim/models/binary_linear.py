@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.settings import NonNegative
+from psgdsim.base.parts.settings import NonNegative
 from psgdsim.base.types import Params
 from psgdsim.models.base import Model, register_model
 from psgdsim.models.layers import flatten, init_layer, num_features

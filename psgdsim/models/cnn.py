@@ -10,7 +10,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax
-from psgdsim.base.names import also_called, as_list
+from psgdsim.base.parts.aliases import also_called, as_list
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, Stage, compose, register_model
 from psgdsim.models.fast_layers import max_pool

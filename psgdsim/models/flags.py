@@ -9,10 +9,10 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base import trees
-from psgdsim.base.diagnostics import with_code
-from psgdsim.base.layout import Layout
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.lazy import jax
+from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.types import Array, Key, Params
 
 _TRUE_IN_TRAINING: Final = "train training is_train is_training in_training train_mode training_mode enable_dropout"

@@ -13,8 +13,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base import rng, trees
-from psgdsim.base.layout import Layout, from_matrix, matrix_shape
+from psgdsim.base import rng
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.layout import Layout, from_matrix, matrix_shape
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Key, Params
 from psgdsim.base.xla.jit import HeldArrays, lazy_jit

@@ -6,15 +6,15 @@ import functools
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base import meaning
-from psgdsim.base.extras import install_command
-from psgdsim.base.log import logger
+from psgdsim.base.io import model_metadata
+from psgdsim.base.libraries.extras import install_command
+from psgdsim.base.output.log import logger
 
 CONFIG: Final = "config.json"
 PREPROCESSOR: Final = "preprocessor_config.json"
 WEIGHTS: Final = "model*.safetensors"
 
-FILES: Final = (CONFIG, PREPROCESSOR, WEIGHTS, "model.safetensors.index.json", meaning.METADATA_FILE)
+FILES: Final = (CONFIG, PREPROCESSOR, WEIGHTS, "model.safetensors.index.json", model_metadata.METADATA_FILE)
 """The files that training reads; none of them can hold code."""
 
 GENERATION: Final = "generation_config.json"

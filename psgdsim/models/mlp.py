@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Literal
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.names import RejectedAlias, accept_only, also_called, as_list
+from psgdsim.base.parts.aliases import RejectedAlias, accept_only, also_called, as_list
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, compose, register_model
 from psgdsim.models.layers import (

@@ -10,9 +10,9 @@ import dataclasses
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.layout import LAST_AXIS, Layout
 from psgdsim.base.errors import ScenarioError, name_hint
-from psgdsim.base.layout import LAST_AXIS, Layout
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params
 from psgdsim.models import layers

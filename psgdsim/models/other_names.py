@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from psgdsim.base.names import DTYPE_ALIASES, FamilyAliases, PartPreset, RejectedAlias
+from psgdsim.base.parts.aliases import DTYPE_ALIASES, FamilyAliases, PartPreset, RejectedAlias
 
 _PYTORCH_ADVICE: Final = "your own PyTorch module can be the model (docs/pytorch.md)"
 

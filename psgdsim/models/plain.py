@@ -9,7 +9,7 @@ import dataclasses
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PsgdsimError, error_location
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params, PyTree

@@ -8,7 +8,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.settings import NonNegative, Positive
+from psgdsim.base.parts.settings import NonNegative, Positive
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, register_model
 

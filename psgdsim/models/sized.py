@@ -9,8 +9,8 @@ from typing import Annotated, Any, Final, Literal
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Count, Section
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Count, Section
 from psgdsim.models.base import Facts, Model, Stage, compose, register_model
 
 Parameters = Annotated[int, Field(ge=1, le=10**13)]

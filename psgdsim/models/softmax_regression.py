@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.names import also_called
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, register_model
 from psgdsim.models.layers import cross_entropy, first_dense, init_layer, is_argmax, num_features

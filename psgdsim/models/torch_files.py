@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from pathlib import Path, PosixPath
 from typing import Any, Final
 
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.errors import format_list
-from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import np
-from psgdsim.base.tensors import to_numpy
+from psgdsim.base.libraries.extras import install_command
 from psgdsim.models.pytorch.tensors import torch
 
 SUFFIXES: Final = (".pt", ".pth", ".bin", ".ckpt", ".tar")

@@ -12,7 +12,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import also_called
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.types import Key, Params
 from psgdsim.models.base import Facts, Model, Setup, register_model
 from psgdsim.models.fast_layers import causal_attention, flat_matmul

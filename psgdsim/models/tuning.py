@@ -11,8 +11,8 @@ from pydantic import Field, Strict
 
 from psgdsim.base import errors
 from psgdsim.base.errors import closest_name
-from psgdsim.base.names import RejectedAlias, accept_only, also_called
-from psgdsim.base.settings import Settings
+from psgdsim.base.parts.aliases import RejectedAlias, accept_only, also_called
+from psgdsim.base.parts.settings import Settings
 
 MAX_LISTED: Final = 12
 ALL_LINEAR: Final = "all-linear"

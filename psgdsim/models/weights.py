@@ -10,10 +10,11 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base import meaning, trees
+from psgdsim.base.arrays import trees
+from psgdsim.base.io import model_metadata
+from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import ModelMetadata
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.models import hub, torch_files
 from psgdsim.models.tuning import dotted_name, format_names, suggest_name
 
@@ -65,7 +66,7 @@ def weight_files(weights: str) -> list[Path]:
 def defining_files(weights: str) -> list[Path]:
     """Return the `weight_files`, the settings of an adapter, and the model metadata of a run or an export."""
     files = weight_files(weights)
-    metadata_files = [file for file in [files[0].with_name(meaning.METADATA_FILE)] if file.is_file()]
+    metadata_files = [file for file in [files[0].with_name(model_metadata.METADATA_FILE)] if file.is_file()]
     return [*files, *filter(None, [adapter_config_path(weights)]), *metadata_files]
 
 
@@ -124,7 +125,7 @@ def read_metadata(file: Path) -> ModelMetadata | None:
             text = (opened.metadata() or {}).get(_METADATA_KEY)
     except (OSError, SafetensorError):
         return None
-    return None if text is None else meaning.from_json(text, file)
+    return None if text is None else model_metadata.from_json(text, file)
 
 
 def write_metadata(file: Path, metadata: ModelMetadata) -> None:
@@ -209,8 +210,8 @@ def _check_arrays(arrays: Mapping[str, Any], shapes: Shapes, optional: Collectio
             raise ValueError(f"expected {other} beside {name}; a frozen factor comes with its run's folder")
     if missing := [name for name in shapes if name not in arrays and name not in optional]:
         raise ValueError(
-            f"expected {format_names(missing)}, too; only adapters and arrays that `trainable` names may be missing. A run's "
-            "files have no frozen parameters; give its folder, or "
+            f"expected {format_names(missing)}, too; only adapters and arrays that `trainable` names may be missing. A "
+            "run's files have no frozen parameters; give its folder, or "
             f"{cli_or_python('`psgdsim export RUN --to safetensors`', 'the file of psgdsim.save_model')}"
         )
 

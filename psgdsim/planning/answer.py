@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
 
-from psgdsim.base.display import DisplayableResult, DisplayBlock, as_text
-from psgdsim.base.terminal import TextLayout
+from psgdsim.base.output.display import DisplayableResult, DisplayBlock, as_text
+from psgdsim.base.output.terminal import TextLayout
 from psgdsim.planning import figure, text
 from psgdsim.planning.large_models import compression_of
 from psgdsim.planning.libraries import library_of

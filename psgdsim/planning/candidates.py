@@ -114,7 +114,7 @@ class PlanVariants:
         return resolved is not None and resolved.strategy.build().steps.between_steps is not None
 
     def _can_run(self, entry: PlanCandidate) -> bool:
-        from psgdsim.sim.refusals import check_sim_support
+        from psgdsim.sim.unsupported import check_sim_support
 
         if (resolved := self._try_read(_setting(entry))) is None:
             return False

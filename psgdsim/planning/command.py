@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim import scenario
-from psgdsim.base.diagnostics import with_code
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import dicts_to_csv
+from psgdsim.base.output.diagnostics import with_code
 from psgdsim.models.base import Model
 from psgdsim.planning import arguments, figure, text
 from psgdsim.planning import notes as remarks

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from psgdsim.base.log import log_progress
+from psgdsim.base.output.log import log_progress
 from psgdsim.base.units import time_left_text
 
 INTERVAL: Final = 10.0

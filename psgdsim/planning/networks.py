@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.planning.algorithms import may_choose_algorithm, needs_broadcast
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.methods import MethodVariant

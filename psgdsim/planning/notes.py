@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from statistics import fmean
 from typing import Final
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.units import time_text
 from psgdsim.planning.answer import Plan
 from psgdsim.planning.candidates import PlanVariants

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.planning.methods import MethodVariant
 from psgdsim.planning.search import MethodSearch
 from psgdsim.planning.trials import TrialRunner

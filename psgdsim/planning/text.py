@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from statistics import fmean
 from typing import Any, Final
 
-from psgdsim.base.display import DisplayBlock, TextTable, as_lines
-from psgdsim.base.text_tables import StyledText
+from psgdsim.base.output.display import DisplayBlock, TextTable, as_lines
+from psgdsim.base.output.text_tables import StyledText
 from psgdsim.base.units import time_text
 from psgdsim.planning import factors
 from psgdsim.planning.standings import PlanStandings
@@ -126,7 +126,10 @@ def _cost_row(plan: PlanStandings, index: int) -> list[str]:
     nbytes = round(plan.cost(point, index, "bytes"))
     against = f"{plan.baseline} misses the target" if baseline is None else ""
     if baseline is not None and baseline is not point:
-        against = f"{_format_share(time, fmean(baseline.times))} of the time, {_format_share(nbytes, fmean(baseline.nbytes))} of the bytes"
+        against = (
+            f"{_format_share(time, fmean(baseline.times))} of the time, "
+            f"{_format_share(nbytes, fmean(baseline.nbytes))} of the bytes"
+        )
     at = plan.axis.values[index] if len(plan.axis.values) > 1 else ""
     return [at, time_text(time), bytes_text(nbytes), against]
 

@@ -21,9 +21,9 @@ from psgdsim.planning.methods import MethodVariant, TunedParameter, merge_settin
 from psgdsim.planning.step_times import StepTimeCache
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY
 from psgdsim.report.metrics import metric_over
-from psgdsim.runs.head_start import ReusedRun
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.retiming import is_timing_independent
+from psgdsim.runs.reused_run import ReusedRun
 from psgdsim.runs.sweeps.plan import ScenarioSource, SweepJob, as_assignments, name_jobs, simulation_job
 from psgdsim.runs.sweeps.table import read_records
 from psgdsim.scenario import Scenario

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.planning.methods import merge_settings
 from psgdsim.planning.trials import Trial, TrialRunner
 from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments

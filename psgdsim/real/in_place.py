@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, PyTree
 from psgdsim.base.xla import host_arrays

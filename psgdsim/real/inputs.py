@@ -7,7 +7,7 @@ import os
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from psgdsim.base.log import warn
+from psgdsim.base.output.log import warn
 from psgdsim.data.base import Dataset
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.fields import Script

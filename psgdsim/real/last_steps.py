@@ -13,11 +13,11 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_file import Row, RowLink
 from psgdsim.base.io.row_series import LINK_KEY, RowSeries, series_state
-from psgdsim.base.log import logger, warn
+from psgdsim.base.output.log import logger, warn
 from psgdsim.base.state.serialiser import from_outline, outline
 from psgdsim.base.system import lifetime
 from psgdsim.base.system.locks import folder_lock

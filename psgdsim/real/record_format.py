@@ -18,7 +18,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.stored import is_key
+from psgdsim.base.io.stored_arrays import is_key
 from psgdsim.base.lazy import jax, np
 
 FOLDER: Final = "record"

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import msgspec
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.io.row_file import Row, RowFile
 from psgdsim.base.io.row_series import RowSeries
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import ROW_INDEX, ROW_TAIL
 from psgdsim.core.trace import RankLog, plain_rows

@@ -8,7 +8,7 @@ from typing import Literal, SupportsFloat
 
 from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.lazy import np
-from psgdsim.base.log import logger, warn
+from psgdsim.base.output.log import logger, warn
 from psgdsim.compat.summaries import former_worker_seconds, is_of_early_release
 from psgdsim.core.privacy import EPSILON_COLUMN
 from psgdsim.report.large_models import metric_label_suffix

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system import shell
-from psgdsim.base.wording import cli_or_python
 from psgdsim.core.run_checkpoints import saved_steps
 from psgdsim.scenario.stored import resume_obstacle
 

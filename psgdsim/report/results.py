@@ -12,8 +12,8 @@ from dataclasses import fields
 from functools import cached_property, wraps
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from psgdsim.base.display import DisplayableResult, DisplayBlock, as_lines
-from psgdsim.base.terminal import TextLayout
+from psgdsim.base.output.display import DisplayableResult, DisplayBlock, as_lines
+from psgdsim.base.output.terminal import TextLayout
 from psgdsim.report import views
 from psgdsim.report.compare import formats, table
 from psgdsim.report.explain import Explanation, explain

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.display import TextTable
+from psgdsim.base.output.display import TextTable
 from psgdsim.report.units import bytes_text
 
 MAX_CODE_LENGTH: Final = 40

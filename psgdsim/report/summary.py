@@ -9,10 +9,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.display import DisplayBlock, TextTable
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.terminal import TextStyle
-from psgdsim.base.text_tables import StyledText, VerbatimText
+from psgdsim.base.output.display import DisplayBlock, TextTable
+from psgdsim.base.output.terminal import TextStyle
+from psgdsim.base.output.text_tables import StyledText, VerbatimText
 from psgdsim.core.views.rules import describe_ranks, format_rank_list
 from psgdsim.report.large_models import model_rows
 from psgdsim.report.next_step import SUGGESTED_COMPUTE, suggest_next_command
@@ -247,7 +247,8 @@ def _membership_rows(membership: Mapping[str, Any] | None) -> dict[str, Any]:
     return {
         "active workers": f"{number_text(membership['mean_workers'])} on average; changes of membership: {num_changes}",
         "steps repeated": str(membership["steps_repeated"]),
-        "time lost": f"{number_text(membership['detect_s'])} s detecting, {number_text(membership['recover_s'])} s recovering",
+        "time lost": f"{number_text(membership['detect_s'])} s detecting, "
+        f"{number_text(membership['recover_s'])} s recovering",
     }
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from psgdsim.base.display import DisplayBlock, TextTable
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.output.display import DisplayBlock, TextTable
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.report.compare.formats import mean_text, setting_names
 from psgdsim.report.compare.groups import short_value
@@ -69,7 +69,10 @@ def sweep_blocks(sweep: StoredSweep) -> Iterator[DisplayBlock]:
     if is_cut:
         yield f"{len(names) - MAX_ROWS} more rows are in to_pandas()"
     if resumed := [folder.name for folder in resumed_runs(sweep)]:
-        yield f"resumed since the sweep, so sweep.csv and to_pandas() have earlier results: {format_setting_names(resumed)}"
+        yield (
+            "resumed since the sweep, so sweep.csv and to_pandas() have earlier results: "
+            f"{format_setting_names(resumed)}"
+        )
     yield from outcome.failure_lines(sweep)
 
 

@@ -36,7 +36,7 @@ def dry_run(scenario: Scenario) -> Experiment:
     Raises:
         PsgdsimError: `run` would refuse the scenario, or fail in its first gradient.
     """
-    from psgdsim.sim.refusals import check_sim_support
+    from psgdsim.sim.unsupported import check_sim_support
 
     experiment = build(scenario, is_timed=False)
     if experiment.task.model.is_opaque and scenario.compute.build().flop_rate is not None:

@@ -10,9 +10,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import CheckpointError, ScenarioError
-from psgdsim.base.log import log_progress, logger, messages_to
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.base.output.log import log_progress, logger, messages_to
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, ProgressCallback, StatusWatcher
 from psgdsim.runs.folder import RunStart, create_run_folder, discard_run_folder, record_device, write_results

@@ -9,12 +9,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base import meaning
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_list, name_hint
-from psgdsim.base.log import logger, messages_to, warn
-from psgdsim.base.meaning import ModelMetadata, TrainingStage
+from psgdsim.base.io import model_metadata
+from psgdsim.base.io.model_metadata import ModelMetadata, TrainingStage
+from psgdsim.base.output.log import logger, messages_to, warn
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.types import Params
-from psgdsim.base.wording import cli_or_python
 from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.models.base import Model
@@ -25,7 +25,7 @@ from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE_FILE
 from psgdsim.runs.tracking.follow import follow
 from psgdsim.runs.tracking.trackers import check
-from psgdsim.scenario.building.meaning import run_metadata, task_metadata
+from psgdsim.scenario.building.initial_metadata import run_metadata, task_metadata
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import Data
 
@@ -165,7 +165,7 @@ def _export_metadata(run: StoredRun, task: Task, to: str, client: int | str | No
 def _write_metadata(path: Path, metadata: ModelMetadata) -> None:
     """Add the model metadata to an export, and log how inputs and outputs are scaled."""
     if path.is_dir():
-        (path / meaning.METADATA_FILE).write_text(metadata.as_json(), encoding="utf-8")
+        (path / model_metadata.METADATA_FILE).write_text(metadata.as_json(), encoding="utf-8")
     else:
         weights.write_metadata(path, metadata)
     if metadata.inputs is not None:

@@ -12,20 +12,20 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from psgdsim import scenario
-from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.log import logger
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.core.metrics.base import metric_values
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Outcome
 from psgdsim.runs import results
-from psgdsim.runs.head_start import ReusedRun, TaskCache
 from psgdsim.runs.results import backup, recovery
 from psgdsim.runs.results.identity import AS_WRITTEN, RunIdentity, device_kinds
 from psgdsim.runs.results.live import LiveResultsWriter
 from psgdsim.runs.results.summary import initial_entries
 from psgdsim.runs.results.totals import STATUS_KEY, RunTotals
+from psgdsim.runs.reused_run import ReusedRun, TaskCache
 from psgdsim.scenario.experiment import Experiment
 
 

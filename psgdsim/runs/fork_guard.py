@@ -12,7 +12,7 @@ from pathlib import Path
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.system.processes import after_fork, start_module
 from psgdsim.base.xla.internals import has_started_backend
 from psgdsim.core.trace import ProgressCallback
@@ -20,7 +20,7 @@ from psgdsim.runs.folder import RunStart
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.worker import FOLLOW_FLAG, MODULE, RunReply, RunRequest
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.reading.own_parts import unlisted_modules
+from psgdsim.scenario.reading.user_parts import unlisted_modules
 
 _jax_started_at_fork: list[bool] = []
 """For each fork that led to this process, whether jax had started before it."""

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from psgdsim import scenario
-from psgdsim.base.log import logger, warn
+from psgdsim.base.output.log import logger, warn
 from psgdsim.base.system.platforms import IS_LINUX
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.xla import plugins
@@ -21,9 +21,9 @@ from psgdsim.real.launchers.devices import visible_gpus
 from psgdsim.runs.importing import why_not_importable
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.objects import objects_of
-from psgdsim.scenario.reading.own_parts import with_all_plugins
-from psgdsim.sim.values.fork import serve
-from psgdsim.sim.values.forks import requested_processes
+from psgdsim.scenario.reading.user_parts import with_all_plugins
+from psgdsim.sim.values.fork_pool import requested_processes
+from psgdsim.sim.values.fork_worker import serve
 
 
 def enable_gpu_processes(experiment: Experiment) -> None:

@@ -12,16 +12,16 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.registry import RegisteredPart
-from psgdsim.base.sources import is_users, module_path, source_files, top_level_name
+from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.system.streams import reserve_stdout
+from psgdsim.base.user_code.sources import is_users, module_path, source_files, top_level_name
 from psgdsim.real.launchers.devices import environments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_installed_plugins, import_plugin
 from psgdsim.scenario.parts.local_code import code_digest, is_local
 from psgdsim.scenario.reading.objects import ANONYMOUS, UserObjects, find_object
-from psgdsim.scenario.reading.own_parts import user_parts_of, with_all_plugins
+from psgdsim.scenario.reading.user_parts import user_parts_of, with_all_plugins
 
 _DECORATORS: Final = {"model": "register_model", "data": "register_dataset"}
 

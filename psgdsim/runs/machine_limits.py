@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 
-from psgdsim.base.log import warn
+from psgdsim.base.output.log import warn
 from psgdsim.base.system import budget
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile

@@ -7,12 +7,12 @@ from datetime import datetime
 from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.wording import cli_or_python, real_mode_advice
+from psgdsim.base.output.wording import cli_or_python, real_mode_advice
 from psgdsim.real.launchers.ray_cluster import find_hosts
-from psgdsim.runs.of_scripts.workload import ScriptWorkload
 from psgdsim.runs.restarts import resume_command
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.recovery import is_unused
+from psgdsim.runs.script_runs.workload import ScriptWorkload
 from psgdsim.runs.strategy_workload import StrategyWorkload
 from psgdsim.runs.workload import Mode, Workload
 from psgdsim.scenario import Scenario

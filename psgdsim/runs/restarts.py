@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_series import chain_rows
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system import shell
-from psgdsim.base.wording import cli_or_python
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule

@@ -14,12 +14,12 @@ from typing import Any
 
 from psgdsim import scenario
 from psgdsim._version import LAST_CORRECTION
-from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import PsgdsimError, ResumeMismatchError, ScenarioError
 from psgdsim.base.io.row_series import LINK_KEY
-from psgdsim.base.log import logger
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.base.output.log import logger
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system.streams import occupy_standard_streams
-from psgdsim.base.wording import cli_or_python
 from psgdsim.compat.checkpoints import former_processes
 from psgdsim.compat.folders import input_warnings
 from psgdsim.compat.settings import overridden_sections, resume_warnings
@@ -326,7 +326,8 @@ def _plan_resume(
     for key in type(now).model_fields:
         if key not in CHANGEABLE_ON_RESUME and getattr(now, key) != getattr(before, key):
             raise ScenarioError(
-                f"{key}: a resumed run keeps its settings; expected a change of {', '.join(sorted(CHANGEABLE_ON_RESUME))} at most"
+                f"{key}: a resumed run keeps its settings; expected a change of "
+                f"{', '.join(sorted(CHANGEABLE_ON_RESUME))} at most"
             )
     if noise_depends_on_rounds(now) and (now.max_steps, now.epochs) != (before.max_steps, before.epochs):
         raise ScenarioError(

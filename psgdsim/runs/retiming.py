@@ -28,9 +28,9 @@ _CSV_LITERALS: Final = {"": None, "True": True, "False": False}
 
 def is_timing_independent(scenario: Scenario) -> bool:
     """Whether a scenario's values are the same whatever its `TIME_KEYS` are."""
-    from psgdsim.sim import ways
+    from psgdsim.sim import fast_paths
 
-    return ways.is_timing_independent(scenario)
+    return fast_paths.is_timing_independent(scenario)
 
 
 def retime(
@@ -47,7 +47,7 @@ def retime(
     `shapes` has the traces of earlier runs of the same task.
     With `may_skip`, rounds that repeat are skipped, which can change the seventh digit of a time.
     """
-    from psgdsim.sim import ways
+    from psgdsim.sim import fast_paths
     from psgdsim.sim.run import FEW_RANKS
     from psgdsim.sim.simulation import Simulation
     from psgdsim.sim.values.shapes import ShapeBackend
@@ -74,7 +74,7 @@ def retime(
         if outcome.error is not None or times.keys() != {0, *evals}:
             return None
         outcome.evals = [row | {"time": times[step]} for step, rows in evals.items() for row in rows]
-        outcome.ways.append(ways.RETIMING.name)
+        outcome.ways.append(fast_paths.RETIMING.name)
         _fill_in_values(outcome, experiment, run, journal)
     except Interrupted:
         raise

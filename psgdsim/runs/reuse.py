@@ -6,7 +6,7 @@ from pathlib import Path
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, format_list
-from psgdsim.base.log import logger, warn
+from psgdsim.base.output.log import logger, warn
 from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.identity import RunIdentity, identify, read_identity
 from psgdsim.runs.results.provenance import is_outdated, versions_of

@@ -10,7 +10,7 @@ from typing import Any
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.system.streams import occupy_standard_streams
 from psgdsim.core.trace import ProgressCallback
 from psgdsim.models.base import Model
@@ -21,7 +21,7 @@ from psgdsim.runs.folder import RunStart
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.reuse import finished_run
-from psgdsim.runs.tracking.beside import track_in_background
+from psgdsim.runs.tracking.background import track_in_background
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from psgdsim.base.content import VariableWatch, global_generator_digests
 from psgdsim.base.errors import format_list
+from psgdsim.base.user_code.content_hash import VariableWatch, global_generator_digests
 from psgdsim.scenario.experiment import Experiment
 
 
@@ -26,8 +26,8 @@ class SharedStateCheck:
         changed = [f"the variable {name!r}" for name in self._variables.changed()]
         changed += drawn
         warning = (
-            f"strategy: its programs change {format_list(changed, 3)}, which all ranks share in a simulation, but not in a "
-            "real run. If the result depends on that, keep state in the program's local variables, and draw from "
+            f"strategy: its programs change {format_list(changed, 3)}, which all ranks share in a simulation, but not "
+            "in a real run. If the result depends on that, keep state in the program's local variables, and draw from "
             "psgdsim.rng.stream(task.seed, 'NAME', node.rank)"
         )
         return [warning] if changed else []

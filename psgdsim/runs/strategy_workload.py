@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim import scenario
-from psgdsim.base import torch_versions
-from psgdsim.base.diagnostics import Diagnostic, no_effect, with_code
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.log import logger, warn
+from psgdsim.base.libraries import torch_versions
+from psgdsim.base.output.diagnostics import Diagnostic, no_effect, with_code
+from psgdsim.base.output.log import logger, warn
+from psgdsim.base.output.wording import cli_or_python, setting_advice, sim_mode_advice
 from psgdsim.base.system.platforms import require_unix
-from psgdsim.base.wording import cli_or_python, setting_advice, sim_mode_advice
 from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import example_lines
@@ -24,12 +24,12 @@ from psgdsim.real.launchers import devices
 from psgdsim.real.net.tls import CERTS_VARIABLE
 from psgdsim.runs import dry_run
 from psgdsim.runs.folder import RunStart
-from psgdsim.runs.head_start import untimed_settings
-from psgdsim.runs.judge import check_divergence, validate_outcome
 from psgdsim.runs.machine_limits import within_limits
+from psgdsim.runs.outcome_checks import check_divergence, validate_outcome
 from psgdsim.runs.restarts import RestartLoop
 from psgdsim.runs.results.summary import summarize
 from psgdsim.runs.retiming import is_timing_independent
+from psgdsim.runs.reused_run import untimed_settings
 from psgdsim.runs.without_accelerator import without_accelerator
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
 from psgdsim.scenario import Scenario
@@ -37,7 +37,7 @@ from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.relay import relay_warnings
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.scenario.reading.own_parts import with_all_plugins
+from psgdsim.scenario.reading.user_parts import with_all_plugins
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
 from psgdsim.scenario.warnings.rules import warnings_before
 

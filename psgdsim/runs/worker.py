@@ -23,15 +23,15 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple, cast
 
-from psgdsim.base.diagnostics import from_label
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.diagnostics import from_label
+from psgdsim.base.output.log import messages_to
 from psgdsim.base.system import budget
 from psgdsim.base.system.processes import PARENT_VARIABLE
 from psgdsim.base.system.streams import reserve_stdin, reserve_stdout
 
 if TYPE_CHECKING:
-    from psgdsim.runs.head_start import TaskCache
     from psgdsim.runs.results import StoredRun
+    from psgdsim.runs.reused_run import TaskCache
     from psgdsim.scenario import Scenario
 
 MODULE: Final = "psgdsim.runs.worker"
@@ -99,7 +99,7 @@ def main(arguments: list[str]) -> None:
         return
     lines: SimpleQueue[bytes] = SimpleQueue()
     Thread(target=_queue_requests, args=(reserve_stdin(), lines), daemon=True).start()
-    from psgdsim.runs.head_start import TaskCache
+    from psgdsim.runs.reused_run import TaskCache
 
     cache = TaskCache()
     while True:
@@ -157,7 +157,7 @@ def execute_request(
     from psgdsim.runs import preflight
     from psgdsim.runs.execute import execute, extend_shorter_run, prepare
     from psgdsim.runs.folder import RunStart
-    from psgdsim.runs.head_start import ReusedRun
+    from psgdsim.runs.reused_run import ReusedRun
     from psgdsim.runs.workload import Mode
     from psgdsim.scenario.cluster.hosts import HostsFile
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.core.trace import Outcome, ProgressCallback
 from psgdsim.runs.folder import RunStart
 from psgdsim.runs.results.live import LiveResultsWriter

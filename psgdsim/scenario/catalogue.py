@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, correct_typo, format_list
-from psgdsim.base.names import RejectedAlias
-from psgdsim.base.registry import RegisteredPart
+from psgdsim.base.parts.aliases import RejectedAlias
+from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.compat.keys import is_legacy_property
 from psgdsim.scenario.examples import examples, read_question
 from psgdsim.scenario.json_schema import keys_schema, parameters_schema

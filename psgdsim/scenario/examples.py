@@ -81,7 +81,7 @@ def _with_preset(text: str, preset: str) -> str:
 
 
 def _find_example(name: str) -> Path:
-    """Return a bundled scenario, also one in a folder such as `papers_folder`; its name may have the folders in front."""
+    """Return a bundled scenario, also one in a folder such as `papers`; its name may have the folders in front."""
     known = {file.stem: file for file in sorted(papers_folder().parent.glob("*/*.yaml"))} | examples()
     stem = name.rpartition("/")[2].removesuffix(".yaml")
     if stem not in known:

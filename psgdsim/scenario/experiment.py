@@ -8,12 +8,12 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Final
 
-from psgdsim.base import trees
-from psgdsim.base.diagnostics import Diagnostic, with_code
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ScenarioError, format_error
+from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.io.row_series import LazyRows
 from psgdsim.base.lazy import jax
-from psgdsim.base.meaning import ModelMetadata
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.types import Params, PersonalParams
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.compute_times import ComputeTime
@@ -29,12 +29,12 @@ from psgdsim.models.base import Model
 from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
+from psgdsim.scenario.building.custom_training import custom_training_lines, optimizer_of
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
 from psgdsim.scenario.building.flops import compute_by_size
-from psgdsim.scenario.building.meaning import align_dataset, task_metadata
+from psgdsim.scenario.building.initial_metadata import align_dataset, task_metadata
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, inherited_metadata, load_data, partition_of
-from psgdsim.scenario.building.own_training import custom_training_lines, optimizer_of
 from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
 from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large_model
 from psgdsim.scenario.checks import goals_of, measures_of
@@ -58,7 +58,7 @@ MAX_SHARD_EVENTS: Final = 20_000
 """With sharding, such a run records at most this many steps times ranks times layers."""
 
 MAX_STEP_ROWS: Final = 200_000
-"""A run without values of more than `MAX_FULL_TRACE_RANKS` ranks keeps the steps of all ranks up to this many by default."""
+"""Above `MAX_FULL_TRACE_RANKS` ranks, a run without values keeps all ranks' steps up to this many by default."""
 
 TRACE_OFF_NOTE: Final = (
     "trace: off, because the ranks make very many steps; steps.csv has those of rank 0, and with trace: steps all"

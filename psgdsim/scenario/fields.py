@@ -20,8 +20,8 @@ from pydantic import (
 
 from psgdsim.base import units
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.names import RejectedAlias, UnitAlias, also_called
-from psgdsim.base.settings import Count, DataPath, Section, Share
+from psgdsim.base.parts.aliases import RejectedAlias, UnitAlias, also_called
+from psgdsim.base.parts.settings import Count, DataPath, Section, Share
 from psgdsim.base.units import Duration, Size, Throughput
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import TraceLevel

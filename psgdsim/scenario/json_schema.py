@@ -6,7 +6,7 @@ from typing import Any
 
 from pydantic.json_schema import GenerateJsonSchema
 
-from psgdsim.base.registry import PartRegistry, RegisteredPart
+from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
 from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.schema import Scenario

@@ -16,8 +16,8 @@ from typing import Any, Final
 from pydantic_core import ValidationError
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_value, name_hint
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system.files import read_error_reason
-from psgdsim.base.wording import cli_or_python
 from psgdsim.scenario.checks import field_conflicts
 from psgdsim.scenario.examples import bundled_file, examples, use_bundled_files
 from psgdsim.scenario.parts.families import import_installed_plugins, import_plugin
@@ -25,9 +25,9 @@ from psgdsim.scenario.parts.reloading import drop_edited, import_dropped, prefer
 from psgdsim.scenario.reading.diagnostics import ScenarioProblem, convert_errors, scenario_error
 from psgdsim.scenario.reading.objects import SourceWithObjects, anonymous_objects, object_modules, registering_objects
 from psgdsim.scenario.reading.overrides import apply_overrides, section_of
-from psgdsim.scenario.reading.own_parts import is_code_current
 from psgdsim.scenario.reading.script_text import read_script_as_written
 from psgdsim.scenario.reading.spelling import resolve_names, respell, respell_top
+from psgdsim.scenario.reading.user_parts import is_code_current
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import script_key_conflicts
 from psgdsim.scenario.yaml.document import YamlDocument

@@ -7,7 +7,15 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.names import AliasError, AliasInput, AliasTarget, RejectedAlias, Translation, UnitAlias, accept_only
+from psgdsim.base.parts.aliases import (
+    AliasError,
+    AliasInput,
+    AliasTarget,
+    RejectedAlias,
+    Translation,
+    UnitAlias,
+    accept_only,
+)
 from psgdsim.scenario.parallel_sgd import PARALLEL_SGD_ALIASES
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec

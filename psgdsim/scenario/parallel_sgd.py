@@ -10,15 +10,14 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import ScenarioError, format_value, name_hint
-from psgdsim.base.names import (
+from psgdsim.base.errors import ScenarioError, format_value, name_hint, normalize_name
+from psgdsim.base.parts.aliases import (
     AliasError,
     AliasInput,
     AliasTarget,
     RejectedAlias,
     Translation,
     iter_aliases,
-    normalize_name,
 )
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.yaml.writer import as_yaml

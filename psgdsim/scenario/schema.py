@@ -14,9 +14,9 @@ from pydantic import (
 )
 from pydantic_core import InitErrorDetails, ValidationError
 
-from psgdsim.base.display import as_code
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.names import also_called
+from psgdsim.base.output.display import as_code
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.data.synthetic import NUM_IDS
 from psgdsim.models.base import Facts
 from psgdsim.scenario.checks import field_conflicts, part_conflicts

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, StrategyError
-from psgdsim.base.registry import RegisteredPart
+from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.scenario.declarations import declarations_of

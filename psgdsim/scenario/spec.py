@@ -27,9 +27,9 @@ from pydantic import (
 from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, ValidationError, core_schema
 
 from psgdsim.base.errors import PsgdsimError, correct_typo, name_hint
-from psgdsim.base.factory_rng import seeded_if_imported
-from psgdsim.base.registry import REQUIRED, PartParameter, PartRegistry, RegisteredPart
-from psgdsim.base.settings import Settings
+from psgdsim.base.parts.registry import REQUIRED, PartParameter, PartRegistry, RegisteredPart
+from psgdsim.base.parts.settings import Settings
+from psgdsim.base.randomness.factory_rng import seeded_if_imported
 from psgdsim.base.xla.jit import enable_jit_cache
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart, datasets, partitions
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, FAMILY_BY_PRODUCT

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from psgdsim.base.settings import Section
+from psgdsim.base.parts.settings import Section
 
 SweepSettings = list[dict[str, Any]] | str
 """A mapping for each run, or the file of a table with a row for each."""

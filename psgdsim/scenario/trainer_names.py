@@ -5,14 +5,14 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
-from psgdsim.base.names import (
+from psgdsim.base.errors import normalize_name
+from psgdsim.base.parts.aliases import (
     AliasError,
     AliasInput,
     AliasTarget,
     RejectedAlias,
     Translation,
     accept_only,
-    normalize_name,
 )
 
 _EXAMPLE_STEPS: Final = 1000

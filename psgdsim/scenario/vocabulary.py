@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from psgdsim.base.names import AliasTarget, PartPreset, aliased_key, aliases_of, iter_aliases
-from psgdsim.base.registry import PartRegistry, RegisteredPart
+from psgdsim.base.parts.aliases import AliasTarget, PartPreset, aliased_key, aliases_of, iter_aliases
+from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
 from psgdsim.scenario.reading.keys import MappingSchema, keys_of_part, keys_of_section, value_at
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.yaml.document import parse_key_path

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from psgdsim.base.errors import Interrupted, PsgdsimError, RankFailed, ScenarioError
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.system.limits import machine_memory
 from psgdsim.base.system.memory import private_nbytes
 from psgdsim.base.system.signals import route_interrupts
@@ -40,8 +40,8 @@ def check_memory(num_ranks: int) -> None:
     """Raise `ScenarioError` if this machine cannot hold `num_ranks` processes, whatever the script is."""
     if num_ranks * MIN_PROCESS_NBYTES > MAX_MEMORY_SHARE * machine_memory():
         raise ScenarioError(
-            f"world_size: expected at most {int(MAX_MEMORY_SHARE * machine_memory() // MIN_PROCESS_NBYTES)}, because each rank of a "
-            f"script is a process of at least {MIN_PROCESS_NBYTES / 1e9:g} GB, and this machine has "
+            f"world_size: expected at most {int(MAX_MEMORY_SHARE * machine_memory() // MIN_PROCESS_NBYTES)}, because "
+            f"each rank of a script is a process of at least {MIN_PROCESS_NBYTES / 1e9:g} GB, and this machine has "
             f"{machine_memory() / 1e9:.3g} GB; got {num_ranks}: {MEMORY_ADVICE}"
         )
 

@@ -11,7 +11,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final
 
-from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.units import time_text
 from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.core.network_model import NetworkModel
@@ -19,14 +19,14 @@ from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import MAX_EVENTS
 from psgdsim.scenario.disturbances.changes import BackgroundLoad
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim import ways
-from psgdsim.sim.arrays.cluster import CallCounts
-from psgdsim.sim.arrays.prices.schedules import SCHEDULED_PATTERNS
-from psgdsim.sim.arrays.run import GroupClockRun
+from psgdsim.sim import fast_paths
 from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.collectives.dispatcher import FEW_MEMBERS
 from psgdsim.sim.collectives.frames import ALL_TO_ALLS
-from psgdsim.sim.collectives.meetings import FEW_MEMBERS
 from psgdsim.sim.collectives.routes import GroupRouteCache
+from psgdsim.sim.group_clock.cluster import CallCounts
+from psgdsim.sim.group_clock.costs.schedules import SCHEDULED_PATTERNS
+from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.strategies.symmetric import Symmetric
 from psgdsim.topologies.star import star
@@ -77,7 +77,7 @@ def slow_run_notice(experiment: Experiment, obstacle: str) -> str | None:
 
 
 def _may_skip(experiment: Experiment) -> bool:
-    return not experiment.task.model.facts.has_values and ways.SKIPPING.applies(experiment)
+    return not experiment.task.model.facts.has_values and fast_paths.SKIPPING.applies(experiment)
 
 
 def _num_unskipped(experiment: Experiment) -> int:
@@ -160,7 +160,7 @@ def _no_shortcut_key(experiment: Experiment, routes: GroupRouteCache, exchange: 
     if routes.ring_routes(exchange.ranks) is None:
         loopback = experiment.scenario.hosts.loopback
         return "hosts.loopback" if loopback.bandwidth and not loopback.per_rank else "topology"
-    return ways.SHORTCUTS.blocking_key(experiment) or _other_no_shortcut_key(experiment, routes, exchange)
+    return fast_paths.SHORTCUTS.blocking_key(experiment) or _other_no_shortcut_key(experiment, routes, exchange)
 
 
 def _other_no_shortcut_key(experiment: Experiment, routes: GroupRouteCache, exchange: CollectiveSpec) -> str:

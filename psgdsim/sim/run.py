@@ -9,7 +9,7 @@ import zlib
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import (
     Interrupted,
     ProgramError,
@@ -20,8 +20,8 @@ from psgdsim.base.errors import (
     wrap_program_error,
 )
 from psgdsim.base.lazy import jax
-from psgdsim.base.log import logger
-from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.log import logger
 from psgdsim.base.xla.heap import keep_freed_memory
 from psgdsim.compat.checkpoints import has_former_calls, has_former_collectives
 from psgdsim.core.evaluation import MetricSet
@@ -30,18 +30,18 @@ from psgdsim.core.task import Task
 from psgdsim.core.trace import EngineName, Outcome, ProgressCallback, RunJournal
 from psgdsim.scenario import dump
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim import ways
-from psgdsim.sim.arrays.run import GroupClockRun
+from psgdsim.sim import fast_paths
 from psgdsim.sim.arrivals_first import run as arrivals_first
 from psgdsim.sim.forecast import slow_run_notice
+from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.recovery.resuming import (
     has_different_timing,
     is_vectorized_checkpoint,
     no_replay_reason,
     previous_end_steps,
 )
-from psgdsim.sim.refusals import check_sim_support
 from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.unsupported import check_sim_support
 from psgdsim.sim.values import processes, to_numpy
 from psgdsim.sim.values.devices import DeviceMesh
 from psgdsim.sim.values.evaluations import SimEvaluations
@@ -127,7 +127,7 @@ def _run_fault_free(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     measures = MetricSet(accountant=experiment.task.measures.accountant)
     task = replace(experiment.task, schedule=schedule, measures=measures)
     undisturbed = replace(experiment, scenario=scenario, task=task, faults=(), resumed=None)
-    if ways.GROUP_CLOCK.name in outcome.ways:
+    if fast_paths.GROUP_CLOCK.name in outcome.ways:
         result = _run_on_group_clock(undisturbed, keeps_series=False)
         if isinstance(result, Outcome):
             return result
@@ -194,8 +194,8 @@ def _run_on_group_clock(
     keeps_series: bool = True,
 ) -> Outcome | str:
     """Run on the group clock; return the outcome, or the scenario key (if any) that rules the clock out."""
-    if not ways.GROUP_CLOCK.applies(experiment):
-        return ways.GROUP_CLOCK.blocking_key(experiment)
+    if not fast_paths.GROUP_CLOCK.applies(experiment):
+        return fast_paths.GROUP_CLOCK.blocking_key(experiment)
     check_sim_support(experiment)
     if experiment.resumed is not None:
         experiment = _drop_checkpoint(experiment, journal, "the run has no values to restore")
@@ -324,7 +324,7 @@ def evaluate_only(experiment: Experiment, journal: RunJournal | None) -> Outcome
 def run_clock(experiment: Experiment) -> Outcome:
     """Simulate only the timing of an experiment; compute values only if the events depend on them."""
     error = None
-    if experiment.task.schedule.last_step and ways.NO_VALUES.applies(experiment):
+    if experiment.task.schedule.last_step and fast_paths.NO_VALUES.applies(experiment):
         result = _run_on_group_clock(experiment)
         outcome = result if isinstance(result, Outcome) else Simulation(experiment, values=ShapeBackend()).run()
         if isinstance(error := outcome.error, Interrupted | None):
@@ -375,9 +375,9 @@ def _choose_faster_engine(experiment: Experiment) -> EngineName | None:
     if saved is None:
         return _faster_engine_of_new_run(experiment)
     if arrivals_first.wrote_checkpoint(saved):  # only the engine that wrote a checkpoint can read it
-        return "arrivals first" if ways.ARRIVALS_FIRST.applies(experiment) else None
+        return "arrivals first" if fast_paths.ARRIVALS_FIRST.applies(experiment) else None
     if is_vectorized_checkpoint(saved):
-        return "vectorized" if ways.VECTORIZED.applies(experiment) else None
+        return "vectorized" if fast_paths.VECTORIZED.applies(experiment) else None
     if _faster_engine_of_new_run(experiment) is not None:
         logger.info("the event-driven engine wrote the checkpoint and continues; a new run would try a faster one")
     return None
@@ -385,8 +385,8 @@ def _choose_faster_engine(experiment: Experiment) -> EngineName | None:
 
 def _faster_engine_of_new_run(experiment: Experiment) -> EngineName | None:
     task = experiment.task
-    is_vectorized = ways.VECTORIZED.applies(experiment)
-    if not (is_vectorized or ways.ARRIVALS_FIRST.applies(experiment)):
+    is_vectorized = fast_paths.VECTORIZED.applies(experiment)
+    if not (is_vectorized or fast_paths.ARRIVALS_FIRST.applies(experiment)):
         return None
     is_wide = is_vectorized and experiment.num_ranks > FEW_RANKS
     # A PyTorch model gets the most cores from the event-driven engine, as long as all its copies fit into memory.
@@ -410,7 +410,7 @@ def _run_distributed(experiment: Experiment, progress: ProgressCallback | None, 
     outcome = None
     failure = ""
     if (
-        ways.VECTORIZED.applies(experiment)
+        fast_paths.VECTORIZED.applies(experiment)
         and experiment.task.model.facts.has_values
         and not experiment.task.schedule.is_saved
     ):

@@ -7,46 +7,46 @@ from collections.abc import Callable, Coroutine
 from functools import cached_property
 from typing import Any, ClassVar, cast
 
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import Interrupted, PeerLost
-from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.base.system.signals import route_interrupts
 from psgdsim.core.node import Message
 from psgdsim.core.trace import Outcome, ProgressCallback, RunJournal
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.clock import VirtualClock
-from psgdsim.sim.collectives.meetings import CollectiveDispatcher
+from psgdsim.sim.collectives.dispatcher import CollectiveDispatcher
 from psgdsim.sim.disturbances.cluster import SimCluster
 from psgdsim.sim.disturbances.faults import SimFaultInjector
-from psgdsim.sim.garbage import reduced_gc
+from psgdsim.sim.gc_tuning import reduced_gc
 from psgdsim.sim.node.deadlock import deadlock_error
 from psgdsim.sim.node.outcome import collect_outcome
 from psgdsim.sim.node.programs import ProgramSupervisor
 from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.node.steps import ScoreCallback, StepEndHandler
-from psgdsim.sim.paired import create_coupling
-from psgdsim.sim.paired.pairs import ModelCoupling
 from psgdsim.sim.ranks.barrier import StepBarrier
+from psgdsim.sim.ranks.deferred_checks import DeferredChecks
 from psgdsim.sim.ranks.elastic import ElasticMembership
 from psgdsim.sim.ranks.failure import FailureState
 from psgdsim.sim.ranks.frame_sizes import FrameSizeCache
-from psgdsim.sim.ranks.late_checks import DeferredChecks
 from psgdsim.sim.ranks.membership import FixedMembership, SimMembership
 from psgdsim.sim.ranks.personal import PersonalModels
 from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.recovery.restarts import RestartManager
 from psgdsim.sim.recovery.resuming import ResumeManager
 from psgdsim.sim.recovery.saving import SimCheckpointer
-from psgdsim.sim.refusals import check_sim_support
 from psgdsim.sim.skipping import StepSkipper, with_skips
+from psgdsim.sim.timed_as import create_coupling
+from psgdsim.sim.timed_as.coupling import ModelCoupling
+from psgdsim.sim.unsupported import check_sim_support
 from psgdsim.sim.values import ValueBackend
-from psgdsim.sim.values.ahead import AsyncTorchBackend
+from psgdsim.sim.values.async_torch import AsyncTorchBackend
+from psgdsim.sim.values.eager import EagerBackend
 from psgdsim.sim.values.evaluations import SimEvaluations
-from psgdsim.sim.values.forks import num_processes, use_fork_pool
-from psgdsim.sim.values.one_by_one import EagerBackend
+from psgdsim.sim.values.fork_pool import num_processes, use_fork_pool
+from psgdsim.sim.values.parallel import ParallelBackend
 from psgdsim.sim.values.row_programs import smallest_chunk
 from psgdsim.sim.values.shapes import ShapeBackend
-from psgdsim.sim.values.side_by_side import ParallelBackend
 from psgdsim.sim.values.vectorized import VectorizedBackend
 from psgdsim.sim.vectorized.server import VectorizedServerNode
 from psgdsim.sim.vectorized.workers import VectorizedNode, run_vectorized_program
@@ -56,7 +56,7 @@ def _choose_backend(experiment: Experiment, *, is_vectorized: bool) -> ValueBack
     task = experiment.task
     if is_vectorized:
         return VectorizedBackend(experiment.world_size, smallest_chunk(task))
-    if not ways.SIDE_BY_SIDE.applies(experiment):
+    if not fast_paths.SIDE_BY_SIDE.applies(experiment):
         return EagerBackend()
     if task.model.own_round is not None:  # an announced round already runs in the background
         return EagerBackend()
@@ -99,15 +99,15 @@ class Simulation:
         self._journal = journal
         self._is_vectorized = is_vectorized
         self.nodes: list[SimNode] = []
-        self.ways_used: set[ways.FastPath] = set()
+        self.ways_used: set[fast_paths.FastPath] = set()
         self._wire_values(values or _choose_backend(experiment, is_vectorized=is_vectorized))
         self._wire_ranks(progress, verdict)
         self.meetings = CollectiveDispatcher(self, has_shortcuts=has_shortcuts)
         self.skipping: StepSkipper | None = None
-        if may_skip and not self.has_values and ways.SKIPPING.applies(experiment):
+        if may_skip and not self.has_values and fast_paths.SKIPPING.applies(experiment):
             self.skipping = StepSkipper(self, is_retimed=verdict is not None)
         self._pairs: ModelCoupling | None = None
-        if self.has_values and ways.TIMED_AS.applies(experiment):
+        if self.has_values and fast_paths.TIMED_AS.applies(experiment):
             self._pairs = create_coupling(self)
         self._add_nodes(make_node)
         if self.has_values:
@@ -145,7 +145,7 @@ class Simulation:
             workers = cast(SimNode, VectorizedNode(self))
             self.nodes += [workers] * self.experiment.world_size
             make_node = VectorizedServerNode
-            self.ways_used.add(ways.VECTORIZED)
+            self.ways_used.add(fast_paths.VECTORIZED)
         self.nodes += [make_node(self, rank) for rank in range(len(self.nodes), self.experiment.num_ranks)]
 
     @cached_property

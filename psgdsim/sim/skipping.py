@@ -18,7 +18,7 @@ from psgdsim.base.units import ROUNDING
 from psgdsim.core.columns import StepMeasurements, step_row
 from psgdsim.core.task import Task
 from psgdsim.core.trace import StepTotals
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.ranks.services import SimContext
@@ -140,7 +140,7 @@ class StepSkipper:
 
     async def _skip(self, node: RankProcess, num: int, counts: StepTotals, rows: Sequence[StepRow]) -> None:
         """Let `num` steps of a rank pass, until the time of the last row; see `RankLog.add_steps`."""
-        self._run.ways_used.add(ways.SKIPPING)
+        self._run.ways_used.add(fast_paths.SKIPPING)
         node.log.step = node.step + num + 1
         node.skips_until = rows[-1]["time"]
         await node.sleep_until(self._run.env.call_at(node.skips_until, lambda: None))

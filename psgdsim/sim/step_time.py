@@ -8,20 +8,20 @@ import time
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import Interrupted
-from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.core.evaluation import MetricSet
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, Experiment, build, with_clock
 from psgdsim.scenario.schema import NO_EFFECT_KEYS, TIME_KEYS, Scenario
-from psgdsim.sim import ways
-from psgdsim.sim.arrays.run import ESTIMATE_WARNING, GroupClockRun
-from psgdsim.sim.garbage import reduced_gc
-from psgdsim.sim.refusals import check_sim_support
+from psgdsim.sim import fast_paths
+from psgdsim.sim.gc_tuning import reduced_gc
+from psgdsim.sim.group_clock.run import ESTIMATE_WARNING, GroupClockRun
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.unsupported import check_sim_support
 from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.strategies.capabilities import StaggeredExchanges
 
@@ -128,7 +128,7 @@ class StepTimer:
 
     def _run_without_values(self, experiment: Experiment, shapes: ShapeBackend) -> Outcome:
         check_sim_support(experiment)
-        if ways.GROUP_CLOCK.applies(experiment, ignoring=ways.SIZED):
+        if fast_paths.GROUP_CLOCK.applies(experiment, ignoring=fast_paths.SIZED):
             with contextlib.suppress(EngineNotApplicable):
                 return GroupClockRun(experiment, shapes=shapes, is_rough=self._is_rough).run(keeps_series=False)
         simulation = Simulation(experiment, values=shapes)
@@ -186,7 +186,7 @@ def _has_regular_steps(experiment: Experiment) -> bool:
 def _limit_to_window(experiment: Experiment, window: _TimingWindow) -> Experiment:
     """Return the experiment for the steps of a window, without evaluations or a timeline."""
     # The rows of many workers take longer than their simulation; in lock step, the first one keeps the pace of all.
-    is_many = experiment.world_size > MAX_FULL_TRACE_RANKS and ways.is_symmetric(experiment)
+    is_many = experiment.world_size > MAX_FULL_TRACE_RANKS and fast_paths.is_symmetric(experiment)
     scenario = experiment.scenario.model_copy(update={"trace": "off" if is_many else "steps"})
     schedule = Schedule(experiment.task.schedule.steps_per_epoch, window.num_steps)
     return replace(experiment, scenario=scenario, task=experiment.task.derived(schedule=schedule))

@@ -10,7 +10,7 @@ Read `base` first, which defines a strategy, then `sync.all_reduce`. `common` ho
 from psgdsim.core.postprocessors import Postprocessor, UpdateContext
 from psgdsim.strategies.base import Strategy, register_strategy, strategies
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Steps, Updates
-from psgdsim.strategies.coded.codes.parts import register_code
+from psgdsim.strategies.coded.codes.registry import register_code
 from psgdsim.strategies.coded.gradient_coding import gradient_coding
 from psgdsim.strategies.coded.shuffle import coded_shuffle
 from psgdsim.strategies.common.aggregation import Aggregation, register_aggregation

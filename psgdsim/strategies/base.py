@@ -7,9 +7,9 @@ from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any
 
 from psgdsim.base.errors import StrategyError, format_value
-from psgdsim.base.registry import PartRegistry
-from psgdsim.base.settings import Count
-from psgdsim.base.sources import is_built_in
+from psgdsim.base.parts.registry import PartRegistry
+from psgdsim.base.parts.settings import Count
+from psgdsim.base.user_code.sources import is_built_in
 from psgdsim.codecs.base import Codec
 from psgdsim.compat.arguments import STRATEGY_ARGUMENTS, with_flat_names
 from psgdsim.core.copying_node import CopyingNode

@@ -8,8 +8,8 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Count, Settings
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Count, Settings
 from psgdsim.core.privacy import PrivacyBudget
 from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity

@@ -10,8 +10,8 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.registry import PartRegistry
-from psgdsim.base.settings import NonNegative
+from psgdsim.base.parts.registry import PartRegistry
+from psgdsim.base.parts.settings import NonNegative
 from psgdsim.base.types import Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from psgdsim.base.names import (
+from psgdsim.base.errors import normalize_name
+from psgdsim.base.parts.aliases import (
     AliasError,
     AliasInput,
     AliasTarget,
@@ -14,7 +15,6 @@ from psgdsim.base.names import (
     Translation,
     UnitAlias,
     accept_only,
-    normalize_name,
 )
 from psgdsim.strategies.catalogue.methods import PRESETS
 

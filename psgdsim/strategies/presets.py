@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from psgdsim.base.settings import Count
+from psgdsim.base.parts.settings import Count
 from psgdsim.codecs.base import Codec
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.local.local_sgd import local_sgd

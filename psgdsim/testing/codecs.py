@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.io.checkpoint import load, save
 from psgdsim.base.lazy import jax, np
 from psgdsim.codecs.base import Codec

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.extras import install_command
-from psgdsim.base.user_cache import user_cache_folder
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.libraries.extras import install_command
+from psgdsim.base.output.wording import cli_or_python
+from psgdsim.base.system.user_cache import user_cache_folder
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.disturbances.faults import Fault, RandomFaultValues
 from psgdsim.scenario.experiment import build

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, cast
 
-from psgdsim.base import trees
-from psgdsim.base.copies import map_leaves, match_array_types
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import jax
+from psgdsim.base.state.copies import map_leaves, match_array_types
 from psgdsim.core import run_checkpoints
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task

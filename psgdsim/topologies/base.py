@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Literal
 
-from psgdsim.base.registry import PartRegistry
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.topologies.link_names import LinkNames
 from psgdsim.topologies.other_names import NAMES
 

@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from psgdsim.base.names import RejectedAlias, also_called
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import NodePath, TopologyBuilder, check_count, host_names, link_capacity, pick_ecmp_route

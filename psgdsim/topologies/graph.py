@@ -63,7 +63,8 @@ class NetworkGraph:
         if len(self._out_links) < len(names):
             duplicate = next(name for name, count in Counter(names).items() if count > 1)
             raise ValueError(
-                f"{source or 'hosts'}: expected every name once, among hosts and switches; got {format_value(duplicate)} twice"
+                f"{source or 'hosts'}: expected every name once, among hosts and switches; got "
+                f"{format_value(duplicate)} twice"
             )
         all_cables = pair_into_cables(map(self._validate_row, rows))
         self.links = [link for cable in all_cables for link in cable.links]

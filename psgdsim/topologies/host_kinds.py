@@ -10,8 +10,8 @@ from typing import Annotated, Final, NamedTuple
 
 from pydantic import Field
 
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Positive, Section
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Positive, Section
 from psgdsim.base.units import Bandwidth
 from psgdsim.topologies.base import Link, Topology
 from psgdsim.topologies.roles import RELAY, SERVER, WORKER, Roles

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from psgdsim.base.names import FamilyAliases, RejectedAlias
+from psgdsim.base.parts.aliases import FamilyAliases, RejectedAlias
 
 
 def _suggest_star(bandwidth: str, latency: str) -> RejectedAlias:

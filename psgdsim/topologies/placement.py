@@ -9,8 +9,8 @@ from typing import Annotated, Literal
 
 from pydantic import Field, Strict
 
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Section
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Section
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart
 from psgdsim.topologies.host_kinds import HostCount, HostKind, HostLayout, apply_host_kinds, check_kinds, lay_out_hosts

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from psgdsim.base.names import RejectedAlias, also_called
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import host_names, link_capacity

@@ -9,7 +9,7 @@ from typing import Annotated, Final, TypeVar
 
 from pydantic import Discriminator, Field, Tag
 
-from psgdsim.base.names import also_called
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import NodePath, TopologyBuilder, check_count, link_capacity

@@ -12,11 +12,11 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import ProgramError, PsgdsimError, ScenarioError
-from psgdsim.base.registry import RegisteredPart
+from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.codecs import codecs, stateless
 from psgdsim.core.trace import Outcome, RankLog
 from psgdsim.runs import results
-from psgdsim.runs.judge import _early_end_error
+from psgdsim.runs.outcome_checks import _early_end_error
 from psgdsim.scenario import load
 from psgdsim.scenario.experiment import build
 from psgdsim.strategies.coded.placement import MAX_BLOCKS

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from psgdsim.base.extras import install_command
+from psgdsim.base.libraries.extras import install_command
 from psgdsim.cli.app import app
 
 ROOT = Path(__file__).parents[2]

@@ -93,7 +93,8 @@ store = torch.distributed.TCPStore("10.98.0.2", 5600, world_size=2, is_master=nu
 store.set(str(number), "")
 store.wait(["2", "3"])
 backends.CONNECT_TIMEOUT = datetime.timedelta(seconds=5)
-backends.ProcessGroupBackend("gloo", ("10.98.0.2", 5600), 30.0).connect("all", number - 2, 2, f"10.98.0.{number}").barrier().wait()
+backend = backends.ProcessGroupBackend("gloo", ("10.98.0.2", 5600), 30.0)
+backend.connect("all", number - 2, 2, f"10.98.0.{number}").barrier().wait()
 """
 
 

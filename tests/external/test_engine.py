@@ -20,7 +20,7 @@ import pytest
 from churn import scenario
 
 import psgdsim
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ProgramError, PsgdsimError, ScenarioError
 from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.real import fingerprint

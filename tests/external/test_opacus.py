@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from psgdsim.base.meaning import TrainingStage
+from psgdsim.base.io.model_metadata import TrainingStage
 from psgdsim.core.privacy import PrivacyAccountant, PrivacyBudget
 
 pytestmark = pytest.mark.filterwarnings("ignore:Optimal order is the")

@@ -19,7 +19,8 @@ from safetensors.numpy import load_file
 from typer.testing import CliRunner
 
 import psgdsim
-from psgdsim.base import rng, trees
+from psgdsim.base import rng
+from psgdsim.base.arrays import trees
 from psgdsim.cli.app import app
 from psgdsim.data.language.tokenizer_files import load_tokenizer
 from psgdsim.data.source import DataProvenance

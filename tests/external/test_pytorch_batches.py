@@ -7,9 +7,10 @@ import pytest
 from patience import PATIENT
 
 import psgdsim
-from psgdsim.base import rng, trees
+from psgdsim.base import rng
+from psgdsim.base.arrays import trees
 from psgdsim.errors import ScenarioError
-from psgdsim.models.pytorch.work import count_multiplications
+from psgdsim.models.pytorch.multiplications import count_multiplications
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.strategies.sync.overlap import assign_buckets

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim.base.layout import Layout
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.core.optimizers import muon
 from psgdsim.models import from_equinox, from_torch, register_model
 from psgdsim.models.pytorch.layout import infer_layout

@@ -6,7 +6,7 @@ import jax
 import numpy as np
 import pytest
 
-from psgdsim.base.layout import Layout
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.core.optimizers import optimizers
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.spec import read_spec

@@ -10,8 +10,8 @@ from torch.nn.attention import SDPBackend, sdpa_kernel  # noqa: E402
 from torch.utils.flop_counter import FlopCounterMode  # noqa: E402
 
 from psgdsim.scripts.watcher.dispatch import OpRecorder  # noqa: E402
+from psgdsim.scripts.watcher.in_flight import InFlightResults  # noqa: E402
 from psgdsim.scripts.watcher.lanes import EntryLane, StartedWork  # noqa: E402
-from psgdsim.scripts.watcher.results import InFlightResults  # noqa: E402
 
 
 def watched(function):

@@ -16,8 +16,8 @@ from isolation import isolated
 from script_records import SCRIPTS
 
 import psgdsim
-from psgdsim.base import torch_versions
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.libraries import torch_versions
 from psgdsim.scenario.yaml.writer import write
 from psgdsim.scripts import record as records
 from psgdsim.scripts.record import Call, flatten_entries

@@ -16,7 +16,7 @@ from psgdsim import data, models
 from psgdsim.errors import PsgdsimError
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.models.pytorch import building
-from psgdsim.sim.values import fork, forks
+from psgdsim.sim.values import fork_pool, fork_worker
 
 torch = pytest.importorskip("torch")
 own = pytest.importorskip("own_training")
@@ -30,7 +30,7 @@ SAME = [torch.utils.data.Subset(own.PAIRS, [rank] * 8) for rank in range(2)]
 @pytest.fixture
 def run(tiny, tmp_path, monkeypatch):
     """Run a module on some processes, which are forked at once; the result has the lines that the run said."""
-    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0)
+    monkeypatch.setattr(fork_pool, "WARM_UP_SECONDS", 0)
     bare = {key: value for key, value in tiny.items() if key not in ("model", "data")}
     bare |= {"world_size": 2, "batch_size": 4, "max_steps": 4, "evaluate": {"every": None, "max_rows": 8}}
     numbers = itertools.count()
@@ -227,8 +227,8 @@ class Pooled(torch.utils.data.Subset):
 
 
 def test_a_fork_that_waits_for_threads_is_noticed_and_changes_no_bit(run, monkeypatch):
-    monkeypatch.setattr(fork, "POLL_SECONDS", 0.05)
-    monkeypatch.setattr(forks, "HANG_TIMEOUT", 0.2)
+    monkeypatch.setattr(fork_worker, "POLL_SECONDS", 0.05)
+    monkeypatch.setattr(fork_pool, "HANG_TIMEOUT", 0.2)
     samples = Pooled(own.PAIRS, range(96))
     with ThreadPoolExecutor(1) as samples.threads:
         alone, several = (run(own.make, samples, num, loss=own.entropy) for num in (1, 2))

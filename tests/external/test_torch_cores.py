@@ -19,8 +19,8 @@ from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models.base import ModelContext
 from psgdsim.models.host import PROCESSES_VARIABLE, HostCall
 from psgdsim.models.pytorch import devices
-from psgdsim.models.pytorch.own_loss import UserLossNetwork
-from psgdsim.sim.values import forks
+from psgdsim.models.pytorch.user_loss import UserLossNetwork
+from psgdsim.sim.values import fork_pool
 
 torch = pytest.importorskip("torch")
 nn = torch.nn
@@ -51,7 +51,7 @@ def children():
 @pytest.fixture
 def run(tiny, tmp_path, monkeypatch):
     """Run a loss on some processes, which are forked at once; none may be left."""
-    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0)
+    monkeypatch.setattr(fork_pool, "WARM_UP_SECONDS", 0)
     bare = {key: value for key, value in tiny.items() if key not in ("model", "data")}
     bare |= {"batch_size": 4, "max_steps": 2, "evaluate": {"every": None, "max_rows": 8}}
     numbers = iter(range(100))
@@ -128,13 +128,13 @@ def test_no_more_forks_start_than_the_memory_allows(monkeypatch):
         call.outputs["pid"][...] = os.getpid()
 
     def num_forks(nbytes):
-        monkeypatch.setattr(forks, "memory_budget", lambda: forks.resident_nbytes() + 2 * nbytes)
+        monkeypatch.setattr(fork_pool, "memory_budget", lambda: fork_pool.resident_nbytes() + 2 * nbytes)
         calls = [HostCall("pid", {}, {"pid": np.zeros((), int)}) for _ in range(16)]
-        with contextlib.closing(forks.ForkPool(compute, 4)) as pool:
+        with contextlib.closing(fork_pool.ForkPool(compute, 4)) as pool:
             pool.run(calls)
         return len({int(call.outputs["pid"]) for call in calls} - {os.getpid()})
 
-    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0)
+    monkeypatch.setattr(fork_pool, "WARM_UP_SECONDS", 0)
     assert (num_forks(2**26), num_forks(2**40)) == (1, 4)
 
 

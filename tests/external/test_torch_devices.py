@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 
 import psgdsim
 from psgdsim import data, models, scenario
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.base.xla import plugins
 from psgdsim.cli.app import app
 from psgdsim.errors import ScenarioError

@@ -14,7 +14,7 @@ import pytest
 from patience import PATIENT
 
 import psgdsim
-from psgdsim.base.global_rng import seeded
+from psgdsim.base.randomness.global_rng import seeded
 from psgdsim.data.pytorch.samples import TorchSamples
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.models.pytorch.network import TorchNetwork
@@ -175,7 +175,7 @@ def test_fedavg_is_the_projects_loop_with_averaged_models(name, batches, tmp_pat
 @pytest.mark.parametrize("name", ["gpt", "texts", "unet"])
 def test_real_mode_has_the_bits_of_forks_after_a_lost_worker_and_a_resume(name, monkeypatch, tmp_path):
     monkeypatch.setenv(PROCESSES_VARIABLE, "2")
-    monkeypatch.setattr("psgdsim.sim.values.forks.WARM_UP_SECONDS", 0)
+    monkeypatch.setattr("psgdsim.sim.values.fork_pool.WARM_UP_SECONDS", 0)
     strategy, faults = {"kind": "all_reduce", "on_peer_loss": "drop"}, [{"kind": "crash", "rank": 1, "at_step": 2}]
     real = PATIENT["real"] | {"emulate": "user"}
     project = Project(name, strategy=strategy, faults=faults, checkpoint={"every": "1 step"}, max_steps=4, real=real)

@@ -17,7 +17,7 @@ from psgdsim.data import from_torch
 from psgdsim.data.base import DataDemand
 from psgdsim.data.pytorch import cursors
 from psgdsim.errors import PsgdsimError
-from psgdsim.sim.values import forks
+from psgdsim.sim.values import fork_pool
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0}
 SOME_CLIENTS = {"kind": "fedavg", "client_fraction": 0.6, "local_steps": 2}
@@ -190,7 +190,7 @@ def test_forks_and_a_resume_change_nothing(own, run, monkeypatch, strategy):
     monkeypatch.setenv("PSGDSIM_TORCH_PROCESSES", "1")
     whole = run(own.drawn, **keys, max_steps=12).summary
     monkeypatch.setenv("PSGDSIM_TORCH_PROCESSES", "3")
-    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0.002)
+    monkeypatch.setattr(fork_pool, "WARM_UP_SECONDS", 0.002)
     resumed = psgdsim.resume(run(own.drawn, **keys).folder, overrides="max_steps=12").summary
     assert (resumed["params_sha256"], resumed["final"]) == (whole["params_sha256"], whole["final"])
 

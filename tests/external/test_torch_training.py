@@ -20,14 +20,14 @@ import psgdsim
 from psgdsim import data, models
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models.host import PROCESSES_VARIABLE
-from psgdsim.models.pytorch import devices, own_optimizer, worker_state
+from psgdsim.models.pytorch import devices, user_optimizer, worker_state
 from psgdsim.models.pytorch.worker_state import packed, unpacked
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.candidates import PlanVariants
 from psgdsim.runs.dry_run import dry_run
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.values import forks
+from psgdsim.sim.values import fork_pool
 
 torch = pytest.importorskip("torch")
 own = pytest.importorskip("own_training")
@@ -44,7 +44,7 @@ def run(tiny, tmp_path, monkeypatch):
     """Run a model, or `START` with some arguments of `from_torch`; the result has the lines that the run said."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv(PROCESSES_VARIABLE, "1")
-    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0)
+    monkeypatch.setattr(fork_pool, "WARM_UP_SECONDS", 0)
     bare = {key: value for key, value in tiny.items() if key not in ("model", "data")}
     bare |= {"world_size": 2, "batch_size": 4, "max_steps": 3, "strategy": FEDAVG, "evaluate": {"every": None}}
     bare |= {"compute": {"kind": "constant", "time": "1 s"}}
@@ -483,7 +483,7 @@ def test_an_optimizer_continues_from_saved_state_dicts(run, monkeypatch):
 
     keys = {"strategy": {"kind": "local_sgd", "period": 2}, "max_steps": 6}
     usual = run(own.with_optimizer, **keys)
-    monkeypatch.setattr(own_optimizer, "_OptimizerAttributes", state_dicts)
+    monkeypatch.setattr(user_optimizer, "_OptimizerAttributes", state_dicts)
     monkeypatch.setattr(worker_state, "packed", lambda state: packed(state["attributes"]))
     assert run(own.with_optimizer, **keys).summary["params_sha256"] == usual.summary["params_sha256"]
 

@@ -9,8 +9,8 @@ import jax
 import numpy as np
 import pytest
 
-from psgdsim.base import torch_versions
-from psgdsim.base.content import content_digest
+from psgdsim.base.libraries import torch_versions
+from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.core.optimizers import cosine, linear_decay
 from psgdsim.core.optimizers.pytorch import translate_optimizer
 from psgdsim.scenario.experiment import build

@@ -7,7 +7,8 @@ import numpy as np
 import optax
 import pytest
 
-from psgdsim.base import rng, trees
+from psgdsim.base import rng
+from psgdsim.base.arrays import trees
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build

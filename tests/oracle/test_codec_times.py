@@ -18,7 +18,7 @@ from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.node import Kernel
 from psgdsim.scenario import read
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 
@@ -141,14 +141,14 @@ def test_entropy_coding_counts_the_codec_and_no_init(tiny: dict[str, Any]) -> No
 @pytest.mark.parametrize("change", ["codec={kind: cast}", "strategy={kind: parameter_server, downlink: {kind: sign}}"])
 def test_the_vectorized_engine_gives_the_same_times(tiny: dict[str, Any], change: str) -> None:
     experiment = built(tiny | {"compute": SLOW}, change)
-    assert ways.VECTORIZED.applies(experiment)
+    assert fast_paths.VECTORIZED.applies(experiment)
     fast, plain = (Simulation(experiment, is_vectorized=each).run() for each in (True, False))
     assert fast.time == pytest.approx(plain.time, rel=1e-12)
     assert fast.reports[0].seconds["encode"] == pytest.approx(plain.reports[0].seconds["encode"]) != 0
 
 
 def test_fast_engines_with_servers_decline_only_a_codec_that_takes_time(tiny: dict[str, Any]) -> None:
-    for sync, can_run in (("bsp", ways.VECTORIZED.applies), ("async", ways.ARRIVALS_FIRST.applies)):
+    for sync, can_run in (("bsp", fast_paths.VECTORIZED.applies), ("async", fast_paths.ARRIVALS_FIRST.applies)):
         tiny |= {"compute": SLOW, "strategy": {"kind": "parameter_server", "sync": sync}}
         assert [can_run(built(tiny, f"codec.kind={kind}")) for kind in ("identity", "sign")] == [True, False]
 

@@ -16,7 +16,7 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values import Computed, one_by_one
+from psgdsim.sim.values import Computed, eager
 from psgdsim.strategies.coded.placement import ccdc_placement, cdc_placement, expected_load, uncoded_sends
 
 SETTINGS = [(k, r) for k in range(2, 7) for r in range(1, k)]
@@ -159,7 +159,7 @@ def test_a_lost_packet_stops_the_run_and_is_named(monkeypatch):
 
 
 def test_replicas_that_differ_are_named(monkeypatch):
-    monkeypatch.setattr(one_by_one, "MAX_MISSES", 0)  # each rank makes its own calls, as on machines of their own
+    monkeypatch.setattr(eager, "MAX_MISSES", 0)  # each rank makes its own calls, as on machines of their own
     experiment = build(from_dict(scenario(4, {"code": "ccdc", "redundancy": 3})))
     function = experiment.task.gradients.function
     calls = itertools.count()

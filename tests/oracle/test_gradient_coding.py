@@ -15,7 +15,7 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies.coded.codes.approximate import BernoulliCode, StochasticCode
-from psgdsim.strategies.coded.codes.parts import as_code
+from psgdsim.strategies.coded.codes.registry import as_code
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
 SYNC = {"kind": "parameter_server"}

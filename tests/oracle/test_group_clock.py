@@ -10,11 +10,11 @@ import pytest
 from drawn_jobs import STRATEGIES, by_group_clock, by_messages, job
 
 from psgdsim import collectives
-from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.arrays.prices import pairs
-from psgdsim.sim.arrays.prices.longest_path import LongestPath, distinct_stay_times
+from psgdsim.sim.group_clock.costs import pairs
+from psgdsim.sim.group_clock.costs.longest_path import LongestPath, distinct_stay_times
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies import Strategy, Symmetric
 
@@ -129,7 +129,7 @@ def test_local_steps_are_skipped_while_a_group_is_lost_or_waits_to_join(outage, 
     }
     simulated = []
     monkeypatch.setattr(
-        "psgdsim.sim.arrays.run.GroupClockRun._report_progress", lambda run: simulated.append(run.state()["steps"])
+        "psgdsim.sim.group_clock.run.GroupClockRun._report_progress", lambda run: simulated.append(run.state()["steps"])
     )
     quick, plain = by_group_clock(scenario), by_messages(scenario, has_shortcuts=True)
     assert not {25, 55} & set(simulated)
@@ -146,7 +146,7 @@ def test_local_steps_are_skipped_while_a_group_is_lost_or_waits_to_join(outage, 
     ],
 )
 def test_each_rank_draws_its_own_times_for_its_own_batch_and_speed(compute, monkeypatch):
-    monkeypatch.setattr("psgdsim.sim.arrays.draws.DRAW_BLOCK_SIZE", 3)
+    monkeypatch.setattr("psgdsim.sim.group_clock.gradient_times.DRAW_BLOCK_SIZE", 3)
     uneven = {"batch_size": None, "global_batch_size": 10, "hosts": {"kinds": [{"count": 1, "speed": 0.5}]}}
     scenario = scenario_of("ring", 4) | uneven | {"compute": compute, "codec": {"kind": "cast"}, "codec_rate": "1 GB/s"}
     assert numbers(by_group_clock(scenario)) == pytest.approx(numbers(by_messages(scenario)), rel=1e-6)

@@ -6,14 +6,14 @@ import numpy as np
 import pytest
 from drawn_jobs import by_group_clock, by_messages, job
 
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.arrays.link_states import LinkChangeHistory
-from psgdsim.sim.arrays.prices import disturbed
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.disturbances.cluster import SimCluster
+from psgdsim.sim.group_clock.costs import disturbed
+from psgdsim.sim.group_clock.link_states import LinkChangeHistory
 from psgdsim.sim.run import run_sim
 
 STAR = {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "5 us"}

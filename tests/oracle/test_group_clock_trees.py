@@ -8,12 +8,12 @@ import pytest
 from drawn_jobs import by_group_clock, by_messages, job
 
 from psgdsim import collectives
-from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import forecast
-from psgdsim.sim.arrays.prices import trees
-from psgdsim.sim.arrays.run import GroupClockRun
+from psgdsim.sim.group_clock.costs import trees
+from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies import Strategy, Symmetric
 

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim.base.layout import from_matrix, to_matrix
+from psgdsim.base.arrays.layout import from_matrix, to_matrix
 from psgdsim.errors import ScenarioError
 from psgdsim.models import Facts, Layout, Model, layers, register_model
 from psgdsim.scenario import from_dict

@@ -14,7 +14,7 @@ from psgdsim.scenario import from_dict, load
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies.coded.codes.constructions import no_straggler_code
-from psgdsim.strategies.coded.codes.parts import as_code
+from psgdsim.strategies.coded.codes.registry import as_code
 
 EXACT = ["cyclic_repetition", "fractional_repetition"]
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.cli.verify.checks import compare
 from psgdsim.core import optimizers

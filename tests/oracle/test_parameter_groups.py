@@ -8,7 +8,7 @@ import optax
 import pytest
 
 import psgdsim
-from psgdsim.base.layout import Layout
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.core.optimizers import optimizers
 from psgdsim.errors import ScenarioError
 from psgdsim.optimizers import Optimizer

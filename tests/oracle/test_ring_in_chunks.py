@@ -9,8 +9,8 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.sim.network.chunked_ring import ChunkedRing
 from psgdsim.sim.network.paths import PathFactory
-from psgdsim.sim.network.ring_in_chunks import ChunkedRing
 from psgdsim.sim.network.ring_model import RingModel, RingRoutes
 
 

@@ -28,8 +28,8 @@ from script_records import alike, call, run_record, work
 from survival import may_fail
 
 import psgdsim
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
-from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.base.system import budget
 from psgdsim.cli import main
 from psgdsim.report.explain import what_if
@@ -44,8 +44,8 @@ from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import SourceWithObjects
 from psgdsim.scenario.vocabulary import key_aliases, kind_aliases
 from psgdsim.scripts.record import Wait
+from psgdsim.sim import fast_paths
 from psgdsim.sim import run as engines
-from psgdsim.sim import ways
 from psgdsim.strategies import Postprocessor, postprocessed
 
 SIZED = {"model": {"kind": "sized", "parameters": 3072, "layers": 3, "width": 32}, "data": {"kind": "none"}}
@@ -131,7 +131,7 @@ def _check_group_clock(case: Case) -> None:
     scenario = kept | SIZED | {"execution": "batched", "trace": "steps"}
     estimates = []
     try:
-        if ways.GROUP_CLOCK.blocking_key(build(from_dict(scenario))):
+        if fast_paths.GROUP_CLOCK.blocking_key(build(from_dict(scenario))):
             return
         quick = by_group_clock(scenario, estimates.append)
     except (ScenarioError, EngineNotApplicable):

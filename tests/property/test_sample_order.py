@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from psgdsim.base import rng
-from psgdsim.base.per_rank import PerRank
+from psgdsim.base.arrays.per_rank import PerRank
 from psgdsim.data import SampleOrder, split_rows
 
 LENGTHS = st.integers(1, 12) | st.sampled_from([85, 128, 129, 256, 257])

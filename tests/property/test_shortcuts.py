@@ -20,7 +20,7 @@ from psgdsim.core import collectives
 from psgdsim.core.collectives import direct
 from psgdsim.core.node import Kernel
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.sim.collectives import meetings
+from psgdsim.sim.collectives import dispatcher
 from psgdsim.sim.network import ring_model as ring
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import to_numpy
@@ -244,7 +244,7 @@ def test_a_collective_that_is_cut_at_any_time_ends_as_its_messages_do(operation,
 
 
 def test_reduce_scatters_and_all_gathers_of_several_groups_at_once(monkeypatch):
-    monkeypatch.setattr(meetings, "FEW_MEMBERS", 2)
+    monkeypatch.setattr(dispatcher, "FEW_MEMBERS", 2)
 
     async def in_groups(node, vector, *, tag):
         ranks = [5, 0, 3] if node.rank in (0, 3, 5) else [1, 2, 4, 6]

@@ -20,9 +20,9 @@ import psgdsim
 from psgdsim.runs.results.summary import summarize
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.sim import fast_paths
 from psgdsim.sim import run as engines
-from psgdsim.sim import ways
-from psgdsim.sim.values import side_by_side
+from psgdsim.sim.values import parallel
 
 BASE = {
     "name": "grid",
@@ -74,16 +74,16 @@ OUTAGES = "time,count\n0,4\n0.55,0\n2,4\n2.45,0\n3,4\n"
 NEVER = {"kind": "crash", "rank": 3, "at": "9 h", "restart_after": "1 min"}
 
 USED = {
-    ways.VECTORIZED: "ring",
-    ways.SHORTCUTS: "elastic",
-    ways.SKIPPING: "local",
-    ways.FUSED_STEPS: "fedavg",
-    ways.ARRIVALS_FIRST: "async_server",
-    ways.SIDE_BY_SIDE: "gossip",
+    fast_paths.VECTORIZED: "ring",
+    fast_paths.SHORTCUTS: "elastic",
+    fast_paths.SKIPPING: "local",
+    fast_paths.FUSED_STEPS: "fedavg",
+    fast_paths.ARRIVALS_FIRST: "async_server",
+    fast_paths.SIDE_BY_SIDE: "gossip",
 }
 """For each way that can be switched off, a strategy that must use it."""
 
-_applies = ways.FastPath.applies
+_applies = fast_paths.FastPath.applies
 
 
 def grid(*disturbances: str, without: tuple[str, ...] = ()) -> Any:
@@ -97,18 +97,20 @@ def grid(*disturbances: str, without: tuple[str, ...] = ()) -> Any:
 @pytest.fixture(autouse=True)
 def _any_way_pays_off(monkeypatch, tmp_path):
     monkeypatch.setattr(engines, "pays_off", lambda *_: True)
-    monkeypatch.setattr(side_by_side, "MIN_PARALLEL_VALUES", 0)
-    monkeypatch.setattr(side_by_side, "core_budget", lambda: 2)
+    monkeypatch.setattr(parallel, "MIN_PARALLEL_VALUES", 0)
+    monkeypatch.setattr(parallel, "core_budget", lambda: 2)
     monkeypatch.chdir(tmp_path)
     Path("outages.csv").write_text(OUTAGES, encoding="utf-8")
 
 
-def simulated(scenario: dict[str, Any], *, only: set[ways.FastPath] | None = None, run: Any = engines.run_sim) -> Any:
+def simulated(
+    scenario: dict[str, Any], *, only: set[fast_paths.FastPath] | None = None, run: Any = engines.run_sim
+) -> Any:
     """Return the summary of a run, with its outcome; of the ways that can be switched off, it may use `only` these."""
     off = set() if only is None else USED.keys() - only
     experiment = build(from_dict(scenario))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(ways.FastPath, "applies", lambda way, given: way not in off and _applies(way, given))
+        patch.setattr(fast_paths.FastPath, "applies", lambda way, given: way not in off and _applies(way, given))
         outcome = run(experiment)
     summary = summarize(experiment, "sim", outcome, 0.0)
     assert summary["status"] == "completed", summary["error"]
@@ -151,10 +153,10 @@ def assert_same_models(got: dict[str, Any], expected: dict[str, Any], *, is_exac
 def test_every_way_gives_the_time_bytes_and_parameters_of_plain_events(strategy, disturbance):
     scenario = cell(strategy, disturbance)
     plain = simulated(scenario, only=set())
-    for only in ({ways.SHORTCUTS, ways.SIDE_BY_SIDE}, {ways.FUSED_STEPS}, None):
+    for only in ({fast_paths.SHORTCUTS, fast_paths.SIDE_BY_SIDE}, {fast_paths.FUSED_STEPS}, None):
         quick = simulated(scenario, only=only)
         assert_same_clock(quick, plain)
-        assert_same_models(quick, plain, is_exact=only is not None and ways.FUSED_STEPS not in only)
+        assert_same_models(quick, plain, is_exact=only is not None and fast_paths.FUSED_STEPS not in only)
     for only in (set(), None):
         clock = simulated(scenario, only=only, run=engines.run_clock)
         assert clock["ways"][0] == "no values"
@@ -176,8 +178,8 @@ def test_the_group_clock_has_the_times_of_plain_events_unless_it_says_that_it_es
 
 @pytest.mark.parametrize(("way", "strategy"), USED.items(), ids=[way.name for way in USED])
 def test_the_grid_has_each_way_and_the_summary_names_it(way, strategy):
-    run = engines.run_clock if way is ways.SKIPPING else engines.run_sim
-    assert way.name in simulated(cell(strategy, "calm"), only={way, ways.SHORTCUTS}, run=run)["ways"]
+    run = engines.run_clock if way is fast_paths.SKIPPING else engines.run_sim
+    assert way.name in simulated(cell(strategy, "calm"), only={way, fast_paths.SHORTCUTS}, run=run)["ways"]
 
 
 @grid()

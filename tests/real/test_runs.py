@@ -18,7 +18,7 @@ import pytest
 from addresses import needs_ipv6
 
 from psgdsim.base.errors import Deadlock, Interrupted, RankFailed, ScenarioError, StrategyError
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.core import wire
 from psgdsim.real.coordinator import stall
 from psgdsim.real.coordinator.run import run_real
@@ -197,7 +197,7 @@ def test_workers_end_when_the_coordinator_is_killed(way, num_processes):
     code = (
         "import runpy, sys; from psgdsim.real.coordinator.run import run_real\n"
         f"build = runpy.run_path({SCRIPT!r})['build']\n"
-        "from psgdsim.base.log import messages_to\n"
+        "from psgdsim.base.output.log import messages_to\n"
         "with messages_to(lambda line: print(line, flush=True), level=0):\n"
         f"    run_real(build('hangs 2 unicast'), 'hangs 2 unicast', commands={COMMANDS[way]!r})"
     )

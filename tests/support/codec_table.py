@@ -15,7 +15,7 @@ import jax
 import numpy as np
 
 from psgdsim import codecs
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.cli.verify.checks import VerifyResult, at_most, compare
 from psgdsim.cli.verify.codecs import decode_many
 from psgdsim.codecs import Codec, cast, error_feedback, identity, top_k

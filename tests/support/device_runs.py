@@ -11,8 +11,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from psgdsim.base import trees
-from psgdsim.base.per_rank import Each, PerRank
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.per_rank import Each, PerRank
 from psgdsim.core.node import Kernel
 from psgdsim.core.trace import Outcome, RankLog
 from psgdsim.scenario import from_dict

@@ -14,8 +14,8 @@ from typing import Any
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.arrays.exactness import OnEstimate
-from psgdsim.sim.arrays.run import GroupClockRun
+from psgdsim.sim.group_clock.exactness import OnEstimate
+from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values.shapes import ShapeBackend
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from psgdsim.base.xla import host_arrays
-from psgdsim.base.xla.blocks import BUFFER_POOL
+from psgdsim.base.xla.buffer_pool import BUFFER_POOL
 from psgdsim.real import last_steps
 from psgdsim.real.control import parcels
 from psgdsim.real.worker import checkpoints

@@ -8,7 +8,7 @@ from typing import Any
 from psgdsim import RunResult, scenario
 from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import RunStart
-from psgdsim.runs.head_start import ReusedRun, TaskCache
+from psgdsim.runs.reused_run import ReusedRun, TaskCache
 
 OWN_KEYS = ("wall_s", "compile_s", "values_from", "ways")
 

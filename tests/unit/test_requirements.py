@@ -9,7 +9,7 @@ from pathlib import Path
 from gate.plugin import lines_of
 from packaging.requirements import Requirement
 
-from psgdsim.base.extras import CORE_REQUIREMENTS
+from psgdsim.base.libraries.extras import CORE_REQUIREMENTS
 
 ROOT = Path(__file__).parents[2]
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))

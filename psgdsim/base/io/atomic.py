@@ -46,5 +46,5 @@ def temp_path_for(path: Path) -> Path:
 
 
 def leftover_temp_files(folder: Path) -> dict[Path, str]:
-    """Return the temporary files of unfinished `write_atomically` calls in a folder, each with the name of its target."""
+    """Return the temporary files of unfinished `write_atomically` calls in a folder, with their targets' names."""
     return {path: match[1] for path in folder.glob(".*") if (match := _TEMP_NAME.fullmatch(path.name))}

@@ -17,11 +17,11 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.io.files import read_bounded
-from psgdsim.base.io.stored import (
+from psgdsim.base.io.stored_arrays import (
     DTYPE_CODES,
     DTYPES,
     FileLocation,

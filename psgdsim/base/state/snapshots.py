@@ -16,11 +16,11 @@ from typing import Any, Final
 
 import msgspec
 
-from psgdsim.base.generators import generator_state, is_global_generator
+from psgdsim.base.arrays.tensors import is_instance_lazy, is_tensor, tensor_copy, to_numpy
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.randomness.generators import generator_state, is_global_generator
 from psgdsim.base.state.containers import COLLECTIONS, CONTAINERS
 from psgdsim.base.state.serialiser import KNOWN_CLASSES, StateReader, StateWriter, UnsavableValueError
-from psgdsim.base.tensors import is_instance_lazy, is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array
 
 _ATOMS: Final = (type(None), bool, float, str, bytes)

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.base.lazy import psutil
-from psgdsim.base.log import warn
+from psgdsim.base.output.log import warn
 from psgdsim.base.system import affinity, limits, pools
 
 MIN_CORES: Final = 8

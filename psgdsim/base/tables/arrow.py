@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.extras import install_command
+from psgdsim.base.libraries.extras import install_command
 from psgdsim.base.tables import cells
 from psgdsim.base.tables.cells import Cells, TableChunk, TableReadOptions, columns_from_values, has_long_ids
 from psgdsim.base.tables.lines import first_bytes

@@ -107,8 +107,8 @@ def column_titles(head: list[TextRow], header: TextRow | None, start: int, optio
         (title for title, num in collections.Counter(header.cells).items() if title and num > 1), None
     ):
         raise ValueError(
-            f"{header.line}: expected a title of its own for each column; two are called {format_value(duplicate)}: if this "
-            "row is data, set header: false"
+            f"{header.line}: expected a title of its own for each column; two are called {format_value(duplicate)}: if "
+            "this row is data, set header: false"
         )
     if start == len(head):
         raise ValueError(f"{header.line}: expected rows below the header; there are none")
@@ -132,8 +132,8 @@ def _check_commas(head: list[TextRow]) -> None:
         top, *rows = (",".join(row.cells) for row in head)
         if all(re.fullmatch(r"-?\d+(\.\d{3})*(,\d+)?", row) for row in rows):
             raise ValueError(
-                f"{head[1].line}: expected rows that can be read in one way; got {format_value(rows[0])} below {format_value(top)}: "
-                "begin the file with a line `sep=;` if that is one number, or `sep=,` if two"
+                f"{head[1].line}: expected rows that can be read in one way; got {format_value(rows[0])} below "
+                f"{format_value(top)}: begin the file with a line `sep=;` if that is one number, or `sep=,` if two"
             )
 
 

@@ -132,7 +132,8 @@ def _iter_json_array(lines: TextFileLines) -> Iterator[tuple[_Record, int]]:
                 break
     line = num_lines + text.count("\n", 0, offset)
     raise ValueError(
-        f"{line}: expected an object of JSON, and then a comma or the end; got {format_value(text[offset : offset + 99])}"
+        f"{line}: expected an object of JSON, and then a comma or the end; got "
+        f"{format_value(text[offset : offset + 99])}"
     )
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from psgdsim.base.extras import install_command
+from psgdsim.base.libraries.extras import install_command
 from psgdsim.base.tables.cells import TableChunk, TableReadOptions
 from psgdsim.base.tables.delimited import column_titles, rows_to_chunks
 from psgdsim.base.tables.dialect import NUM_HEAD_ROWS, TextRow, trim_cells

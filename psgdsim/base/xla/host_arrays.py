@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
-from psgdsim.base.xla.blocks import BUFFER_POOL, MIN_NBYTES
+from psgdsim.base.xla.buffer_pool import BUFFER_POOL, MIN_NBYTES
 
 ALIGNMENT: Final = 64
 
@@ -56,7 +56,7 @@ def join(parts: Sequence[Any]) -> Any:
 
 
 def _contiguous_view(arrays: Sequence[Any]) -> Any:
-    """Return one view of arrays that are adjacent in one buffer of bytes, as from `allocate_adjacent`; otherwise None."""
+    """Return one view of arrays that are adjacent in one buffer, as from `allocate_adjacent`; otherwise None."""
     memory = arrays[0].base
     if type(memory) is not np.ndarray or memory.dtype != np.uint8 or memory.strides != (1,):
         return None
@@ -104,7 +104,7 @@ def try_add_in_place(total: Any, addend: Any, exact: Callable[[Any, Any], Any]) 
 
 
 def try_scale(arrays: Sequence[Any], factor: float) -> Any:
-    """Return arrays times a number, adjacent so that they also form one vector; or `NotImplemented`, as in `try_add`."""
+    """Return arrays times a number, adjacent so that they form one vector; or `NotImplemented`, as in `try_add`."""
     arrays, number = [np.asarray(array) for array in arrays], np.float32(factor)
     # Beyond these bounds, a subnormal operand could have a product above `_TINY_BITS`.
     if not (2.0**-100 <= abs(number) <= 2.0**20 and all(array.dtype == np.float32 for array in arrays)):

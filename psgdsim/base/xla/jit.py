@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.user_cache import user_cache_folder
+from psgdsim.base.system.user_cache import user_cache_folder
 from psgdsim.base.xla.compile_cache import folder_name, schedule_cleanup
 
 _CACHE_ATTRIBUTE: Final = "_jitted"
@@ -90,7 +90,7 @@ class HeldArrays:
 
 
 def cached_jit(owner: Any, function: Callable[..., Any], *keys: Hashable) -> Callable[..., Any]:
-    """Return `lazy_jit(function)`, cached on `owner` by function name and `keys` if `enable_jit_cache` was called on it.
+    """Return `lazy_jit(function)`, cached on `owner` by function name and `keys` after `enable_jit_cache(owner)`.
 
     A model, optimizer or codec is then compiled once per process, however many runs use it. If the owner has `held`
     arrays (see `HeldArrays`), they become arguments of the compiled function.

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from psgdsim.base.display import TextTable
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.output.display import TextTable
 from psgdsim.cli import output
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, np
 from psgdsim.codecs.base import Codec, codecs

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from psgdsim.base.display import TextTable
 from psgdsim.base.errors import PsgdsimError, ScenarioError, name_hint
-from psgdsim.base.text_tables import StyledText
+from psgdsim.base.output.display import TextTable
+from psgdsim.base.output.text_tables import StyledText
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson, OverridesOption
 

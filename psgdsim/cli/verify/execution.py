@@ -7,15 +7,15 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.cli.verify.checks import VerifyResult
 from psgdsim.core.columns import RESERVED_COLUMNS
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.arrivals_first import run as arrivals_first
 from psgdsim.sim.simulation import Simulation
 from psgdsim.testing.training import run_scenario
@@ -112,7 +112,7 @@ def run_vectorized(experiment: Experiment) -> Outcome | None:
         PsgdsimError: the run fails.
     """
     batched = _without_events(experiment)
-    if not ways.VECTORIZED.applies(batched):
+    if not fast_paths.VECTORIZED.applies(batched):
         return None
     try:
         outcome = Simulation(batched, is_vectorized=True).run()
@@ -136,7 +136,7 @@ def run_arrivals_first(experiment: Experiment) -> Outcome | None:
         PsgdsimError: the engine applies, but cannot complete the run.
     """
     batched = _without_events(experiment)
-    if not ways.ARRIVALS_FIRST.applies(batched):
+    if not fast_paths.ARRIVALS_FIRST.applies(batched):
         return None
     try:
         return arrivals_first.run(batched)

@@ -17,7 +17,7 @@ from psgdsim.models.base import Model
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim.run import run_timed
-from psgdsim.strategies.coded.codes.parts import CodeName
+from psgdsim.strategies.coded.codes.registry import CodeName
 from psgdsim.strategies.delay_compensation import constant
 from psgdsim.testing.schedules import Spec, tiny_scenario
 from psgdsim.testing.training import APART, run_ranks, run_scenario

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError, ProgramError
 from psgdsim.base.lazy import flatten_util, jax, jnp, np
 from psgdsim.base.types import Array, Payload, PyTree

@@ -8,7 +8,7 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Payload
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.collectives.base import ADD, CUT, JOIN, CollectiveGroup, Ranks
-from psgdsim.core.collectives.entry import pytree_collective
+from psgdsim.core.collectives.decorators import pytree_collective
 from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Kernel, Node
 

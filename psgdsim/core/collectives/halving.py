@@ -14,7 +14,7 @@ from typing import Any
 
 from psgdsim.base.types import Array, Payload
 from psgdsim.core.collectives.base import ADD, JOIN, SPLIT, CollectiveGroup, Ranks, chunk_offsets
-from psgdsim.core.collectives.entry import pytree_collective, unsplit_pytree_collective, vector_collective
+from psgdsim.core.collectives.decorators import pytree_collective, unsplit_pytree_collective, vector_collective
 from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
 

@@ -7,7 +7,7 @@ from typing import Any
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.types import Array
 from psgdsim.core.collectives.base import JOIN, CollectiveGroup, Ranks
-from psgdsim.core.collectives.entry import pytree_collective
+from psgdsim.core.collectives.decorators import pytree_collective
 from psgdsim.core.collectives.ring import ring_all_gather, ring_all_reduce, ring_reduce_scatter
 from psgdsim.core.collectives.tree import broadcast, reduce
 from psgdsim.core.fast_paths import CollectivePattern

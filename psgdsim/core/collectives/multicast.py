@@ -6,7 +6,7 @@ from typing import Any
 
 from psgdsim.base.types import Payload
 from psgdsim.core.collectives.base import CollectiveGroup
-from psgdsim.core.collectives.entry import payload_collective
+from psgdsim.core.collectives.decorators import payload_collective
 from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
 

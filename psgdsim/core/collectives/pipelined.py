@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from psgdsim.base.types import Array
 from psgdsim.core.collectives.base import ADD, CUT, JOIN, CollectiveGroup, Ranks
-from psgdsim.core.collectives.entry import pytree_collective
+from psgdsim.core.collectives.decorators import pytree_collective
 from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
 

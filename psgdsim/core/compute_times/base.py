@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, Protocol
 from pydantic import Field
 
 from psgdsim.base.lazy import np
-from psgdsim.base.registry import PartRegistry
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.units import TIME
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.compute_times.other_names import COMPUTE_ALIASES

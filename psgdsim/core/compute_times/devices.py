@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal, NamedTuple
 
 from pydantic import Field
 
-from psgdsim.base.settings import Section
+from psgdsim.base.parts.settings import Section
 from psgdsim.base.units import Duration, FlopRate, Size, Throughput
 
 DeviceName = Literal[

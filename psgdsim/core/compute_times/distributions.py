@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.lazy import np
-from psgdsim.base.names import RejectedAlias, also_called
-from psgdsim.base.settings import Positive
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
+from psgdsim.base.parts.settings import Positive
 from psgdsim.base.units import Duration
 from psgdsim.core.compute_times.base import ComputeTime, proportional, register_compute_time
 from psgdsim.core.compute_times.devices import Accelerator

@@ -7,8 +7,8 @@ from typing import Annotated
 
 from pydantic import Field
 
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Share
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Share
 from psgdsim.base.units import Duration, FlopRate, Size, Throughput
 from psgdsim.core.compute_times.base import MAX_ROWS, ComputeTime, register_compute_time, resolved_before_run
 from psgdsim.core.compute_times.devices import DATA_SHEETS, FLOPS_PER_BYTE, LAUNCH_TIME, Accelerator, DeviceName

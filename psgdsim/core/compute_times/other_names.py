@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from psgdsim.base.names import AliasError, AliasInput, FamilyAliases, PartPreset, RejectedAlias
+from psgdsim.base.parts.aliases import AliasError, AliasInput, FamilyAliases, PartPreset, RejectedAlias
 
 _LOGNORMAL: Final = "{kind: lognormal, median: 10 ms, sigma: 0.2}"
 

@@ -8,7 +8,7 @@ from typing import Annotated
 from pydantic import Field
 
 from psgdsim.base.lazy import np
-from psgdsim.base.settings import Probability, Rank, Share
+from psgdsim.base.parts.settings import Probability, Rank, Share
 from psgdsim.base.units import Duration
 from psgdsim.core.compute_times.base import ComputeTime, DurationSampler, register_compute_time
 

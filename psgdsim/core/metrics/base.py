@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.lazy import np
-from psgdsim.base.registry import PartRegistry
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.types import Params
 from psgdsim.core.metrics.positive import PositiveClass
 from psgdsim.data.base import Dataset

@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import Literal
 
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Count
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Count
 from psgdsim.compat.keys import LegacyFlag
 from psgdsim.core.metrics.base import Metric, ModelView, register_metric
 from psgdsim.core.metrics.positive import ClassName, positive_class

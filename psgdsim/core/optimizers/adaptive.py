@@ -8,11 +8,11 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp, optax
-from psgdsim.base.names import RejectedAlias, also_called
-from psgdsim.base.settings import Decay, NonNegative, Positive, Share
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
+from psgdsim.base.parts.settings import Decay, NonNegative, Positive, Share
 from psgdsim.base.types import Params
 from psgdsim.core.optimizers.arrays import Arrays
 from psgdsim.core.optimizers.base import (

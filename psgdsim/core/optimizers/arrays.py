@@ -8,11 +8,11 @@ from typing import Annotated, Any, Final, Literal
 
 from pydantic import BeforeValidator, Field, Strict
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import optax
-from psgdsim.base.settings import NonNegative, Settings
+from psgdsim.base.parts.settings import NonNegative, Settings
 from psgdsim.base.types import Array, Params, PyTree, SgdSettings
 from psgdsim.models.tuning import Patterns, is_match, match_patterns
 

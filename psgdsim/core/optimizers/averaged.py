@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp, optax
-from psgdsim.base.settings import Decay, NonNegative, Positive
+from psgdsim.base.parts.settings import Decay, NonNegative, Positive
 from psgdsim.base.types import Params
 from psgdsim.core.optimizers.arrays import Arrays
 from psgdsim.core.optimizers.base import (

@@ -13,9 +13,9 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from psgdsim.base.layout import Layout
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.lazy import jax, optax
-from psgdsim.base.registry import PartRegistry
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.types import Params, PyTree, SgdSettings
 from psgdsim.core.optimizers.arrays import Arrays, Group, PerArray
 from psgdsim.core.optimizers.other_names import OPTIMIZER_ALIASES, SCHEDULE_ALIASES

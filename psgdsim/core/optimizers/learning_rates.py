@@ -8,8 +8,8 @@ from typing import Annotated
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Count, Positive
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Count, Positive
 from psgdsim.core.optimizers.base import (
     LearningRateSchedule,
     register_schedule,

@@ -9,11 +9,11 @@ from typing import Annotated, Any, Final
 
 from pydantic import Field
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.layout import Layout, from_matrix, to_matrix
 from psgdsim.base.errors import ScenarioError, name_hint
-from psgdsim.base.layout import Layout, from_matrix, to_matrix
 from psgdsim.base.lazy import jax, jnp, optax
-from psgdsim.base.settings import Decay, NonNegative, Positive
+from psgdsim.base.parts.settings import Decay, NonNegative, Positive
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.products import matmul
 from psgdsim.core.optimizers.arrays import Arrays

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from psgdsim.base.names import (
+from psgdsim.base.parts.aliases import (
     WHOLE_MAPPING,
     AliasError,
     AliasInput,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from psgdsim.base.lazy import optax
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Decay, NonNegative, Positive
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Decay, NonNegative, Positive
 from psgdsim.base.types import SgdSettings
 from psgdsim.core.optimizers.arrays import Arrays
 from psgdsim.core.optimizers.base import (

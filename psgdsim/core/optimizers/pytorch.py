@@ -7,9 +7,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax, jnp, np, optax
-from psgdsim.base.log import warn
+from psgdsim.base.output.log import warn
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.optimizers.adaptive import adadelta, adagrad, adam, adamw, rmsprop
 from psgdsim.core.optimizers.arrays import Arrays, PerArray

@@ -11,9 +11,9 @@ import struct
 from collections.abc import Callable
 from typing import Any, Final
 
-from psgdsim.base.copies import sent_tensor_class
 from psgdsim.base.errors import ProtocolError
 from psgdsim.base.lazy import np
+from psgdsim.base.state.copies import sent_tensor_class
 from psgdsim.core.wire.layout import (
     ALIGNMENT,
     DTYPES,

@@ -7,9 +7,9 @@ import struct
 from collections.abc import Iterator
 from typing import Any
 
-from psgdsim.base.copies import sent_tensor_class
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import np
+from psgdsim.base.state.copies import sent_tensor_class
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.core.wire.layout import (
     FLOAT,

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Any, Final, Literal
 
+from psgdsim.base.arrays.per_rank import EngineNotApplicable, PerRank, per_rank, pick
 from psgdsim.base.errors import name_hint
-from psgdsim.base.matrix_parts import MatrixPart, matrix_spec
-from psgdsim.base.names import FamilyAliases
-from psgdsim.base.per_rank import EngineNotApplicable, PerRank, per_rank, pick
-from psgdsim.base.registry import PartRegistry, RegisteredPart
-from psgdsim.base.settings import Count
+from psgdsim.base.parts.aliases import FamilyAliases
+from psgdsim.base.parts.matrix_parts import MatrixPart, matrix_spec
+from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
+from psgdsim.base.parts.settings import Count
 
 AssignmentName = Literal["subsets", "duplicate", "cyclic"]
 

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from psgdsim.base import rng
+from psgdsim.base.arrays.per_rank import PerRank
 from psgdsim.base.lazy import np
-from psgdsim.base.per_rank import PerRank
 
 IDS_PER_DRAW = 256
 """A draw is one pass, or as many passes as fit in this many ids: seeding a stream costs more than shuffling them."""

@@ -9,8 +9,8 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
-from psgdsim.base.names import RejectedAlias, also_called
-from psgdsim.base.settings import Count
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
+from psgdsim.base.parts.settings import Count
 from psgdsim.data.base import Partition, register_partition
 from psgdsim.data.blocks.order import split_rows
 

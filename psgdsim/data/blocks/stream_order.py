@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from psgdsim.base.arrays.per_rank import PerRank
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
-from psgdsim.base.per_rank import PerRank
 from psgdsim.data.base import Dataset
 from psgdsim.data.blocks.order import SampleOrder
 

@@ -9,7 +9,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
-from psgdsim.base.settings import DataPath
+from psgdsim.base.parts.settings import DataPath
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.language.chat_reading import Request, TokenizedChats, read_chats
 from psgdsim.data.language.chat_rows import Columns

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.log import log_progress
+from psgdsim.base.output.log import log_progress
 from psgdsim.base.tables.lines import chunk_rows
 from psgdsim.data.language.chat_review import ChatDiagnostics
 from psgdsim.data.language.chat_rows import Columns, choose_columns, read_conversations

@@ -15,8 +15,8 @@ from psgdsim.base import rng
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.io.files import encoding_of
 from psgdsim.base.lazy import np
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import ColumnName, DataPath
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import ColumnName, DataPath
 from psgdsim.base.tables.cells import TableReadOptions, as_texts, columns_from_values
 from psgdsim.base.tables.formats import binary_format_name
 from psgdsim.base.tables.lines import TextFileLines, decompressed_head
@@ -27,7 +27,7 @@ from psgdsim.data.language.messages import content_to_text, parse_messages
 from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.memory import within_memory
 from psgdsim.data.reading.files import is_documentation, list_data_files
-from psgdsim.data.reading.published import COMPRESSION_SUFFIX, FileSplits, files_by_split, warn_of_test_file
+from psgdsim.data.reading.published_splits import COMPRESSION_SUFFIX, FileSplits, files_by_split, warn_of_test_file
 from psgdsim.data.reading.table_files import TableFile, find_tables
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import some_rows

@@ -10,8 +10,8 @@ import zlib
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.extras import install_command
 from psgdsim.base.io.files import decode
+from psgdsim.base.libraries.extras import install_command
 from psgdsim.data.source import DataProvenance
 
 TOKENIZER_FILE: Final = "tokenizer.json"

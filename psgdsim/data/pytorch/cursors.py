@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import rng
-from psgdsim.base.global_rng import RNG_LOCK, get_states, seeded, set_states
+from psgdsim.base.randomness.global_rng import RNG_LOCK, get_states, seeded, set_states
 from psgdsim.data.pytorch.batches import guess_nbytes
 from psgdsim.data.pytorch.feeds import BatchFeed
 from psgdsim.data.pytorch.samples import SampleFormatError, as_dataset_error

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from psgdsim.base.errors import DatasetError, format_value
-from psgdsim.base.global_rng import seeded
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.randomness.global_rng import seeded
 from psgdsim.base.types import Array, Key, TorchSampleReader
 from psgdsim.data.base import Dataset
 from psgdsim.data.preprocessing import scale_pixels

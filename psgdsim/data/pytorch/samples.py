@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base import rng
 from psgdsim.base.errors import DatasetError, error_location, format_value
-from psgdsim.base.global_rng import seed_all, seeded
 from psgdsim.base.lazy import np
+from psgdsim.base.randomness.global_rng import seed_all, seeded
 from psgdsim.data.base import DataDemand
 from psgdsim.data.pytorch.nested_lists import Collation, holds_datasets, is_dataset, may_hold_datasets
 from psgdsim.data.source import DataProvenance

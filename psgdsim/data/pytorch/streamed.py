@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from psgdsim.base.content import content_digest
+from psgdsim.base.arrays.tensors import is_tensor
 from psgdsim.base.errors import DatasetError, format_value
-from psgdsim.base.global_rng import seeded
 from psgdsim.base.lazy import np
-from psgdsim.base.signatures import num_required_args
+from psgdsim.base.randomness.global_rng import seeded
 from psgdsim.base.system.processes import allow_loader_processes
-from psgdsim.base.tensors import is_tensor
 from psgdsim.base.types import TorchSampleReader
+from psgdsim.base.user_code.content_hash import content_digest
+from psgdsim.base.user_code.signatures import num_required_args
 from psgdsim.data.base import DataDemand
 from psgdsim.data.blocks.stream_order import FIRST_TRAIN_ID, StreamDataset, StreamLength, StreamOrder
 from psgdsim.data.pytorch.cursors import SeekableStream, StreamEntryCache

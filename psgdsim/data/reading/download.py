@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import DatasetError
-from psgdsim.base.extras import install_command
+from psgdsim.base.libraries.extras import install_command
 from psgdsim.data.reading.files import DATA_DIR_VARIABLE, DataFile, cache_folder, load_file
 
 MIRROR_VARIABLE: Final = "PSGDSIM_DATA_MIRROR"

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from psgdsim.base.errors import DatasetError
-from psgdsim.base.user_cache import user_cache_folder
-from psgdsim.data.reading.published import COMPRESSION_SUFFIX
+from psgdsim.base.system.user_cache import user_cache_folder
+from psgdsim.data.reading.published_splits import COMPRESSION_SUFFIX
 from psgdsim.data.source import DataProvenance
 
 DATA_DIR_VARIABLE = "PSGDSIM_DATA_DIR"

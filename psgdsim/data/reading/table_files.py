@@ -12,7 +12,7 @@ from psgdsim.base.errors import format_list
 from psgdsim.base.tables import arrays, leaf, workbooks
 from psgdsim.base.tables.formats import detect_format
 from psgdsim.data.reading.files import is_documentation, list_data_files
-from psgdsim.data.reading.published import (
+from psgdsim.data.reading.published_splits import (
     COMPRESSION_SUFFIX,
     FileSplits,
     files_by_split,

@@ -218,8 +218,8 @@ class _TableReader:
         for file, piece in pieces:
             if unshared := columns.keys() ^ set(filter(self._is_wanted, piece.columns)):
                 raise ValueError(
-                    f"{file}: expected the same columns in all files; only one of it and {first} has {format_value(min(unshared))}"
-                    "; to read fewer files, name them as path and test_path"
+                    f"{file}: expected the same columns in all files; only one of it and {first} has "
+                    f"{format_value(min(unshared))}; to read fewer files, name them as path and test_path"
                 )
             yield str(file), piece
 

@@ -11,10 +11,10 @@ from typing import Annotated, Final, Literal
 from pydantic import Field
 
 from psgdsim.base.errors import format_list, format_value
+from psgdsim.base.io.model_metadata import ColumnScale
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import ColumnScale
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import ColumnName, DataPath
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import ColumnName, DataPath
 from psgdsim.base.tables.cells import as_numbers, as_texts, has_long_ids, is_number
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.language.tokens import Vocabulary
@@ -193,8 +193,8 @@ def _record_columns(encoded: EncodedTable, features: Sequence[ColumnEncoder], nu
     if (num := source.dropped.get(no_target_reason(target), 0)) > num_rows / 10:
         source.warn(
             "dropped-samples",
-            f"{num:,} of {num + num_rows:,} rows are dropped: {no_target_reason(target)}; if -, ? or NA is a class, name the "
-            "column in as_text",
+            f"{num:,} of {num + num_rows:,} rows are dropped: {no_target_reason(target)}; if -, ? or NA is a class, "
+            "name the column in as_text",
         )
     for column in dict.fromkeys([*features, target]):
         if column.date_order:
@@ -216,7 +216,8 @@ def _warn_of_ids(encoded: EncodedTable, column: ColumnEncoder, num_rows: int) ->
     if 2 * num > num_rows:
         source.warn(
             "suspect-column",
-            f"the column {format_value(column.name)} has a new word in nearly every row ({num:,} in {num_rows:,}): {advice}",
+            f"the column {format_value(column.name)} has a new word in nearly every row ({num:,} in {num_rows:,}): "
+            f"{advice}",
         )
     elif _ID_COLUMN_NAMES.fullmatch(column.name) and (np.diff(encoded.values(column)[:_MIN_ROWS]) == 1).all():
         source.warn("suspect-column", f"the column {format_value(column.name)} numbers the rows: {advice}")
@@ -275,7 +276,7 @@ def _single_row_samples(num_rows: int, *, in_order: bool) -> tuple[np.ndarray, C
 
 
 def _window_samples(groups: np.ndarray, window: int) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
-    """Return the same pair as `_single_row_samples` for time series, oldest first, so that series end in the test set."""
+    """Return the pair of `_single_row_samples` for time series, oldest first, so that series end in the test set."""
     by_group = np.argsort(groups, kind="stable")
     places = np.argsort(by_group)
     ages = places - np.searchsorted(groups[by_group], groups)
@@ -317,7 +318,8 @@ def _regression_targets(
     if abs(mean[0]) > 1e5 * std[0]:
         encoded.source.warn(
             "suspect-column",
-            f"{format_value(encoded.target.name)} varies too little for its size to be kept as float32: set scale_target: true",
+            f"{format_value(encoded.target.name)} varies too little for its size to be kept as float32: set "
+            "scale_target: true",
         )
     return values.astype(np.float32), None
 

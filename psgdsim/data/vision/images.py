@@ -13,8 +13,8 @@ from pydantic import Field
 
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import DataPath
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import DataPath
 from psgdsim.base.tables.arrays import MAGIC_BYTES, map_arrays
 from psgdsim.base.tables.arrow import map_table
 from psgdsim.base.tables.formats import binary_format_name
@@ -25,7 +25,13 @@ from psgdsim.data.memory import within_memory
 from psgdsim.data.preprocessing import CropPadding, PixelScale, preprocess_images, scale_pixels
 from psgdsim.data.reading.files import is_documentation, list_data_files, read_bounded
 from psgdsim.data.reading.idx import parse_idx
-from psgdsim.data.reading.published import FileSplits, files_by_split, group_by_split, parse_split_name, splits_in_name
+from psgdsim.data.reading.published_splits import (
+    FileSplits,
+    files_by_split,
+    group_by_split,
+    parse_split_name,
+    splits_in_name,
+)
 from psgdsim.data.reading.table_files import leaf_files
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation

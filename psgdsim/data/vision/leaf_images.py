@@ -67,8 +67,8 @@ def _parse_file(file: Path) -> tuple[np.ndarray, dict[str, Any]]:
             continue
         if not isinstance(inputs[0], np.ndarray) or (images and images[0].shape[1:] != inputs[0].shape):
             raise ValueError(
-                f" user {format_value(user)}: expected each x to be the numbers of a square image, all of one size; got "
-                f"{format_value(str(inputs[0]))}: other data is for kind: table"
+                f" user {format_value(user)}: expected each x to be the numbers of a square image, all of one size; "
+                f"got {format_value(str(inputs[0]))}: other data is for kind: table"
             )
         if not {*map(type, targets)} <= {int, float, str}:
             raise ValueError(

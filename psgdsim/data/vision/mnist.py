@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from psgdsim.base.lazy import np
-from psgdsim.base.names import also_called
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.preprocessing import CropPadding, PixelScale, preprocess_images, scale_pixels
 from psgdsim.data.reading.download import load_or_download

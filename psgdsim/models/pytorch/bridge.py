@@ -8,8 +8,8 @@ import weakref
 from collections.abc import Iterator
 from typing import Any, Final
 
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.lazy import jax, jnp, np
-from psgdsim.base.tensors import to_numpy
 from psgdsim.base.types import Array, Key, Params
 from psgdsim.base.xla import plugins
 from psgdsim.models.base import split_state, torch_seed

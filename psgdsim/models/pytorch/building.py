@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from psgdsim.base import rng
-from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
-from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.libraries.extras import install_command
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.system.platforms import IS_LINUX
 from psgdsim.base.system.processes import allow_loader_processes
 from psgdsim.base.types import Params
@@ -24,17 +24,17 @@ from psgdsim.base.xla import plugins
 from psgdsim.models.base import Facts, Model, ModelContext, PreparedModelInfo, Setup, StateMode
 from psgdsim.models.host import HostExecutor, is_only_checking
 from psgdsim.models.modules import Predict, loss_and_accuracy
-from psgdsim.models.pytorch import calls, devices, losses, stand_in
+from psgdsim.models.pytorch import calls, cpu_redirect, devices, losses
 from psgdsim.models.pytorch.bridge import JaxTorchBridge, abstract_array
 from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.direct import make_direct_calls
 from psgdsim.models.pytorch.layout import infer_layout
+from psgdsim.models.pytorch.multiplications import count_multiplications
 from psgdsim.models.pytorch.network import TorchNetwork
-from psgdsim.models.pytorch.own_loss import UserLossNetwork, make_user_loss
-from psgdsim.models.pytorch.own_optimizer import MakeOptimizer, create_optimizers, make_optimizer_round
 from psgdsim.models.pytorch.rounds import make_user_round
 from psgdsim.models.pytorch.tensors import torch
-from psgdsim.models.pytorch.work import count_multiplications
+from psgdsim.models.pytorch.user_loss import UserLossNetwork, make_user_loss
+from psgdsim.models.pytorch.user_optimizer import MakeOptimizer, create_optimizers, make_optimizer_round
 from psgdsim.models.tuning import format_names
 
 NUM_TIME_CONSTANTS: Final = 10
@@ -71,7 +71,7 @@ def prepare_model(
         raise ValueError(f"needs PyTorch: {install_command('torch')}")
     allow_loader_processes()
     build = functools.partial(_build_model, model, problem, create, fit, optimizer)
-    return stand_in.build_on_cpu_if_possible(build) if is_only_checking() else build()
+    return cpu_redirect.build_on_cpu_if_possible(build) if is_only_checking() else build()
 
 
 def _build_model(
@@ -265,7 +265,7 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
             network.merge_adapters()
             return network.module.eval()
 
-    device_context = stand_in.redirect_to_cpu if is_only_checking() else contextlib.nullcontext
+    device_context = cpu_redirect.redirect_to_cpu if is_only_checking() else contextlib.nullcontext
 
     def work() -> dict[str, int]:
         with device_context(), torch_scope(0, network.device), network.use_tensors({}):

@@ -86,7 +86,7 @@ def move_to_device(batch: Any, device: Any) -> Any:
 @contextlib.contextmanager
 def torch_scope(seed: int, device: Any = None) -> Iterator[None]:
     """Give a block exclusive use of PyTorch, with the same random numbers and settings in every thread and process."""
-    from psgdsim.base.global_rng import seeded
+    from psgdsim.base.randomness.global_rng import seeded
 
     kind = "cpu" if device is None else device.type
     with seeded(seed), contextlib.ExitStack() as stack:
@@ -102,7 +102,7 @@ def torch_scope(seed: int, device: Any = None) -> Iterator[None]:
 
 def reseed(seed: int, device: Any) -> None:
     """Within `torch_scope`, draw from here on as a new block with this seed would."""
-    from psgdsim.base.global_rng import seed_all
+    from psgdsim.base.randomness.global_rng import seed_all
 
     seed_all(seed)
     torch.clear_autocast_cache()

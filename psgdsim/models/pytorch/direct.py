@@ -10,8 +10,8 @@ import contextlib
 from collections.abc import Sequence
 from typing import Any, Final
 
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.lazy import np
-from psgdsim.base.tensors import to_numpy
 from psgdsim.base.types import Params, SgdSettings
 from psgdsim.base.xla import host_arrays
 from psgdsim.models.base import DirectCalls, split_state

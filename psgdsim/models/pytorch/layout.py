@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from psgdsim.base.layout import LAST_AXIS, Layout
+from psgdsim.base.arrays.layout import LAST_AXIS, Layout
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
 

@@ -6,9 +6,9 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.lazy import np
-from psgdsim.base.tensors import to_numpy
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
 if TYPE_CHECKING:

@@ -10,20 +10,20 @@ from functools import partial
 from types import FunctionType
 from typing import Any, cast
 
-from psgdsim.base.functions import closure_values
-from psgdsim.base.signatures import accepts_num_args, num_required_args
+from psgdsim.base.user_code.functions import closure_values
+from psgdsim.base.user_code.signatures import accepts_num_args, num_required_args
 from psgdsim.models import layers
 from psgdsim.models.base import Model, ModelContext, StateMode
 from psgdsim.models.modules import Predict
 from psgdsim.models.pytorch import losses
 from psgdsim.models.pytorch.building import prepare_model, unprepared
-from psgdsim.models.pytorch.counts import CountFn, make_term_counter
 from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.network import TorchNetwork
-from psgdsim.models.pytorch.own_loss import EvaluateFn, LossFn, UserLossNetwork
-from psgdsim.models.pytorch.own_optimizer import MakeOptimizer
-from psgdsim.models.pytorch.own_training import UserTrainingNetwork
 from psgdsim.models.pytorch.tensors import to_tensor, torch
+from psgdsim.models.pytorch.token_counts import CountFn, make_term_counter
+from psgdsim.models.pytorch.user_loss import EvaluateFn, LossFn, UserLossNetwork
+from psgdsim.models.pytorch.user_optimizer import MakeOptimizer
+from psgdsim.models.pytorch.user_training import UserTrainingNetwork
 from psgdsim.models.pytorch.worker import TrainFn
 from psgdsim.models.tuning import format_names
 
@@ -97,8 +97,9 @@ def from_torch(
         network.warnings += warnings
         if state == "auto" and not model.has_shared_state and (buffers := network.learnt_buffers()):
             raise ValueError(
-                f"training changes the buffers {format_names(buffers, 3)}, which this strategy or codec does not keep: give "
-                "from_torch state='shared' to send them anyway, or state='recomputed' if training does not read them"
+                f"training changes the buffers {format_names(buffers, 3)}, which this strategy or codec does not keep: "
+                "give from_torch state='shared' to send them anyway, or state='recomputed' if training does not read "
+                "them"
             )
         return network
 

@@ -9,14 +9,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
-from psgdsim.base.tensors import to_numpy
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.models import weights
 from psgdsim.models.base import STATE_KEY, ModelContext
 from psgdsim.models.pytorch import devices, masks
-from psgdsim.models.pytorch.changes import MutationWatcher, changed_in_training
+from psgdsim.models.pytorch.mutations import MutationWatcher, changed_in_training
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, cast_like, channels_first, to_tensor, torch
 from psgdsim.models.pytorch.worker import RoundFn
 from psgdsim.models.tuning import Lora, Tuning, dotted_name, format_names, match_patterns
@@ -202,8 +202,8 @@ class TorchNetwork:
             self.warnings.append(
                 Diagnostic(
                     "weights-mismatch",
-                    f"weights: {tuning.weights} has adapters without the frozen {format_names(sorted(bases), 3)}; unless the "
-                    "module loads these itself, give the folder of the run",
+                    f"weights: {tuning.weights} has adapters without the frozen {format_names(sorted(bases), 3)}; "
+                    "unless the module loads these itself, give the folder of the run",
                 )
             )
         self.assign(arrays)

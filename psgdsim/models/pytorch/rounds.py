@@ -10,8 +10,8 @@ from typing import Any, Final
 import msgspec
 
 from psgdsim.base import rng
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.lazy import np
-from psgdsim.base.tensors import to_numpy
 from psgdsim.base.types import Params
 from psgdsim.models.base import RoundContext, RoundReport, UserRound
 from psgdsim.models.host import HostCall, HostExecutor, read_only

@@ -8,8 +8,8 @@ from decimal import Decimal
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError, format_value
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.units import Dimension
-from psgdsim.base.wording import cli_or_python
 
 _COUNT: Final = re.compile(r"(\d{1,3}(?:,\d{3})+|[\d_]*\.?\d+(?:e\+?\d{1,2})?)\s*([kmbgt]?)", re.IGNORECASE)
 _POWERS: Final = {"": 0, "k": 3, "m": 6, "b": 9, "g": 9, "t": 12}

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import format_value, name_hint
+from psgdsim.base.output.wording import setting_advice
 from psgdsim.base.units import BANDWIDTH, THROUGHPUT, TIME
-from psgdsim.base.wording import setting_advice
 from psgdsim.core.compute_times.devices import DATA_SHEETS, DeviceName
 from psgdsim.core.network_model import TCP_PRESETS
 from psgdsim.planning.estimates.arguments import argument_error, option, read_positive_int, read_quantity
@@ -139,8 +139,8 @@ class GpuCluster:
         stated = BANDWIDTH.format(self.machine_bandwidth)
         advice = setting_advice(f"topology.{self._machine_key}", stated.replace(" ", ""))
         return (
-            f"Note: each machine's {stated} count as {self._nic_bandwidth} here. Of two measured clusters with such links, "
-            f"one got no more. If your collectives reach the whole rate, give {advice}."
+            f"Note: each machine's {stated} count as {self._nic_bandwidth} here. Of two measured clusters with such "
+            f"links, one got no more. If your collectives reach the whole rate, give {advice}."
         )
 
     def _describe_tcp(self) -> str:

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from psgdsim import scenario
 from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
-from psgdsim.base.log import log_progress
+from psgdsim.base.output.log import log_progress
 from psgdsim.planning.arguments import read_over
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import figure, files, notes
@@ -38,7 +38,7 @@ from psgdsim.scenario.load import Source
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of, section_of
-from psgdsim.sim.garbage import reduced_gc
+from psgdsim.sim.gc_tuning import reduced_gc
 
 Over = str | Sequence[str] | Mapping[str, str | Sequence[Any]]
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from psgdsim.base.arrays.layout import matrix_shape
 from psgdsim.base.errors import ScenarioError, format_value
-from psgdsim.base.layout import matrix_shape
 from psgdsim.base.lazy import jax
 from psgdsim.core.task import Task
 from psgdsim.models import hub

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system import shell
 from psgdsim.base.units import time_text
-from psgdsim.base.wording import cli_or_python
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import figure
 from psgdsim.planning.estimates.arguments import option

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from psgdsim.base.display import DisplayableResult, DisplayBlock, TextTable, as_text
 from psgdsim.base.errors import PsgdsimError, name_hint
-from psgdsim.base.terminal import FILE_LAYOUT, TextLayout
-from psgdsim.base.text_tables import StyledText
+from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable, as_text
+from psgdsim.base.output.terminal import FILE_LAYOUT, TextLayout
+from psgdsim.base.output.text_tables import StyledText
 from psgdsim.base.units import BANDWIDTH, time_text
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import figure

@@ -184,7 +184,7 @@ class StartTraining(ControlMessage):
 
 
 class TimeUp(ControlMessage):
-    """From a rank: its clock has reached `max_time`. From the coordinator: pass no further step, and send `StepPassed`."""
+    """From a rank: `max_time` is reached. From the coordinator: pass no further step, and send `StepPassed`."""
 
 
 class StepPassed(ControlMessage):

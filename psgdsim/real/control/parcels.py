@@ -18,7 +18,7 @@ from typing import Annotated, Any, Final, NamedTuple, Protocol
 import msgspec
 
 from psgdsim.base.errors import ProtocolError
-from psgdsim.base.io.stored import DTYPE_CODES, StoredArray, dtype_from_code
+from psgdsim.base.io.stored_arrays import DTYPE_CODES, StoredArray, dtype_from_code
 from psgdsim.base.xla import host_arrays
 from psgdsim.core.run_checkpoints import PackedTree, pack
 from psgdsim.real.control import messages

@@ -5,10 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Mapping, Sequence
 
-from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import StrategyError
 from psgdsim.base.io.row_file import RowFile
-from psgdsim.base.log import warn
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.log import warn
 from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.node import check_together
 from psgdsim.core.stop_rules import EvaluationTimer, ServerVerdict, TargetScore
@@ -16,9 +16,9 @@ from psgdsim.core.views.downtimes import DowntimeLog
 from psgdsim.real.clock import TrainingClock
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.deadline import DeadlineCoordinator
-from psgdsim.real.coordinator.hand_out import distribute_states, states_by_rank
 from psgdsim.real.coordinator.inputs import InputCheck
 from psgdsim.real.coordinator.members import Member, MemberLeft, MessageReceived
+from psgdsim.real.coordinator.restore import distribute_states, states_by_rank
 from psgdsim.real.coordinator.supervisor import RejoinDecision, Supervisor
 from psgdsim.real.coordinator.views import ViewManager
 from psgdsim.real.fingerprint import can_resync_replicas

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_series import BLOCK_ROWS
-from psgdsim.base.io.stored import StoredArray
-from psgdsim.base.log import logger
+from psgdsim.base.io.stored_arrays import StoredArray
+from psgdsim.base.output.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.metrics.base import BestEvaluation

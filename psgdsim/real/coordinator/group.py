@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.real.control import messages
 from psgdsim.real.control.peering import listen_within
 from psgdsim.real.coordinator.launching import LaunchCommands, ProcessManager

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.log import logger
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.log import logger
 from psgdsim.real import inputs
 from psgdsim.real.coordinator.members import Member, MemberLeft
 from psgdsim.real.coordinator.membership import Membership

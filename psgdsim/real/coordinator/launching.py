@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.system import signals
 from psgdsim.real.coordinator.members import ChildExited, CoordinatorEvent, LaunchFinished
 from psgdsim.real.coordinator.membership import ProcessLayout

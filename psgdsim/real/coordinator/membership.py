@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.core import process_group
 from psgdsim.core.views.groups import RankGroups
 from psgdsim.real.control import messages

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.membership import Membership
 from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel_tasks

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from psgdsim.base.errors import PsgdsimError, RankFailed
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.core.views.rules import describe_ranks
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import ControlChannel

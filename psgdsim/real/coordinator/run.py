@@ -14,10 +14,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import Interrupted, ProtocolError, PsgdsimError, ScenarioError
 from psgdsim.base.io.row_series import chain_rows
-from psgdsim.base.log import logger
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.base.output.log import logger
 from psgdsim.base.system import event_loop
 from psgdsim.base.system.interfaces import resolve_interface
 from psgdsim.base.system.processes import module_command

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.io.atomic import temp_path_for
-from psgdsim.base.io.stored import FileLocation, StoredArray
+from psgdsim.base.io.stored_arrays import FileLocation, StoredArray
 from psgdsim.real.control.parcels import ArrayEntry, ReadArrays
 
 BATCH_NBYTES: Final = 2**26

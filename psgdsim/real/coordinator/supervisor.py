@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from psgdsim.base.errors import RankFailed
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.core.process_group import RecoveryAction, can_replace, choose_recovery
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.failures import (

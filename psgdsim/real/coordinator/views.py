@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 
 from psgdsim.base.errors import RankFailed
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.core.views.protocol import CHANGING, COMMITTED, View
 from psgdsim.core.views.quorum import Quorum, QuorumAnswer
 from psgdsim.core.views.rules import describe_ranks, format_rank_list

@@ -18,7 +18,7 @@ import msgspec
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.system.interfaces import interface_names, resolve_interface
 from psgdsim.base.system.machine import USUAL_PORT_RANGE, ephemeral_ports
-from psgdsim.real.doctor.visits import ConnectResult, ReachabilityClient, ReachabilityServer
+from psgdsim.real.doctor.reachability import ConnectResult, ReachabilityClient, ReachabilityServer
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import TcpListener
 from psgdsim.scenario.cluster.hosts import HostsFile

@@ -19,7 +19,7 @@ from psgdsim.real.control.messages import Address
 from psgdsim.real.doctor import probe
 from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe, BackendReport, BackendUse, gloo_may_connect
 from psgdsim.real.doctor.facts import Facts
-from psgdsim.real.doctor.visits import WILDCARD_ADDRESS, ConnectResult, ReachabilityServer
+from psgdsim.real.doctor.reachability import WILDCARD_ADDRESS, ConnectResult, ReachabilityServer
 from psgdsim.real.launchers import launch, ssh
 from psgdsim.real.net import tls
 from psgdsim.real.net.connection import cancel_tasks

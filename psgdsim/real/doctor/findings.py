@@ -12,7 +12,7 @@ from psgdsim.real.control.peering import NUM_PORTS
 from psgdsim.real.doctor.backend_ports import INTERFACE_VARIABLE, BackendUse
 from psgdsim.real.doctor.examine import HostReport
 from psgdsim.real.doctor.facts import Facts
-from psgdsim.real.doctor.visits import ConnectProblem, ConnectResult
+from psgdsim.real.doctor.reachability import ConnectProblem, ConnectResult
 from psgdsim.real.launchers.cuda_packages import describe_clash
 from psgdsim.real.launchers.ssh import login_test_command
 from psgdsim.real.net.tls import CERTS_VARIABLE
@@ -139,7 +139,10 @@ def _diagnose_connections(reports: Sequence[HostReport], port: int) -> Iterator[
             cut_off = [src for src in closed if src in report.ways and report.ways[src].trouble]
             problem = f"{_host_names(reports, closed)} cannot connect to it: {results[closed[0]].detail}"
             if cut_off:
-                problem += f"; nor can it to {_host_names(reports, cut_off)}, so that the run would send through the coordinator"
+                problem += (
+                    f"; nor can it to {_host_names(reports, cut_off)}, so that the run would send through the "
+                    "coordinator"
+                )
             else:
                 problem += "; it can connect to them, which is enough for psgdsim's own connections"
             yield ClusterProblem(

@@ -19,7 +19,7 @@ from psgdsim.real.control.messages import Address
 from psgdsim.real.control.peering import listen_near
 from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe
 from psgdsim.real.doctor.facts import collect_facts, scenario_load_error
-from psgdsim.real.doctor.visits import WILDCARD_ADDRESS, ConnectResult, ReachabilityClient, ReachabilityServer
+from psgdsim.real.doctor.reachability import WILDCARD_ADDRESS, ConnectResult, ReachabilityClient, ReachabilityServer
 from psgdsim.real.launchers.launch import TOKEN_VARIABLE
 from psgdsim.real.net.tasks import gather
 

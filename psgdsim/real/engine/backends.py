@@ -10,7 +10,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.torch_store import serve_store
+from psgdsim.base.libraries.torch_store import serve_store
 from psgdsim.models.pytorch.tensors import torch
 from psgdsim.real.control.messages import Address
 from psgdsim.real.net.tcp import local_address

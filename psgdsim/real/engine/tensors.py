@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from typing import Any, Final, Literal, NamedTuple
 
-from psgdsim.base.copies import sent_tensor_class
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.tensors import to_numpy
+from psgdsim.base.state.copies import sent_tensor_class
 from psgdsim.base.types import Array
 from psgdsim.base.xla import host_arrays
 from psgdsim.core.wire.layout import DTYPES, dtype_from_code

@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.extras import install_command
+from psgdsim.base.libraries.extras import install_command
 from psgdsim.base.system.platforms import require_unix
 from psgdsim.base.system.processes import module_command
 from psgdsim.scenario.cluster.hosts import Host, HostsFile, load_hosts

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 
 RETRY_INTERVALS: Final = (1.0, 2.0, 4.0, 5.0)
 """The mean time from the start of one login to the next; the last one repeats [s]."""

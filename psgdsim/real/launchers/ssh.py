@@ -24,7 +24,7 @@ from typing import Any, Final
 import msgspec
 
 from psgdsim._version import __version__
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.system import children, signals
 from psgdsim.real.launchers import agent, launch, ray_cluster, reboots
 from psgdsim.real.launchers.launch import PORTS_VARIABLE, TOKEN_VARIABLE

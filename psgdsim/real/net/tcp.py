@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from psgdsim.base.errors import ProtocolError, PsgdsimError
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.system.interfaces import interface_names
 from psgdsim.real.net import handshake, tls
 from psgdsim.real.net.connection import Connection, ConnectionNotAuthentic, cancel_tasks

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CheckpointError, ProtocolError, StrategyError
 from psgdsim.base.state.serialiser import from_outline, outline
 from psgdsim.base.types import PersonalParams, PyTree

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 from typing import TextIO
 
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 
 
 def write_line(stream: TextIO | None, line: str) -> None:

@@ -25,7 +25,7 @@ from psgdsim.core.views.protocol import MembershipRequest, View, tag_with_view
 from psgdsim.real.engine.backends import device_conflict
 from psgdsim.real.engine.operations import PayloadDescription, TorchCollective, operation_for
 from psgdsim.real.engine.order import Ticket
-from psgdsim.real.engine.teams import ProcessGroupPool, ProcessGroupSlot
+from psgdsim.real.engine.pool import ProcessGroupPool, ProcessGroupSlot
 from psgdsim.real.net.connection import ConnectionEnded
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.views import MembershipAnswer

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final, Literal
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.types import Array
 from psgdsim.real.control import messages
 from psgdsim.real.net.mesh import TRAINING

@@ -13,9 +13,9 @@ from functools import partial
 from typing import Final, TypeVar
 
 from psgdsim.base.errors import PeerLost, ProtocolError, PsgdsimError
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.types import Params
-from psgdsim.base.xla.blocks import BUFFER_POOL
+from psgdsim.base.xla.buffer_pool import BUFFER_POOL
 from psgdsim.real import inputs
 from psgdsim.real.clock import TrainingClock
 from psgdsim.real.control import messages
@@ -23,7 +23,7 @@ from psgdsim.real.control.channel import ControlChannel
 from psgdsim.real.control.parcels import ParcelSender
 from psgdsim.real.control.peering import PeerConnector
 from psgdsim.real.engine.backends import ProcessGroupBackend
-from psgdsim.real.engine.teams import ProcessGroupPool
+from psgdsim.real.engine.pool import ProcessGroupPool
 from psgdsim.real.launchers.cores import RankCores
 from psgdsim.real.net.connection import ConnectionEnded, cancel_tasks
 from psgdsim.real.net.mesh import OUT_OF_BAND, TRAINING, WARM_UP, PeerMesh
@@ -343,7 +343,7 @@ class RankSession:
         self._mesh.start_reading()
 
     async def _get_ready(self, welcome: messages.Welcome, experiment: Experiment, node: RealNode) -> EvalRows | None:
-        """Send `ProcessReady`, wait for `Start`, and start the clock; return the initial evaluation if this rank makes it."""
+        """Report ready, wait for `StartTraining`, start the clock; return this rank's initial evaluation, if any."""
         assert self._mesh is not None
         assert self._checkpoints is not None
         schedule = experiment.task.schedule

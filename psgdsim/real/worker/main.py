@@ -15,9 +15,9 @@ from typing import Any, Final
 
 from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.system import budget, event_loop, lifetime
-from psgdsim.base.xla.blocks import BUFFER_POOL, compute_in_calling_thread
+from psgdsim.base.xla.buffer_pool import BUFFER_POOL, compute_in_calling_thread
 from psgdsim.base.xla.heap import LARGE_MODEL_NBYTES, keep_freed_memory
 from psgdsim.models.host import HostExecutor
 from psgdsim.real import fingerprint

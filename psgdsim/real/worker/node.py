@@ -9,11 +9,11 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Literal
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, Params, Payload, PersonalParams, PyTree
-from psgdsim.base.xla.blocks import BUFFER_POOL
+from psgdsim.base.xla.buffer_pool import BUFFER_POOL
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
 from psgdsim.core.mailbox import Mailbox, PeerLoss, PendingReceive

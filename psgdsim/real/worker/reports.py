@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PeerLost, format_error
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import ControlChannel

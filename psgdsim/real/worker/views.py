@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.core.views.protocol import COMMITTED, MembershipRequest, View
 from psgdsim.real.clock import TrainingClock
 from psgdsim.real.control import messages

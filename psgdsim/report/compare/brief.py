@@ -6,8 +6,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.report.compare.differences import MODE, SEED, Settings
 from psgdsim.report.compare.groups import STATUS, LabelledRun, LoadedRuns, group_runs, without_keys
 from psgdsim.report.compare.speedup import is_scaling

@@ -246,7 +246,7 @@ def _without_shared_args(per_run: list[Settings]) -> list[Settings]:
 
 
 def _without_new_defaults(values: Sequence[Any], explicit: Sequence[Any]) -> list[Any]:
-    """Drop default keys that only some parts of the same kind have; `explicit` holds the keys that were set explicitly."""
+    """Drop default keys that only some parts of the same kind have; `explicit` holds the keys that were set."""
     pruned = [dict(value) if isinstance(value, dict) else value for value in values]
     kinds = [str(value.get("kind")) if isinstance(value, dict) else None for value in values]
     for kind in {*kinds} - {None}:

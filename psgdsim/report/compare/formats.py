@@ -10,13 +10,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from statistics import median
 from typing import Final, Literal
 
-from psgdsim.base.display import DisplayBlock, TextTable, as_text
 from psgdsim.base.errors import format_list
 from psgdsim.base.io.csv_files import dicts_to_csv
-from psgdsim.base.terminal import FILE_LAYOUT, TextLayout
-from psgdsim.base.text_tables import StyledText
+from psgdsim.base.output.display import DisplayBlock, TextTable, as_text
+from psgdsim.base.output.terminal import FILE_LAYOUT, TextLayout
+from psgdsim.base.output.text_tables import StyledText
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.units import time_unit
-from psgdsim.base.wording import cli_or_python
 from psgdsim.report.compare.brief import shorten_row_labels
 from psgdsim.report.compare.groups import value_text
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant

@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
-from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import PsgdsimError, format_value
-from psgdsim.base.log import logger
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.base.output.log import logger
 from psgdsim.report.compare.differences import SEED, differences, settings_after_resume
 from psgdsim.report.compare.plans import (
     STAGE_KEYS,

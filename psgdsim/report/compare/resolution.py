@@ -62,8 +62,8 @@ def resolution_warnings(ranking: GroupRanking, pairs: Sequence[tuple[SeedGroup, 
         yield f"evaluations are too rare to rank {_format_group_names(unresolved)}; {_remedy(ranking, unresolved)}"
     elif tied:
         yield (
-            f"evaluations are too rare to tell the seeds apart, so margins and p-values are rough: {_format_group_names(tied)}; "
-            f"{_remedy(ranking, tied)}"
+            "evaluations are too rare to tell the seeds apart, so margins and p-values are rough: "
+            f"{_format_group_names(tied)}; {_remedy(ranking, tied)}"
         )
 
 

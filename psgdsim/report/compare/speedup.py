@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import WORLD_SIZE, LabelledRun, SeedGroup, group_runs
 from psgdsim.report.compare.statistics import Interval, mean_interval, model_throughput
@@ -100,7 +100,10 @@ def baseline_warnings(runs: Sequence[LabelledRun]) -> Iterator[str]:
         return
     for mode, words in _MODES.items():
         if mode not in units:
-            yield f"the {words} runs have no speed-up: add a {words} run with world_size=1, or sweep with {_baseline_option()}"
+            yield (
+                f"the {words} runs have no speed-up: add a {words} run with world_size=1, or sweep with "
+                f"{_baseline_option()}"
+            )
         elif (other := units[mode].runs[0].summary[MODE]) != mode:
             yield f"the speed-up of the {words} runs is relative to the {_MODES[other]} run on one worker"
 

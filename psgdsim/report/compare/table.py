@@ -11,9 +11,9 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import cli_or_python, setting_advice
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.report.compare.groups import (
     WORLD_SIZE,

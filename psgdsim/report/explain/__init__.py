@@ -12,9 +12,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from psgdsim.base.display import DisplayBlock, as_html, as_text, layout_for_str
-from psgdsim.base.log import logger
-from psgdsim.base.terminal import TextLayout
+from psgdsim.base.output.display import DisplayBlock, as_html, as_text, layout_for_str
+from psgdsim.base.output.log import logger
+from psgdsim.base.output.terminal import TextLayout
 from psgdsim.models.base import Model
 from psgdsim.report.explain.explanation import Bound as Bound
 from psgdsim.report.explain.explanation import Explanation as Explanation

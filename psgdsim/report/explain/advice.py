@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,

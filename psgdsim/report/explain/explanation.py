@@ -16,9 +16,9 @@ from statistics import fmean as mean
 from statistics import median
 from typing import Final, NamedTuple
 
-from psgdsim.base.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import cli_or_python, setting_advice
+from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
+from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
 from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,

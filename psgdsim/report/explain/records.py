@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.log import warn
-from psgdsim.base.wording import cli_or_python, setting_advice
+from psgdsim.base.output.log import warn
+from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.compat.summaries import engine_of
 from psgdsim.report.explain.causes import NetworkAttribution
 from psgdsim.report.explain.explanation import RunTrace, StepEnd

@@ -16,7 +16,7 @@ import numpy as np
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.log import log_progress, messages_to, muted
+from psgdsim.base.output.log import log_progress, messages_to, muted
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.units import BANDWIDTH, SIZE, THROUGHPUT, TIME, Dimension
 from psgdsim.core.trace import Outcome
@@ -108,7 +108,10 @@ class MachineCalibration:
 
     def __str__(self) -> str:
         resolved = self.scenario
-        parts = f"{resolved.world_size} workers, {resolved.model.kind}, {resolved.strategy.kind}, codec {resolved.codec.kind}"
+        parts = (
+            f"{resolved.world_size} workers, {resolved.model.kind}, {resolved.strategy.kind}, codec "
+            f"{resolved.codec.kind}"
+        )
         head = [
             f"# Measured {self.where},",
             f"# with scenario {resolved.name}: {parts}.",
@@ -119,14 +122,22 @@ class MachineCalibration:
     def _compute_lines(self) -> Iterator[str]:
         batch, rows = self.batch, _worker_batch_size(self.scenario)
         alone, together = self.timings.gradient_alone, self.timings.gradient_together
-        yield f"# A gradient alone: {_format_quartiles(TIME, alone)}, {format_quantity(TIME, alone.median / rows)} per row."
-        yield f"# While all compute: {_format_quartiles(TIME, together)}, {together.median / alone.median:.2f} times as long."
+        yield (
+            f"# A gradient alone: {_format_quartiles(TIME, alone)}, {format_quantity(TIME, alone.median / rows)} per "
+            "row."
+        )
+        yield (
+            f"# While all compute: {_format_quartiles(TIME, together)}, {together.median / alone.median:.2f} times as "
+            "long."
+        )
         yield f"# In the scenario, with sums and updates: {_format_quartiles(TIME, batch)}."
         sigma = max(0.001, math.log(batch.high / batch.low) / NORMAL_QUARTILES)
         yield f"compute: {{kind: lognormal, {self._batch_time(rows)}, sigma: {sigma:.3f}, rows: {rows}}}"
         if self.codec_rate is not None:
             yield f"# Encoding and decoding: {_format_quartiles(THROUGHPUT, self.codec_rate)}."
-        yield f"codec_rate: {'null' if self.codec_rate is None else format_quantity(THROUGHPUT, self.codec_rate.median)}"
+        yield (
+            f"codec_rate: {'null' if self.codec_rate is None else format_quantity(THROUGHPUT, self.codec_rate.median)}"
+        )
         if self.server_rate is not None:
             yield f"# Sums and updates of a server: {_format_quartiles(THROUGHPUT, self.server_rate)}."
             yield f"server_rate: {format_quantity(THROUGHPUT, self.server_rate.median)}"
@@ -150,7 +161,10 @@ class MachineCalibration:
         multicast = "unicast" if self.scenario.topology.build().multicast == "unicast" else "relay"
         if self.cluster is None:
             yield f"# Round trip of a small message: {_format_quartiles(TIME, self.timings.round_trip)}."
-            yield f"# Messages of {format_quantity(SIZE, self.timings.nbytes)}, one alone: {_format_quartiles(BANDWIDTH, wire.alone)}."
+            yield (
+                f"# Messages of {format_quantity(SIZE, self.timings.nbytes)}, one alone: "
+                f"{_format_quartiles(BANDWIDTH, wire.alone)}."
+            )
             yield f"# While all send and receive: {_format_quartiles(BANDWIDTH, wire.together)}."
             bandwidth, latency = wire.together.median, wire.latency
         else:
@@ -161,7 +175,10 @@ class MachineCalibration:
             )
         link = f"bandwidth: {format_quantity(BANDWIDTH, bandwidth)}, latency: {format_quantity(TIME, latency)}"
         yield f"topology: {{kind: star, {link}, multicast: {multicast}}}"
-        yield f"# CPU time to send and receive a message, after a gradient: {_format_quartiles(TIME, self.timings.handling)}."
+        yield (
+            "# CPU time to send and receive a message, after a gradient: "
+            f"{_format_quartiles(TIME, self.timings.handling)}."
+        )
         of_sockets = {} if self.cluster is None else self.cluster.socket_keys()
         network = {"message_overhead": {"cpu": format_quantity(TIME, wire.cpu)}, **of_sockets}
         yield f"network: {write_flow(network)}"
@@ -320,7 +337,7 @@ def fit_workers(
 
 
 def fit_servers(resolved: Scenario, real: StoredRun, speed: float = 1.0) -> Quartiles | None:
-    """Return the rate of a run's servers, as `fit_workers` does for workers, given their host's speed; None without any."""
+    """Return the rate of a run's servers, like `fit_workers`, given their host's speed; None without any."""
     if resolved.num_ranks == resolved.world_size:
         return None
     unit = _simulate_ideal(resolved, "compute={kind: constant, time: 1 s}", "server_rate=1 GB/s")

@@ -10,7 +10,7 @@ from statistics import median, median_high
 from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.log import log_progress
+from psgdsim.base.output.log import log_progress
 from psgdsim.base.units import BANDWIDTH, SIZE, TIME, Dimension
 from psgdsim.core.network_model import ETHERNET_MTU
 from psgdsim.report.fidelity.link_probe import MAX_BURST, HostLink, measure_links, measure_loopback
@@ -123,8 +123,8 @@ class MeasuredCluster:
     def _guess_comments(self) -> Iterator[str]:
         if names := [name for name, link in self.links.items() if link.has_stalled]:
             yield (
-                f"{GUESS_PREFIX}the streams of {', '.join(names)} kept stalling, so the links may be faster than written. "
-                "Calibrate again when the machines are idle."
+                f"{GUESS_PREFIX}the streams of {', '.join(names)} kept stalling, so the links may be faster than "
+                "written. Calibrate again when the machines are idle."
             )
         for direction in _OPPOSITE:
             if names := [name for name in self.links if self._is_lower_bound(name, direction)]:

@@ -13,9 +13,9 @@ from pathlib import Path
 from statistics import fmean, median
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.display import DisplayableResult, DisplayBlock, TextTable
-from psgdsim.base.text_tables import VerbatimText
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
+from psgdsim.base.output.text_tables import VerbatimText
 from psgdsim.base.units import time_text
 from psgdsim.report.compare.groups import WORLD_SIZE, SeedGroup
 from psgdsim.report.compare.speedup import ADDED_BASELINE_NAME

@@ -9,7 +9,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.log import log_progress, logger, warn
+from psgdsim.base.output.log import log_progress, logger, warn
 from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.report.fidelity.calibration import calibrate_on

@@ -18,7 +18,7 @@ from psgdsim.runs.strategy_workload import device_context
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Host, HostsFile
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.scenario.reading.own_parts import with_all_plugins
+from psgdsim.scenario.reading.user_parts import with_all_plugins
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.roles import WORKER
 

@@ -113,7 +113,10 @@ def _multi_seed_verdict(table: RankedTable, part: Sequence[int], names: Sequence
     if num < first.num:
         return f"No clear winner: {name} ranks first, but only {num} of its {first.num} seeds have a result."
     if better := [names[i] for i in part if _is_better_but_unfinished(table, i)]:
-        return f"No clear winner: {name} is worse than {format_setting_names(better)}, of which some runs have not finished."
+        return (
+            f"No clear winner: {name} is worse than {format_setting_names(better)}, of which some runs have not "
+            "finished."
+        )
     close = [names[i] for i in finalists(table, part)]
     return f"The best is {name}." if len(close) == 1 else f"Too close to call: {format_setting_names(close)}."
 

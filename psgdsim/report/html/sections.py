@@ -7,8 +7,8 @@ import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.report.compare.brief import shorten_run_labels
 from psgdsim.report.compare.formats import as_cells, footnote
 from psgdsim.report.compare.groups import LabelledRun, LoadedRuns, SeedGroup, group_runs, ungroup_runs, without_keys

@@ -12,9 +12,9 @@ from fractions import Fraction
 from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.errors import PsgdsimError, name_hint
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
+from psgdsim.base.output.wording import setting_advice
 from psgdsim.base.units import time_text
-from psgdsim.base.wording import setting_advice
 from psgdsim.report.metrics import (
     LOSSES,
     Quantity,

@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import PsgdsimError, name_hint
-from psgdsim.base.log import logger, printed_messages
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.base.output.log import logger, printed_messages
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.units import TIME
-from psgdsim.base.wording import cli_or_python
 from psgdsim.report.compare.brief import shorten_run_labels
 from psgdsim.report.compare.groups import (
     WORLD_SIZE,

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.report.compare.groups import WORLD_SIZE, LabelledRun, group_runs
 from psgdsim.report.compare.statistics import cost_to_target, mean_interval
 from psgdsim.report.large_models import metric_label_suffix

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
-from psgdsim.base.diagnostics import check_silenced_codes
 from psgdsim.base.errors import PsgdsimError, format_value
-from psgdsim.base.log import Listener, is_printed, messages_to, print_message
+from psgdsim.base.output.diagnostics import check_silenced_codes
+from psgdsim.base.output.log import Listener, is_printed, messages_to, print_message
 from psgdsim.core.trace import ProgressCallback
 from psgdsim.runs.console.progress import ProgressLine
 from psgdsim.runs.console.screens import is_interactive

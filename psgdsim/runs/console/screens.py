@@ -7,7 +7,7 @@ import sys
 import threading
 from typing import Any, Protocol
 
-from psgdsim.base.display import as_code
+from psgdsim.base.output.display import as_code
 
 
 class LineDisplay(Protocol):

@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.log import logger
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.log import logger
 from psgdsim.base.system import signals
 from psgdsim.real.control import emulation, messages
 from psgdsim.real.coordinator.members import Member, MemberLeft, MessageReceived

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.log import logger
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.log import logger
 from psgdsim.real.control import emulation, messages
 from psgdsim.real.coordinator.group import ProcessGroup
 from psgdsim.real.coordinator.launching import LaunchCommands

@@ -16,7 +16,7 @@ from itertools import permutations
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.core.network_model import ETHERNET_OVERHEAD
 from psgdsim.real.launchers.namespaces import NAMESPACE_VARIABLE, NetworkNamespace
 from psgdsim.runs.emulation.delay_line import DelayLine

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.wording import cli_or_python, sim_mode_advice
+from psgdsim.base.output.wording import cli_or_python, sim_mode_advice
 from psgdsim.real.launchers import namespaces
 from psgdsim.scenario.disturbances.faults import KillEffect
 from psgdsim.scenario.schema import Scenario

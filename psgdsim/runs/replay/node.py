@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError, PeerLost, ProgramError, PsgdsimError, RecvTimeout, format_error
 from psgdsim.core import run_checkpoints
 from psgdsim.core.node import ANY, Kernel, Message, Node, snapshot
@@ -23,7 +23,7 @@ from psgdsim.core.views.protocol import MembershipRequest
 from psgdsim.real import fingerprint
 from psgdsim.real.record_format import CallKind, RecordEntry
 from psgdsim.runs.replay.divergence import Divergence, hash_mismatch
-from psgdsim.runs.replay.post import MessageStore
+from psgdsim.runs.replay.message_store import MessageStore
 from psgdsim.scenario.experiment import Experiment
 
 MAX_CANCELS: Final = 100

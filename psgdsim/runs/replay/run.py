@@ -13,16 +13,16 @@ from numbers import Integral
 from typing import Any
 
 from psgdsim import scenario
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_value
-from psgdsim.base.wording import cli_or_python, setting_advice
+from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.base.xla.jit import use_cache_on_disk
 from psgdsim.compat.records import task_for_record
 from psgdsim.core.node import Message
 from psgdsim.real import record_format
 from psgdsim.runs.replay.divergence import Divergence
+from psgdsim.runs.replay.message_store import MessageStore
 from psgdsim.runs.replay.node import ReplayNode
-from psgdsim.runs.replay.post import MessageStore
 from psgdsim.runs.replay.views import ProcessSnapshot, snapshot_process
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.identity import read_identity

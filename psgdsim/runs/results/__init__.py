@@ -29,13 +29,13 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.io.csv_files import rows_to_csv, write_table
+from psgdsim.base.io.model_metadata import METADATA_FILE as MEANING
+from psgdsim.base.io.model_metadata import ModelMetadata, TrainingStage
 from psgdsim.base.io.row_series import chain_rows, sorted_table
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import METADATA_FILE as MEANING
-from psgdsim.base.meaning import ModelMetadata, TrainingStage
 from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.core.trace import LinkBin, LinkReport, Outcome, TraceEvent
 from psgdsim.core.views.rules import format_rank_list

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io import checkpoint
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.types import Params
 from psgdsim.core import run_checkpoints
 from psgdsim.core.metrics.base import BestEvaluation

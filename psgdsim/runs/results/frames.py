@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.extras import install_command
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.io.csv_files import unescape_formula
+from psgdsim.base.libraries.extras import install_command
 
 if TYPE_CHECKING:
     import pandas as pd

@@ -20,8 +20,8 @@ from pydantic import BaseModel
 from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.atomic import write_atomically
-from psgdsim.base.log import warn
-from psgdsim.base.registry import RegisteredPart
+from psgdsim.base.output.log import warn
+from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.real.launchers.torchrun import job_of
 from psgdsim.scenario import Scenario
@@ -33,7 +33,7 @@ from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_plugin
 from psgdsim.scenario.parts.local_code import code_digest, is_local
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, input_files, plugin_folders
 from psgdsim.scenario.reading.objects import object_modules, objects_of
-from psgdsim.scenario.reading.own_parts import local_parts
+from psgdsim.scenario.reading.user_parts import local_parts
 from psgdsim.scenario.schema import NO_EFFECT_KEYS
 from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_model
 

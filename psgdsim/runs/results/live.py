@@ -19,9 +19,9 @@ from time import monotonic
 from typing import Any, Final
 
 from psgdsim.base.errors import CheckpointError
+from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.io.row_file import HeldRowFile
-from psgdsim.base.log import logger
-from psgdsim.base.meaning import ModelMetadata
+from psgdsim.base.output.log import logger
 from psgdsim.base.system.files import remove
 from psgdsim.base.system.pid import describe_process
 from psgdsim.base.types import Params

@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.lazy import np
 from psgdsim.base.types import WORKER_STATE, PersonalParams

@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 
 from psgdsim._version import LAST_CORRECTION
-from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import format_list
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.compat.summaries import EARLY_RELEASE, is_of_early_release
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.read import StoredRun

@@ -10,14 +10,14 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
 from psgdsim.base.lazy import np
-from psgdsim.base.log import warn
+from psgdsim.base.output.log import warn
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.types import WORKER_STATE, PersonalParams
-from psgdsim.base.wording import cli_or_python
 from psgdsim.runs.results import backup, best, personal
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.liveness import is_alive

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import leftover_temp_files
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.runs.results import backup, liveness
 from psgdsim.runs.results.identity import read_identity

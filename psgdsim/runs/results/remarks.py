@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from psgdsim.base.diagnostics import Diagnostic, from_label
+from psgdsim.base.output.diagnostics import Diagnostic, from_label
 from psgdsim.compat.summaries import former_remark_code
 
 

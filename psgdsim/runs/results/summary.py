@@ -11,7 +11,7 @@ from itertools import takewhile
 from typing import Any, Final, Literal
 
 from psgdsim._version import __version__
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import Interrupted, error_notes
 from psgdsim.compat.summaries import FORMER_ENGINES
 from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, metric_values

@@ -6,15 +6,16 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim import scenario
-from psgdsim.base import meaning, trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.log import warn
-from psgdsim.base.meaning import ModelMetadata
+from psgdsim.base.io import model_metadata
+from psgdsim.base.io.model_metadata import ModelMetadata
+from psgdsim.base.output.log import warn
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.runs.results.identity import OBJECT_PREFIX, RunIdentity, read_identity
-from psgdsim.scenario.building.meaning import run_metadata
+from psgdsim.scenario.building.initial_metadata import run_metadata
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.file_digests import (
@@ -62,7 +63,7 @@ def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False
 def stored_metadata(folder: Path) -> ModelMetadata | None:
     """Return a run's stored model metadata; None if it is trivial, or for psgdsim 0.13 or earlier."""
     try:
-        return meaning.read_metadata(folder)
+        return model_metadata.read_metadata(folder)
     except ValueError as error:
         raise PsgdsimError(str(error)) from None
 
@@ -87,7 +88,7 @@ def with_running_stats(folder: Path, task: Task, params: Params) -> Params:
     return task.evaluator.with_state(params)
 
 
-def scaled_outputs_note(scale: meaning.ColumnScale) -> str:
+def scaled_outputs_note(scale: model_metadata.ColumnScale) -> str:
     """Return a note on how to convert a model's scaled outputs to the target's units."""
     return f"its outputs are scaled: {scale.names[0]} = {scale.means[0]:.9g} + {scale.spreads[0]:.9g} * output"
 

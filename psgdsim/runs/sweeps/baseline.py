@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.log import log_progress, warn
+from psgdsim.base.output.log import log_progress, warn
 from psgdsim.runs.sweeps.plan import SweepJob, name_jobs
 from psgdsim.runs.sweeps.result import StoredSweep
 from psgdsim.runs.sweeps.table import BASELINE_FOLDER, read_record

@@ -9,14 +9,14 @@ from functools import partial
 from typing import IO, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, name_hint
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.system.platforms import require_unix
 from psgdsim.real.launchers import devices
 from psgdsim.runs import fork_guard
 from psgdsim.runs.importing import require_importable, why_not_importable
+from psgdsim.runs.sweeps.dask_tasks import DaskWorker, connect_dask
 from psgdsim.runs.sweeps.plan import SweepJob
-from psgdsim.runs.sweeps.tasks import DaskWorker, connect_dask
 from psgdsim.runs.sweeps.workers import InlineWorker, ProcessWorker, SweepWorker
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.reading.objects import UserObjects

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.reading.own_parts import specs_of
+from psgdsim.scenario.reading.user_parts import specs_of
 
 
 def fixed_seed_notes(scenarios: Sequence[Scenario]) -> Iterator[str]:

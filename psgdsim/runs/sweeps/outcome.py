@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import format_list
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.scenario.reading.diagnostics import override_label

@@ -9,7 +9,7 @@ from typing import Final
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.provenance import count_versions, is_outdated
 from psgdsim.runs.sweeps.plan import reserve_name

@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.runs.head_start import ReusedRun, values_key
 from psgdsim.runs.preflight import workload_of
 from psgdsim.runs.results.identity import identify, settings_of
+from psgdsim.runs.reused_run import ReusedRun, values_key
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks

@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from psgdsim import scenario
-from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import ScenarioError, format_list
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.runs.sweeps.plan import SweepVariant
 from psgdsim.scenario.reading.keys import KIND, value_at
 from psgdsim.scenario.reading.objects import SourceWithObjects

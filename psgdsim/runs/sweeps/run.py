@@ -17,14 +17,14 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any, Final, Literal, NamedTuple, Protocol, TextIO
 
-from psgdsim.base.diagnostics import with_code
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.log import log_progress, logger, warn
+from psgdsim.base.output.diagnostics import with_code
+from psgdsim.base.output.log import log_progress, logger, warn
+from psgdsim.base.output.wording import cli_or_python, real_mode_advice
 from psgdsim.base.system.locks import try_lock
 from psgdsim.base.system.pid import describe_process
 from psgdsim.base.system.signals import route_interrupts
 from psgdsim.base.units import time_left_text
-from psgdsim.base.wording import cli_or_python, real_mode_advice
 from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.console import console
@@ -33,9 +33,11 @@ from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.sweeps import baseline as baselines
 from psgdsim.runs.sweeps import outcome, outdated
 from psgdsim.runs.sweeps.additions import earlier_jobs
+from psgdsim.runs.sweeps.dask_tasks import RUNNING_FOLDER
 from psgdsim.runs.sweeps.executors import SweepExecutor, choose_executor, use_executor
 from psgdsim.runs.sweeps.fixed_seeds import fixed_seed_notes
-from psgdsim.runs.sweeps.groups import estimate_concurrency, next_job
+from psgdsim.runs.sweeps.host_groups import estimate_concurrency, next_job
+from psgdsim.runs.sweeps.machine_shares import assign_shares
 from psgdsim.runs.sweeps.plan import (
     ScenarioSource,
     SweepJob,
@@ -48,8 +50,6 @@ from psgdsim.runs.sweeps.plan import (
 from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.runs.sweeps.result import StoredSweep
 from psgdsim.runs.sweeps.reuse import match_finished_runs
-from psgdsim.runs.sweeps.shares import assign_shares
-from psgdsim.runs.sweeps.sharing import ValueSharingScheduler, group_by_values
 from psgdsim.runs.sweeps.table import (
     TABLE_FILE,
     SweepRecord,
@@ -59,7 +59,7 @@ from psgdsim.runs.sweeps.table import (
     write_left_out,
     write_planned,
 )
-from psgdsim.runs.sweeps.tasks import RUNNING_FOLDER
+from psgdsim.runs.sweeps.value_sharing import ValueSharingScheduler, group_by_values
 from psgdsim.runs.sweeps.workers import SweepWorker, run_all
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.parts.local_code import pins_digests

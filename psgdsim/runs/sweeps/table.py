@@ -18,7 +18,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import dicts_to_csv, read_lines, unescape_formula
 from psgdsim.base.io.numbered_copies import newest_version, write_or_copy
 from psgdsim.base.lazy import np
-from psgdsim.base.log import warn
+from psgdsim.base.output.log import warn
 from psgdsim.runs.results import StoredRun, load_run, write_text
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.frames import write_parquet

@@ -17,11 +17,11 @@ from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.system import signals
 from psgdsim.base.system.budget import MachineShare
 from psgdsim.base.system.processes import send_signal, start_module
-from psgdsim.runs.head_start import TaskCache
+from psgdsim.runs.reused_run import TaskCache
 from psgdsim.runs.sweeps.plan import SweepJob
 from psgdsim.runs.worker import MODULE, RunReply, RunRequest, execute_request
 from psgdsim.scenario.parts.local_code import context_with_digests
-from psgdsim.scenario.reading.own_parts import unlisted_modules
+from psgdsim.scenario.reading.user_parts import unlisted_modules
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
 

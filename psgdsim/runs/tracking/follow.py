@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.log import logger
+from psgdsim.base.output.log import logger
 from psgdsim.runs.results import load_run
 from psgdsim.runs.tracking.points import last_complete_step, points
 from psgdsim.runs.tracking.trackers import MetricPoint, read_run_info, start_tracker

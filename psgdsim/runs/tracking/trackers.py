@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
 
 from psgdsim.base.errors import PsgdsimError, name_hint
-from psgdsim.base.extras import install_command
+from psgdsim.base.libraries.extras import install_command
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml
 

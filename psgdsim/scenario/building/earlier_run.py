@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.models import weights
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning

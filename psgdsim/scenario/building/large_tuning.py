@@ -9,7 +9,7 @@ import functools
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Array, Params
 from psgdsim.core.task import Task

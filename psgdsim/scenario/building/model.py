@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import ModelMetadata
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.blocks.partition import by_group, per_worker
 from psgdsim.data.language.tokenizer_files import load_tokenizer
@@ -23,9 +23,9 @@ from psgdsim.models.base import Model, ModelContext
 from psgdsim.models.frozen import tuned
 from psgdsim.models.plain import plain
 from psgdsim.models.tuning import Tuning
+from psgdsim.scenario.building.custom_training import custom_round_obstacle
 from psgdsim.scenario.building.earlier_run import is_pretrained, with_earlier_run
-from psgdsim.scenario.building.meaning import initial_metadata_of
-from psgdsim.scenario.building.own_training import custom_round_obstacle
+from psgdsim.scenario.building.initial_metadata import initial_metadata_of
 from psgdsim.scenario.building.streams import load_for_workers
 from psgdsim.scenario.checks import evaluation_conflicts, resolve_auto_state
 from psgdsim.scenario.fields import Evaluation

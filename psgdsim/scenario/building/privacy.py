@@ -10,7 +10,7 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.core.privacy import EPSILON_COLUMN, PrivacyAccountant, PrivacyBudget
 from psgdsim.core.task import Task
-from psgdsim.scenario.building.meaning import are_groups_unsplit, groups_of_blocks
+from psgdsim.scenario.building.initial_metadata import are_groups_unsplit, groups_of_blocks
 from psgdsim.scenario.schema import Scenario
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from psgdsim.base.arrays.layout import matrix_shape
 from psgdsim.base.errors import CodecError
-from psgdsim.base.layout import matrix_shape
 from psgdsim.base.lazy import jax
 from psgdsim.codecs.oriented import adapt_to_layout
 from psgdsim.codecs.shapes import size_ratio

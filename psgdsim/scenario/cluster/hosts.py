@@ -15,7 +15,7 @@ from pydantic_core import ErrorDetails, ValidationError
 
 from psgdsim.base.errors import ScenarioError, name_hint
 from psgdsim.base.io.files import read_text
-from psgdsim.base.settings import Settings
+from psgdsim.base.parts.settings import Settings
 from psgdsim.scenario.reading.diagnostics import ScenarioProblem, convert_errors, scenario_error
 from psgdsim.scenario.spec import custom_error
 from psgdsim.scenario.yaml.document import SourceMark, YamlDocument

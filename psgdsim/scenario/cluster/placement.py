@@ -56,8 +56,8 @@ def placement_warnings(scenario: Scenario, hosts: HostsFile) -> Iterator[str]:
     size = _group_size(scenario)
     if pair := _first_split_pair([rank // size for rank in range(scenario.world_size)], real):
         yield (
-            f"{hosts.source}: {_describe_split(pair, real)}, but in one group (strategy.group_size): give each machine a "
-            f"multiple of {size} ranks"
+            f"{hosts.source}: {_describe_split(pair, real)}, but in one group (strategy.group_size): give each machine "
+            f"a multiple of {size} ranks"
         )
 
 

@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from psgdsim.base.lazy import np
-from psgdsim.base.names import also_called
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.units import Bandwidth, Duration, Size, since
 from psgdsim.scenario.disturbances.changes import (
     NO_LINK_EFFECT,

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from psgdsim.base.lazy import np
-from psgdsim.base.registry import PartRegistry
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.scenario.disturbances.link_rows import links_matching, matching_indices
 from psgdsim.scenario.disturbances.other_names import CHANGE_NAMES

@@ -9,8 +9,8 @@ from typing import Annotated, Any, Literal
 from pydantic import Field
 from typing_extensions import override
 
-from psgdsim.base.names import RejectedAlias, also_called
-from psgdsim.base.settings import Positive, Rank
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
+from psgdsim.base.parts.settings import Positive, Rank
 from psgdsim.base.units import Duration
 from psgdsim.core.views.groups import RankGroups
 from psgdsim.scenario.disturbances.availability import (

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
 
 from psgdsim.base.lazy import np
-from psgdsim.base.registry import PartRegistry
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.units import TIME
 from psgdsim.scenario.disturbances.availability import Outages
 from psgdsim.scenario.disturbances.link_rows import links_matching

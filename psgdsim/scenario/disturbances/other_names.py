@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from psgdsim.base.names import AliasTarget, FamilyAliases, RejectedAlias, as_list
+from psgdsim.base.parts.aliases import AliasTarget, FamilyAliases, RejectedAlias, as_list
 
 FAULT_NAMES: Final = FamilyAliases(
     {

@@ -12,9 +12,9 @@ from pathlib import Path
 from types import ModuleType
 from typing import Final
 
-from psgdsim.base import edits
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.registry import PartRegistry, RegisteredPart
+from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
+from psgdsim.base.user_code import edits
 from psgdsim.codecs.base import codecs
 from psgdsim.core.compute_times import compute_times
 from psgdsim.core.metrics.base import metrics
@@ -29,7 +29,7 @@ from psgdsim.scenario.disturbances import (
 from psgdsim.scenario.disturbances.changes import changes
 from psgdsim.scenario.disturbances.faults import faults
 from psgdsim.strategies.base import strategies
-from psgdsim.strategies.coded.codes.parts import codes
+from psgdsim.strategies.coded.codes.registry import codes
 from psgdsim.strategies.common.aggregation import aggregations
 from psgdsim.strategies.common.attacks import attacks
 from psgdsim.strategies.delay_compensation import delay_compensations

@@ -15,10 +15,10 @@ from types import FunctionType
 from typing import Final, NamedTuple, ParamSpec, TypeVar
 from weakref import WeakKeyDictionary
 
-from psgdsim.base import edits
-from psgdsim.base.content import content_digest, factory_digest
 from psgdsim.base.lazy import jax
-from psgdsim.base.registry import RegisteredPart
+from psgdsim.base.parts.registry import RegisteredPart
+from psgdsim.base.user_code import edits
+from psgdsim.base.user_code.content_hash import content_digest, factory_digest
 from psgdsim.codecs.shapes import clear_shape_cache
 from psgdsim.core.codec_times import clear_time_cache
 

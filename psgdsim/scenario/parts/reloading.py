@@ -12,11 +12,11 @@ from collections.abc import Collection, Iterable
 from types import ModuleType
 from typing import Final, NamedTuple
 
-from psgdsim.base import edits
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.log import logger
-from psgdsim.base.registry import RegisteredPart
-from psgdsim.base.sources import module_path, top_level_name
+from psgdsim.base.output.log import logger
+from psgdsim.base.parts.registry import RegisteredPart
+from psgdsim.base.user_code import edits
+from psgdsim.base.user_code.sources import module_path, top_level_name
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_plugin, registered_parts
 from psgdsim.scenario.parts.local_code import unpin_digests
 

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from string import Template
 from typing import Any, Final
 
-from psgdsim.base.errors import correct_typo, format_list, format_value
-from psgdsim.base.names import PartPreset, RejectedAlias, aliased_key, aliases_of, iter_aliases, normalize_name
-from psgdsim.base.registry import PartRegistry, RegisteredPart
+from psgdsim.base.errors import correct_typo, format_list, format_value, normalize_name
+from psgdsim.base.parts.aliases import PartPreset, RejectedAlias, aliased_key, aliases_of, iter_aliases
+from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
 from psgdsim.scenario.parallel_sgd import advice_on_method, foreign_codec
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.keys import (

@@ -10,7 +10,7 @@ from typing import Any, Final
 from pydantic_core import ErrorDetails
 
 from psgdsim.base.errors import ScenarioError, correct_typo, format_value
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.scenario.reading import advice
 from psgdsim.scenario.reading.keys import ABSENT, child_at, key_schema_at, suggested_names_at
 from psgdsim.scenario.yaml.document import KeyPath, YamlDocument, path_text, quote_line

@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.sources import is_users, module_path, source_files, top_level_name
+from psgdsim.base.user_code.sources import is_users, module_path, source_files, top_level_name
 from psgdsim.data.reading.files import is_visible
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.file_digests import FilesByName, name_input_files
 from psgdsim.scenario.reading import script_files
-from psgdsim.scenario.reading.own_parts import specs_of, unlisted_modules
+from psgdsim.scenario.reading.user_parts import specs_of, unlisted_modules
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import DataSpec, PartSpec
 

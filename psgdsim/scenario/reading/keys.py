@@ -13,17 +13,17 @@ from pydantic import WithJsonSchema
 from pydantic.fields import FieldInfo
 from typing_extensions import get_type_hints, is_typeddict
 
-from psgdsim.base.names import (
+from psgdsim.base.errors import normalize_name
+from psgdsim.base.parts.aliases import (
     AliasTarget,
     FamilyAliases,
     PartPreset,
     aliased_key,
     aliases_of,
     iter_aliases,
-    normalize_name,
 )
-from psgdsim.base.registry import PartRegistry, RegisteredPart
-from psgdsim.base.settings import Settings
+from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
+from psgdsim.base.parts.settings import Settings
 from psgdsim.compat.keys import is_legacy_field
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec, SpecOf, parameters_model, shorthand_kind

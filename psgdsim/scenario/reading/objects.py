@@ -17,12 +17,12 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
-from psgdsim.base import edits
-from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.errors import ScenarioError, format_value
-from psgdsim.base.log import logger, warn
-from psgdsim.base.names import aliased_key, iter_aliases, normalize_name
-from psgdsim.base.sources import top_level_name
+from psgdsim.base.errors import ScenarioError, format_value, normalize_name
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.log import logger, warn
+from psgdsim.base.parts.aliases import aliased_key, iter_aliases
+from psgdsim.base.user_code import edits
+from psgdsim.base.user_code.sources import top_level_name
 from psgdsim.data.base import Dataset, DatasetPart, datasets
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from psgdsim.base.errors import ScenarioError, format_value
-from psgdsim.base.names import PartPreset, RejectedAlias, UnitAlias, aliased_key, normalize_name
+from psgdsim.base.errors import ScenarioError, format_value, normalize_name
+from psgdsim.base.parts.aliases import PartPreset, RejectedAlias, UnitAlias, aliased_key
 from psgdsim.scenario.reading.advice import unknown_key_advice
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.keys import (

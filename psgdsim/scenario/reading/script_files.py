@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base import torch_versions
 from psgdsim.base.errors import ScenarioError, closest_name
-from psgdsim.base.sources import module_path, source_files_at, top_level_name
+from psgdsim.base.libraries import torch_versions
+from psgdsim.base.user_code.sources import module_path, source_files_at, top_level_name
 from psgdsim.scenario.fields import Script
 from psgdsim.scenario.file_digests import FilesByName
 

@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from decimal import Decimal
 from typing import Any, Final
 
-from psgdsim.base.names import (
+from psgdsim.base.errors import normalize_name
+from psgdsim.base.parts.aliases import (
     WHOLE_MAPPING,
     AliasError,
     AliasInput,
@@ -24,9 +25,8 @@ from psgdsim.base.names import (
     UnitAlias,
     aliased_key,
     aliases_of,
-    normalize_name,
 )
-from psgdsim.base.registry import PartRegistry, RegisteredPart
+from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
 from psgdsim.scenario.reading.advice import format_key_refusal, format_kind_refusal, short_yaml
 from psgdsim.scenario.reading.diagnostics import ScenarioProblem
 from psgdsim.scenario.reading.keys import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from psgdsim.base.diagnostics import Diagnostic, no_effect
+from psgdsim.base.output.diagnostics import Diagnostic, no_effect
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import parameters_model
 from psgdsim.topologies.placement import Loopback

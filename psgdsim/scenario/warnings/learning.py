@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from psgdsim.base import trees
-from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.codecs.shapes import payload_shapes
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment

@@ -7,14 +7,14 @@ import unicodedata
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from psgdsim.base import trees
-from psgdsim.base.content import factory_digest
-from psgdsim.base.diagnostics import Diagnostic, no_effect, with_code
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError, ScenarioError
-from psgdsim.base.functions import code_names
 from psgdsim.base.lazy import np
+from psgdsim.base.output.diagnostics import Diagnostic, no_effect, with_code
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.units import TIME, horizon
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.user_code.content_hash import factory_digest
+from psgdsim.base.user_code.functions import code_names
 from psgdsim.codecs.oriented import adapt_to_layout
 from psgdsim.codecs.shapes import size_ratio
 from psgdsim.core.columns import PREFIXED_COLUMNS, RECORDED_PREFIX
@@ -24,7 +24,7 @@ from psgdsim.data.report import dataset_warnings
 from psgdsim.models import tuning
 from psgdsim.models.base import split_state
 from psgdsim.models.weights import run_folder_of
-from psgdsim.scenario.building.own_training import unused_optimizer_keys
+from psgdsim.scenario.building.custom_training import unused_optimizer_keys
 from psgdsim.scenario.building.privacy import privacy_warnings
 from psgdsim.scenario.codec_facts import declared_facts, kinds_for_matrices
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
@@ -279,8 +279,9 @@ def _numbered_state_is_averaged(experiment: Experiment) -> str | None:
     if not are_numbered or state.keys() - ParameterSharing(local).shared_params(task.backward.shapes):
         return None
     return (
-        f"strategy.local_parameters: the model's state is not named after its layers ({tuning.format_names(state, 2)}), "
-        "so all of it is averaged; add the pattern 'state' to keep it on the clients, as in FedBN"
+        "strategy.local_parameters: the model's state is not named after its layers "
+        f"({tuning.format_names(state, 2)}), so all of it is averaged; add the pattern 'state' to keep it on the "
+        "clients, as in FedBN"
     )
 
 

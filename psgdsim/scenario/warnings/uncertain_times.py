@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import torch
 
-from psgdsim.base import torch_versions
+from psgdsim.base.libraries import torch_versions
 
 
 def hide_all() -> None:

@@ -15,10 +15,10 @@ from torch.utils.flop_counter import flop_registry
 
 from psgdsim.scripts.record import MAIN_STREAM, Call
 from psgdsim.scripts.watcher import calls, costs
+from psgdsim.scripts.watcher.in_flight import InFlightResults
 from psgdsim.scripts.watcher.lanes import EntryLanes, StartedWork
 from psgdsim.scripts.watcher.lines import current_line
 from psgdsim.scripts.watcher.reporter import RecordReporter
-from psgdsim.scripts.watcher.results import InFlightResults
 
 _FAKE: Final = torch._C._TorchDispatchModeKey.FAKE
 _NO_DISPATCH: Final = torch._C._disabled_torch_dispatch_impl

@@ -13,7 +13,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Final
 
-from psgdsim.base.sources import top_level_name
+from psgdsim.base.user_code.sources import top_level_name
 from psgdsim.scripts.record import Op, SourceLine
 
 UNKNOWN_LOCATION: Final = "another thread"

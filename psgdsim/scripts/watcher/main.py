@@ -83,7 +83,7 @@ def _check_reachable(host: str, port: int) -> None:
 def _install_watcher(reporter: RecordReporter, listening: socket.socket | None) -> TrainingLoopWatcher:
     import torch
 
-    from psgdsim.scripts.watcher import accelerators, old_releases, surroundings, without_cuda
+    from psgdsim.scripts.watcher import accelerators, environment, old_releases, without_cuda
     from psgdsim.scripts.watcher.dispatch import OpRecorder
     from psgdsim.scripts.watcher.loop import TrainingLoopWatcher
     from psgdsim.scripts.watcher.streams import StreamWatcher
@@ -91,7 +91,7 @@ def _install_watcher(reporter: RecordReporter, listening: socket.socket | None) 
 
     engine = reporter.job.engine
     old_releases.install()
-    surroundings.install(reporter, listening)
+    environment.install(reporter, listening)
     if engine == "own":
         accelerators.hide_unusable()
     else:

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 import torch.distributed as dist
 
-from psgdsim.base import torch_versions
+from psgdsim.base.libraries import torch_versions
 from psgdsim.scripts.watcher.patches import Wrapper, after_import, wrap_function
 
 PIPELINES_OVER_GLOO: Final = (2, 8)

@@ -9,7 +9,7 @@ import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from psgdsim.scripts.watcher.costs import collect_tensors
-from psgdsim.scripts.watcher.results import storage_id
+from psgdsim.scripts.watcher.in_flight import storage_id
 from psgdsim.scripts.watcher.values import local_part
 
 SEND_OPS: Final = frozenset({"c10d::send", "c10d::reduce_", "c10d::allreduce_"})

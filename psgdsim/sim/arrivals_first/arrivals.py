@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 from typing import Final
 
-from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.sim.arrivals_first.timeline import AsyncServerTimeline
 from psgdsim.sim.network.link_stats import LinkOccupancy, LinkSeries

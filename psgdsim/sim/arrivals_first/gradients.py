@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core.task import Task, TrainState
 from psgdsim.sim.arrivals_first.losses import SavedLosses
@@ -75,7 +75,7 @@ _Carry = tuple[TrainState, list[Array]]
 
 
 class AsyncUpdateRunner:
-    """The model and the state of all workers. Raises `EngineNotApplicable` if an update cannot be the body of a compiled loop.
+    """The model and all workers' state. Raises `EngineNotApplicable` if an update cannot run in a compiled loop.
 
     `payload` is what a worker sends, as shapes and dtypes. `has_marked` says whether the codec has marked any of the
     updates whose results have been read. A resumed run passes `saved`, the result of `state`; the gradients up to that
@@ -218,7 +218,7 @@ class AsyncUpdateRunner:
         return steps[unsort], ids[unsort]
 
     def _trace(self, row: AsyncWorkerState) -> _UpdateTrace:
-        """Trace an update, given a worker's initial state; raise `EngineNotApplicable` if it cannot be the body of a loop."""
+        """Trace an update, given a worker's initial state; raise `EngineNotApplicable` if no loop can run it."""
         payload: Payload = None
 
         def update(*arguments: PyTree) -> _UpdateResult:
@@ -240,7 +240,7 @@ class AsyncUpdateRunner:
         return _UpdateTrace(jaxpr, result, payload)
 
     def _fixed_leaves(self, trace: _UpdateTrace) -> list[bool]:
-        """Return for each leaf of `AsyncWorkerState` whether an update leaves it unchanged; all workers then share one copy."""
+        """Return for each leaf of `AsyncWorkerState` whether an update keeps it; workers then share one copy."""
         # Both the arguments and the result begin with the leaves of the server's state, and then those of
         # `AsyncWorkerState`.
         first = len(jax.tree.leaves(self._state))

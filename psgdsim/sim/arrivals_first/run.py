@@ -9,21 +9,21 @@ from typing import Any, Final
 import numpy as np
 
 from psgdsim.base import rng
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import Interrupted, Standstill
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax
-from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.base.system.signals import route_interrupts
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import EvaluationTimer, TargetScore
 from psgdsim.core.trace import Outcome, ProgressCallback, RunJournal
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.arrivals_first.arrivals import ArrivalLoop, ProtocolFrameSizes
 from psgdsim.sim.arrivals_first.gradients import AsyncUpdateRunner
 from psgdsim.sim.arrivals_first.reports import ServerRows, WorkerRows
 from psgdsim.sim.arrivals_first.timeline import AsyncServerTimeline
-from psgdsim.sim.garbage import reduced_gc
+from psgdsim.sim.gc_tuning import reduced_gc
 from psgdsim.sim.network.link_stats import LinkOccupancy, LinkStats
 from psgdsim.sim.network.server_links import ServerLinks
 from psgdsim.sim.ranks.frame_sizes import FrameSizeCache
@@ -244,7 +244,7 @@ class _ArrivalsFirstRun:
             evals=self._evaluations.rows(),
             models=models,
             error=self.interrupted,
-            ways=[ways.ARRIVALS_FIRST.name],
+            ways=[fast_paths.ARRIVALS_FIRST.name],
             links=self._link_stats.reports(now),
             link_bins=self._link_stats.bins(now),
         )

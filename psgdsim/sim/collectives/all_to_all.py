@@ -7,8 +7,8 @@ from collections.abc import Sequence
 import numpy as np
 
 from psgdsim.core.fast_paths import CollectiveSpec
+from psgdsim.sim.collectives.analytic import AnalyticCollective, CollectiveMember
 from psgdsim.sim.collectives.frames import AllToAllStage
-from psgdsim.sim.collectives.meeting import AnalyticCollective, CollectiveMember
 from psgdsim.sim.collectives.routes import GroupRouteCache
 from psgdsim.sim.network.max_min import Bools, Ints
 from psgdsim.sim.network.paths import MessageRemainder

@@ -15,12 +15,12 @@ from psgdsim.base.errors import PeerLost
 from psgdsim.base.units import ROUNDING
 from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.core.trace import LATENCY_EVENT
+from psgdsim.sim.collectives.analytic import AnalyticCollective, CollectiveMember, SizedSender
 from psgdsim.sim.collectives.frames import first_frames, part_frame_sizes, part_lengths, ring_sent_sizes
-from psgdsim.sim.collectives.meeting import AnalyticCollective, CollectiveMember, SizedSender
 from psgdsim.sim.collectives.routes import GroupRouteCache
+from psgdsim.sim.network.chunked_ring import streams_critical_path
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import MessageRemainder
-from psgdsim.sim.network.ring_in_chunks import streams_critical_path
 from psgdsim.sim.network.ring_model import RingModel, RingRoutes, RingTiming
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.services import SimContext

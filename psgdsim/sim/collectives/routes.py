@@ -13,9 +13,9 @@ import numpy as np
 from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.sim.collectives.frames import AllToAllStage
 from psgdsim.sim.network.all_to_all_model import StarAllToAll
+from psgdsim.sim.network.chunked_ring import ChunkedRing
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.network import SimNetwork
-from psgdsim.sim.network.ring_in_chunks import ChunkedRing
 from psgdsim.sim.network.ring_model import RingModel, RingRoutes
 
 MAX_GROUPS: Final = 1024

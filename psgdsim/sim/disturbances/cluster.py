@@ -13,6 +13,7 @@ from psgdsim.core.views.downtimes import DowntimeLog
 from psgdsim.scenario.disturbances.changes import BackgroundLoad, LinkSchedule
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.disturbance_log import DisturbanceLog
 from psgdsim.sim.disturbances.link_changes import BackgroundTraffic, LinkConditions, LinkScheduler, MessageDelays
 from psgdsim.sim.disturbances.partitions import PartitionTracker
 from psgdsim.sim.network.link_stats import LinkOccupancy, LinkStats
@@ -20,7 +21,6 @@ from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.server_links import ServerLinks
 from psgdsim.sim.network.transport import SimTransport, TransportEndpoint
 from psgdsim.sim.network.virtual_links import with_virtual_links
-from psgdsim.sim.notes import DisturbanceLog
 
 
 class _ThrottledCpu(Protocol):

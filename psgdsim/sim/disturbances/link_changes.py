@@ -24,9 +24,9 @@ from psgdsim.scenario.disturbances.changes import (
 )
 from psgdsim.scenario.disturbances.link_rows import links_matching
 from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.disturbance_log import DisturbanceLog
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.virtual_links import RELAY, VirtualTopology
-from psgdsim.sim.notes import DisturbanceLog
 from psgdsim.topologies.base import Topology
 
 MAX_BACKGROUND: Final = 64

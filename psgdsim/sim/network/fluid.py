@@ -63,7 +63,7 @@ class FluidLinks:
     # --- events -----------------------------------------------------------------------------------------------
 
     def add(self, flow: Flow, now: float) -> float:
-        """Add a flow. If it is alone on its links it starts immediately; otherwise the next `update_rates` sets its rate.
+        """Add a flow. If it is alone on its links it starts now; otherwise the next `update_rates` sets its rate.
 
         Returns its finish time if nothing changes [s], or infinity if that is not known yet.
         """

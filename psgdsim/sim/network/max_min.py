@@ -102,7 +102,7 @@ def _remaining_capacity(left: Floats, flow: Ints, link: Ints, weight: Floats, st
 
 
 def fair_levels_scalar(flows: Sequence[FlowPath], capacity: Sequence[float]) -> list[float]:
-    """Return the same levels as `fair_levels`, faster for a few flows; `flows` must include all flows on their links."""
+    """Return `fair_levels`, faster for a few flows; `flows` must include all flows on their links."""
     use: dict[int, float] = {}
     for path in flows:
         for link, weight in zip(path.links, path.weights, strict=True):

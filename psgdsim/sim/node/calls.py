@@ -6,7 +6,7 @@ from typing import Any
 
 from psgdsim.core.node import Kernel
 from psgdsim.core.trace import RankLog
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.node.services import NodeContext
 from psgdsim.sim.values import ValueBackend
 
@@ -18,7 +18,7 @@ def call_kernel(
     if kernel.forwards is not None:
         return tuple([arguments[place] for place in kernel.forwards])
     if kernel.chained is not None and run.has_values:
-        run.ways_used.add(ways.FUSED_STEPS)
+        run.ways_used.add(fast_paths.FUSED_STEPS)
     result = values.call(kernel, arguments)
     if kernel.judge is not None:
         return run.late_checks.defer(kernel, arguments, result, log)

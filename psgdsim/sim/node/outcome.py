@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.types import Array, Params
 from psgdsim.core.trace import Outcome, RankReport
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.ranks.services import SimContext
 from psgdsim.sim.recovery.restarts import RestartManager
 from psgdsim.sim.recovery.resuming import ResumeManager
 from psgdsim.sim.values import DigestCache, ValueBackend, contents_if_ready, to_numpy
-from psgdsim.sim.values.ahead import AsyncTorchBackend, are_ready
+from psgdsim.sim.values.async_torch import AsyncTorchBackend, are_ready
 from psgdsim.sim.values.evaluations import SimEvaluations
-from psgdsim.sim.values.side_by_side import ParallelBackend
+from psgdsim.sim.values.parallel import ParallelBackend
 
 OUT_OF_TIME_WARNING: Final = Diagnostic(
     "out-of-time", "max_time has passed while the run waited for workers, so its result is the last checkpoint"
@@ -95,14 +95,14 @@ def _flatten_models(models: Sequence[Params]) -> Array:
 def _fast_path_names(run: _OutcomeContext) -> list[str]:
     used = set(run.ways_used)
     if not run.has_values:
-        used.add(ways.NO_VALUES)
+        used.add(fast_paths.NO_VALUES)
     if run.experiment.large is not None:
-        used.add(ways.TIMED_AS)
+        used.add(fast_paths.TIMED_AS)
     if isinstance(run.values, AsyncTorchBackend) or (
         isinstance(run.values, ParallelBackend) and run.values.is_parallel
     ):
-        used.add(ways.SIDE_BY_SIDE)
-    return ways.ordered_names(used)
+        used.add(fast_paths.SIDE_BY_SIDE)
+    return fast_paths.ordered_names(used)
 
 
 def _rank_reports(run: _OutcomeContext, *, can_compute: bool) -> list[RankReport]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
 from psgdsim.base.errors import PeerLost, RankFailed
-from psgdsim.sim.collectives.meetings import CollectiveDispatcher
+from psgdsim.sim.collectives.dispatcher import CollectiveDispatcher
 from psgdsim.sim.ranks.coroutines import CoroutineRunner
 from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.ranks.rank import BaseSimNode

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from psgdsim.sim.collectives.meetings import CollectiveDispatcher
+from psgdsim.sim.collectives.dispatcher import CollectiveDispatcher
 from psgdsim.sim.node.programs import ProgramSupervisor
 from psgdsim.sim.node.steps import StepEndHandler
+from psgdsim.sim.ranks.deferred_checks import DeferredChecks
 from psgdsim.sim.ranks.frame_sizes import FrameSizeCache
-from psgdsim.sim.ranks.late_checks import DeferredChecks
 from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.ranks.services import SimContext
 from psgdsim.sim.recovery.resuming import ResumeManager

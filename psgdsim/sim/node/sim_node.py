@@ -14,14 +14,14 @@ from psgdsim.core.network_model import staggered_receivers
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
 from psgdsim.core.trace import RankLogSnapshot
 from psgdsim.core.views.protocol import MembershipRequest
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.network.send_buffers import SendBuffers
 from psgdsim.sim.node.calls import call_kernel
 from psgdsim.sim.node.services import NodeContext
 from psgdsim.sim.ranks.coroutines import SimJob, gather, wait
 from psgdsim.sim.ranks.frame_sizes import MessageSizes
 from psgdsim.sim.ranks.process import RankProcess
-from psgdsim.sim.values.ahead import wait_for
+from psgdsim.sim.values.async_torch import wait_for
 
 
 class SimNode(RankProcess):
@@ -33,7 +33,7 @@ class SimNode(RankProcess):
 
     def __init__(self, run: NodeContext, rank: int) -> None:
         super().__init__(run.experiment, run.env, run.cluster.topology, rank)
-        self.fuses_steps = ways.FUSED_STEPS.applies(run.experiment)
+        self.fuses_steps = fast_paths.FUSED_STEPS.applies(run.experiment)
         self._run = run
         self._transport = run.cluster.transport
         self._values = run.values_of(self)
@@ -60,7 +60,7 @@ class SimNode(RankProcess):
         """Simulate each iteration's time, but compute all values in the last, so a cancelled call costs less."""
         arguments = (carry, 0, num, *arguments)
         if num > 1 and self._run.has_values:
-            self._run.ways_used.add(ways.FUSED_STEPS)
+            self._run.ways_used.add(fast_paths.FUSED_STEPS)
         timer = self.times.timer(kernel, arguments, None)
         for _ in range(num - 1):
             start = self.now

@@ -11,7 +11,7 @@ from psgdsim.base.errors import Interrupted
 from psgdsim.base.types import Params
 from psgdsim.core.stop_rules import TargetScore
 from psgdsim.core.trace import ProgressCallback, RunJournal
-from psgdsim.sim.node.findings import SimLiveResults
+from psgdsim.sim.node.live_results import SimLiveResults
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.ranks.services import SimContext

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import signal
 
+from psgdsim.base.arrays.per_rank import EngineNotApplicable, PerRank
 from psgdsim.base.errors import Interrupted, wrap_program_error
-from psgdsim.base.per_rank import EngineNotApplicable, PerRank
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.values import processes
 from psgdsim.sim.values.handles import explain_handle_error

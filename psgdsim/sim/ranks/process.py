@@ -14,9 +14,9 @@ from psgdsim.core.trace import RankReport
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.ranks.coroutines import SimJob, wait
+from psgdsim.sim.ranks.cpu import SimCpu
 from psgdsim.sim.ranks.inbox import OrderedInbox
 from psgdsim.sim.ranks.kernel_times import KernelTimes
-from psgdsim.sim.ranks.processor import SimCpu
 from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.values import DigestCache
 from psgdsim.topologies.base import Topology

@@ -9,12 +9,12 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.disturbances.cluster import SimCluster
 from psgdsim.sim.disturbances.faults import SimFaultInjector
+from psgdsim.sim.fast_paths import FastPath
 from psgdsim.sim.ranks.barrier import StepBarrier
 from psgdsim.sim.ranks.failure import FailureState
 from psgdsim.sim.ranks.membership import SimMembership
 from psgdsim.sim.ranks.personal import PersonalModels
 from psgdsim.sim.ranks.process import RankProcess
-from psgdsim.sim.ways import FastPath
 
 
 class SimContext(Protocol):

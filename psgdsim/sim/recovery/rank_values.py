@@ -11,10 +11,10 @@ from weakref import WeakValueDictionary
 
 import numpy as np
 
+from psgdsim.base.arrays.per_rank import Each, PerRank
 from psgdsim.base.errors import ResumeMismatchError
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax
-from psgdsim.base.per_rank import Each, PerRank
 from psgdsim.base.state.containers import with_types_of
 from psgdsim.base.state.serialiser import from_outline, outline
 from psgdsim.base.types import Array, PyTree
@@ -27,7 +27,7 @@ from psgdsim.sim.values.vectorized import VectorizedBackend
 
 LARGE_READ_NBYTES: Final = 1024
 MAX_LARGE_READS: Final = 4
-"""A rank's checkpoints keep this many reads of more than `LARGE_READ_NBYTES` bytes, such as those of the initial model."""
+"""A rank's checkpoints keep this many reads of more than `LARGE_READ_NBYTES` bytes, such as the initial model's."""
 
 ResultKey = tuple[int, int]
 """The index of a call, and the index of a leaf in its result."""

@@ -23,8 +23,8 @@ from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.recovery.rank_values import ResumableBackend, VectorizedResumableBackend
 from psgdsim.sim.recovery.row_archive import RowArchive
 from psgdsim.sim.values import ValueBackend
+from psgdsim.sim.values.parallel import ParallelBackend
 from psgdsim.sim.values.shapes import ShapeBackend
-from psgdsim.sim.values.side_by_side import ParallelBackend
 from psgdsim.sim.values.vectorized import VectorizedBackend
 from psgdsim.strategies.common.master_copies import FLOAT32_BYTES
 

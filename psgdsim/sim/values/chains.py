@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import MAX_CHAINED, Kernel

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final, NoReturn, TypeAlias
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params, PyTree

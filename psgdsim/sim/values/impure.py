@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from psgdsim.base.copies import map_leaves
 from psgdsim.base.lazy import jax
+from psgdsim.base.state.copies import map_leaves
 from psgdsim.base.types import PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values.handles import Arguments, Computed, Leaf, leaf_array

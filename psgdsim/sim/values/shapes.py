@@ -6,8 +6,8 @@ from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
+from psgdsim.sim.values.eager import call_per_element
 from psgdsim.sim.values.handles import Arguments, DType, Leaf, Value, type_code
-from psgdsim.sim.values.one_by_one import call_per_element
 from psgdsim.sim.values.tracing import TraceCache, TracedKernel
 
 

@@ -15,15 +15,15 @@ from typing import Final
 
 import numpy as np
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.base.lazy import jax
-from psgdsim.base.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values import processes
 from psgdsim.sim.values.devices import DeviceMesh, to_single_device
+from psgdsim.sim.values.eager import EagerBackend, call_per_element
 from psgdsim.sim.values.handles import Arguments, Computed, DType, Leaf, TreeDef, Value, leaf_array, to_numpy, wrap
-from psgdsim.sim.values.one_by_one import EagerBackend, call_per_element
 from psgdsim.sim.values.row_programs import SMALLEST_CHUNK, InputKind, LeafSource, RowPlan, RowProgram, compile_plan
 from psgdsim.sim.values.rows import CollectiveKernel, StackedValue, VectorizedCall
 from psgdsim.sim.values.shapes import BlankValue, ShapeBackend

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.types import Payload
 from psgdsim.sim.clock import ImmediateEvent, VirtualClock
 from psgdsim.sim.network.max_min import Floats

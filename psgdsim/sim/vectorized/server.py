@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Protocol, cast
 import numpy as np
 import simpy
 
-from psgdsim.base.per_rank import Each, EngineNotApplicable, PerRank
+from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.base.types import Payload
 from psgdsim.core import wire
 from psgdsim.core.node import Message, Take, snapshot

@@ -13,8 +13,8 @@ from typing import Any, Final, NoReturn, cast
 
 import numpy as np
 
+from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank, per_rank
 from psgdsim.base.lazy import jax
-from psgdsim.base.per_rank import Each, EngineNotApplicable, PerRank, per_rank
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import wire
 from psgdsim.core.collectives import RingInChunks, ring_all_reduce
@@ -24,7 +24,7 @@ from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
 from psgdsim.core.task import Task
 from psgdsim.core.trace import RankReport, plain_rows
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.collectives.frames import all_to_all_stages, part_frame_sizes, part_lengths, ring_sent_sizes
 from psgdsim.sim.collectives.results import STACKED_KERNELS
 from psgdsim.sim.network.fluid import TIME_TOLERANCE
@@ -185,7 +185,7 @@ class VectorizedNode(BaseSimNode):
         if is_sum and len(getattr(vector, "shape", ())) != 1:
             raise EngineNotApplicable("an all-reduce of a tree")
         cluster = self._run.cluster
-        if cluster.network.slow_start is not None or not ways.has_fluid_messages(self._run.experiment):
+        if cluster.network.slow_start is not None or not fast_paths.has_fluid_messages(self._run.experiment):
             raise EngineNotApplicable("a collective of many messages")
         wire.check_tag(f"{tag} rs{self.world_size - 2}")  # the longest tag of its messages
         if cluster.transport.is_busy:
@@ -257,7 +257,7 @@ class VectorizedNode(BaseSimNode):
         if timing.traffic.start * (1 + TIME_TOLERANCE) < free_at:
             raise EngineNotApplicable("a collective begins while the messages of another are in flight")
         self._run.cluster.link_stats.book_traffic(timing.traffic)
-        self._run.ways_used.add(ways.SHORTCUTS)
+        self._run.ways_used.add(fast_paths.SHORTCUTS)
         now = float(self._env.now)
         with self.log.during("wait"):
             self.times = now + np.maximum(0.0, timing.ends - now)

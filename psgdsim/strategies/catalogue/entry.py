@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Literal, NamedTuple
 
-from psgdsim.base.names import PartPreset
+from psgdsim.base.parts.aliases import PartPreset
 
 Keys = Mapping[str, Any]
 """The keys of a part, as a scenario has them."""

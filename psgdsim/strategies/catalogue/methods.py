@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from psgdsim.base.names import PartPreset
+from psgdsim.base.parts.aliases import PartPreset
 from psgdsim.strategies.catalogue import libraries, variants
 from psgdsim.strategies.catalogue.entry import EstimateSettings, Keys, MethodColour, MethodEntry, PlanSettings
 from psgdsim.strategies.catalogue.variants import FRAGMENTS, over_compression, over_periods, streaming_keys

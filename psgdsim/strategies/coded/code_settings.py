@@ -8,7 +8,7 @@ from typing import get_args
 from psgdsim.codecs.base import Codec
 from psgdsim.strategies.coded.codes.base import GradientCode
 from psgdsim.strategies.coded.codes.cyclic import fractional_fallback
-from psgdsim.strategies.coded.codes.parts import CodeName, CodePart
+from psgdsim.strategies.coded.codes.registry import CodeName, CodePart
 from psgdsim.strategies.coded.packets import MAX_GROWTH_IN_16_BITS
 
 

@@ -153,8 +153,8 @@ class XorExchange(_BitExchange):
         location = f"step {step}: block {block.slot} of model {block.job}"
         if known:
             raise StrategyError(
-                f"rank {node.rank}: {location}: ranks {node.rank} and {sender} hold replicas that differ; their arithmetic "
-                "is not the same (other hardware, libraries or versions), so packets cannot be decoded"
+                f"rank {node.rank}: {location}: ranks {node.rank} and {sender} hold replicas that differ; their "
+                "arithmetic is not the same (other hardware, libraries or versions), so packets cannot be decoded"
             )
         raise StrategyError(f"rank {node.rank}: {location}: the packet from rank {sender} is corrupted")
 

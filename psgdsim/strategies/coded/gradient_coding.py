@@ -11,8 +11,8 @@ from pydantic import Field
 
 from psgdsim.base.errors import PeerLost, StrategyError
 from psgdsim.base.lazy import np
-from psgdsim.base.names import RejectedAlias, also_called
-from psgdsim.base.settings import Count
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
+from psgdsim.base.parts.settings import Count
 from psgdsim.base.types import Params, PyTree
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Node
@@ -21,7 +21,7 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Steps
 from psgdsim.strategies.coded.code_settings import CodeSettings
 from psgdsim.strategies.coded.codes.base import CodeWeight, GradientCode
-from psgdsim.strategies.coded.codes.parts import CodeName, CodePart, as_code
+from psgdsim.strategies.coded.codes.registry import CodeName, CodePart, as_code
 from psgdsim.strategies.coded.packets import PacketCoder, check_precision, has_16_bit_params
 from psgdsim.strategies.common.peer_loss import ToleratedErrors
 from psgdsim.strategies.common.workers import LEAVE, PUSH_TAG, WorkerRoster, single_server_strategy

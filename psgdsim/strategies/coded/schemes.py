@@ -15,7 +15,7 @@ from psgdsim.strategies.base import StepRow
 from psgdsim.strategies.coded.codes.base import GradientCode
 from psgdsim.strategies.coded.codes.constructions import no_straggler_code
 from psgdsim.strategies.coded.codes.matrix import MAX_GROWTH
-from psgdsim.strategies.coded.codes.parts import CodePart, as_code
+from psgdsim.strategies.coded.codes.registry import CodePart, as_code
 from psgdsim.strategies.coded.exchanges import GradientExchange, LinearExchange, SliceExchange, SumExchange, XorExchange
 from psgdsim.strategies.coded.packets import PacketCoder, check_precision
 from psgdsim.strategies.coded.placement import (

@@ -8,14 +8,14 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from psgdsim.base.names import also_called
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.data.blocks.assignment import AssignmentName, AssignmentPart, Redundancy, num_holders
 from psgdsim.strategies.base import StepRow, Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Recovery, Steps, Updates, declared_redundancy
-from psgdsim.strategies.coded.codes.parts import CodePart
+from psgdsim.strategies.coded.codes.registry import CodePart
 from psgdsim.strategies.coded.schemes import BITWISE_CODES, ShuffleCode, ShuffleScheme, make_scheme
 
 

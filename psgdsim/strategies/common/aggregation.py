@@ -10,9 +10,9 @@ from typing import Annotated, Any, Final, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import FamilyAliases, RejectedAlias, also_called
-from psgdsim.base.registry import PartRegistry
-from psgdsim.base.settings import Count, Positive
+from psgdsim.base.parts.aliases import FamilyAliases, RejectedAlias, also_called
+from psgdsim.base.parts.registry import PartRegistry
+from psgdsim.base.parts.settings import Count, Positive
 from psgdsim.base.types import Key, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.base.xla.products import matmul

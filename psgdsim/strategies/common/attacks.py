@@ -10,8 +10,8 @@ from typing import Annotated, Any, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.names import FamilyAliases, RejectedAlias, also_called
-from psgdsim.base.registry import PartRegistry
+from psgdsim.base.parts.aliases import FamilyAliases, RejectedAlias, also_called
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel

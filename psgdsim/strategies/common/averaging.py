@@ -19,10 +19,10 @@ from psgdsim.core.codec_kernels import CodecKernels
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
-from psgdsim.strategies.common.coded_groups import HierarchicalCoder
-from psgdsim.strategies.common.coded_parts import DirectCoder
+from psgdsim.strategies.common.coders import AllGatherCoder, MeanCoder, ReductionCoder, SummingCoder
+from psgdsim.strategies.common.direct_coder import DirectCoder
+from psgdsim.strategies.common.hierarchical_coder import HierarchicalCoder
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.summable_payloads import AllGatherCoder, MeanCoder, ReductionCoder, SummingCoder
 
 AllReduceAlgorithm = Literal[
     "auto",
@@ -148,8 +148,8 @@ class Reducer:
             max_ranks = codec.reduction.max_ranks
             if max_ranks is not None and world_size > max_ranks:
                 raise ValueError(
-                    f"algorithm: {self.algorithm!r} adds payloads of this codec for at most {max_ranks} ranks: expected "
-                    f"'broadcast', 'direct' or 'hierarchical' with world_size {world_size}"
+                    f"algorithm: {self.algorithm!r} adds payloads of this codec for at most {max_ranks} ranks: "
+                    f"expected 'broadcast', 'direct' or 'hierarchical' with world_size {world_size}"
                 )
         _check_settings(self.algorithm, world_size, self.group_size, self.segments)
 

@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from psgdsim.base.per_rank import pick
+from psgdsim.base.arrays.per_rank import pick
 from psgdsim.base.types import Array, Params
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task

@@ -10,7 +10,7 @@ import functools
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array
 from psgdsim.core.node import MAX_CHAINED, Kernel, Node

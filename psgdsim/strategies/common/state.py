@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, ClassVar
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 
 
 def saved_as(**attributes: str) -> Mapping[str, str]:

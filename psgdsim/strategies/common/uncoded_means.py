@@ -11,7 +11,7 @@ from psgdsim.core import collectives
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.averaging import Reducer
-from psgdsim.strategies.common.summable_payloads import tag_vectors
+from psgdsim.strategies.common.coders import tag_vectors
 
 RING_REDUCER: Final = Reducer("ring")
 

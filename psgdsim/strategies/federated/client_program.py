@@ -11,7 +11,7 @@ import itertools
 from functools import cached_property
 from typing import Any
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import WORKER_STATE, Params

@@ -9,8 +9,8 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import NonNegative, Share
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import NonNegative, Share
 from psgdsim.base.units import Duration
 from psgdsim.codecs.base import Codec
 from psgdsim.compat.keys import LegacyFlag

@@ -10,8 +10,8 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import NonNegative, Share
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import NonNegative, Share
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task

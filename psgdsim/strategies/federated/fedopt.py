@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.lazy import jax, jnp, optax
-from psgdsim.base.settings import Decay, Positive
+from psgdsim.base.parts.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import LearningRate, LearningRateSchedule, Optimizer, in_float32, register_optimizer

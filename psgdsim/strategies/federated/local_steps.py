@@ -8,11 +8,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.core.direct import BATCH_SEEDS, is_traced
+from psgdsim.core.direct_gradients import BATCH_SEEDS, is_traced
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.fusing import can_fuse

@@ -13,8 +13,8 @@ from pydantic import Discriminator, Field, Tag, model_validator
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax, jnp, np
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import NonNegative, Positive, Settings
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import NonNegative, Positive, Settings
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel, Node

@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from psgdsim.base.errors import StrategyError, format_value
 from psgdsim.base.lazy import np
-from psgdsim.base.registry import PartRegistry
-from psgdsim.base.settings import Count
+from psgdsim.base.parts.registry import PartRegistry
+from psgdsim.base.parts.settings import Count
 
 
 class Candidates(NamedTuple):

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.models.base import STATE_KEY

@@ -8,8 +8,8 @@ from typing import Any, Final, Literal
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Rank
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Rank
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec

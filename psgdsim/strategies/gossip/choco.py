@@ -7,8 +7,8 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Rank, Share
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Rank, Share
 from psgdsim.base.types import Params
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node

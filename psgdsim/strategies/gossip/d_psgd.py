@@ -12,8 +12,8 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Rank, Share
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Rank, Share
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec

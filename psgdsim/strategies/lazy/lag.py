@@ -6,7 +6,7 @@ import functools
 from collections.abc import Sequence
 from typing import Any, Final, Literal
 
-from psgdsim.base.settings import NonNegative, Positive
+from psgdsim.base.parts.settings import NonNegative, Positive
 from psgdsim.base.types import Params, Payload
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 from pydantic import Field
 
 from psgdsim.base.lazy import flatten_util, jax
-from psgdsim.base.settings import Count, NonNegative
+from psgdsim.base.parts.settings import Count, NonNegative
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs import grid

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.settings import Count, Decay, Positive
+from psgdsim.base.parts.settings import Count, Decay, Positive
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.base.units import Duration
 from psgdsim.base.xla.jit import lazy_jit

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from psgdsim.base import trees
-from psgdsim.base.layout import Layout, matrix_shape
+from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.layout import Layout, matrix_shape
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.base.xla.jit import traced_once

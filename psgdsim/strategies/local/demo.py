@@ -8,9 +8,9 @@ from typing import Annotated, Any, Final
 
 from pydantic import Field
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax
-from psgdsim.base.settings import Count, Positive, Share
+from psgdsim.base.parts.settings import Count, Positive, Share
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core import collectives

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Decay, Positive
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Decay, Positive
 from psgdsim.base.types import Array
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node

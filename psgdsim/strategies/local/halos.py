@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 
 from pydantic import Field
 
-from psgdsim.base.settings import Count, Decay, Positive, Share
+from psgdsim.base.parts.settings import Count, Decay, Positive, Share
 from psgdsim.base.types import Params, PyTree
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Node

@@ -19,8 +19,8 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines, Shard
-from psgdsim.strategies.common.members import SubgroupNode
-from psgdsim.strategies.common.summable_payloads import MeanCoder, SummingCoder, background_runner
+from psgdsim.strategies.common.coders import MeanCoder, SummingCoder, background_runner
+from psgdsim.strategies.common.subgroup import SubgroupNode
 from psgdsim.strategies.symmetric import inherit_symmetry
 from psgdsim.strategies.sync.sharded import ShardedGradient, ShardingConfig
 

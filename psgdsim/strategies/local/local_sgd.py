@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal, NamedTuple, Protocol
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import also_called
+from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.compat.checkpoints import with_wire_keys

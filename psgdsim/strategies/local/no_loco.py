@@ -10,7 +10,7 @@ from pydantic import Field
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax
-from psgdsim.base.settings import Decay, Positive
+from psgdsim.base.parts.settings import Decay, Positive
 from psgdsim.base.types import Payload
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.fast_paths import CollectiveSpec

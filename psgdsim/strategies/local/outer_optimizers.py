@@ -7,10 +7,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from psgdsim.base.layout import Layout
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Decay, Positive
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import cached_jit, lazy_jit
 from psgdsim.core.node import Kernel, Node

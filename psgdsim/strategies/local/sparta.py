@@ -6,9 +6,10 @@ import functools
 import itertools
 from typing import Any
 
-from psgdsim.base import rng, trees
+from psgdsim.base import rng
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.settings import Decay, Positive, Share
+from psgdsim.base.parts.settings import Decay, Positive, Share
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec

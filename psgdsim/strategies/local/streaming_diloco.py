@@ -10,9 +10,9 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from psgdsim.base.layout import Layout
+from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.lazy import jax
-from psgdsim.base.settings import Decay, Positive
+from psgdsim.base.parts.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec

@@ -9,8 +9,8 @@ import itertools
 from typing import Any, Final, Literal
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.names import RejectedAlias, also_called
-from psgdsim.base.settings import Positive
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
+from psgdsim.base.parts.settings import Positive
 from psgdsim.base.types import Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec

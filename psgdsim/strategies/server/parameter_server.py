@@ -10,8 +10,8 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
-from psgdsim.base.names import RejectedAlias, also_called
-from psgdsim.base.settings import Count
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
+from psgdsim.base.parts.settings import Count
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.per_rank import ByRank
+from psgdsim.base.arrays.per_rank import ByRank
 from psgdsim.base.types import Params
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Message, Node

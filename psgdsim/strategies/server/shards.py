@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Sequence
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import flatten_util, jnp
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit

@@ -9,7 +9,7 @@ from typing import Annotated
 from pydantic import Field
 
 from psgdsim.base.lazy import jnp
-from psgdsim.base.names import RejectedAlias, also_called
+from psgdsim.base.parts.aliases import RejectedAlias, also_called
 from psgdsim.base.types import Array
 from psgdsim.base.units import Duration, Size
 from psgdsim.codecs.base import Codec

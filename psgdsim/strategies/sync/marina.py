@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 
 from psgdsim.base import rng
-from psgdsim.base.settings import Share
+from psgdsim.base.parts.settings import Share
 from psgdsim.base.types import Params
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task

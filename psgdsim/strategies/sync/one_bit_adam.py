@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from psgdsim.base.lazy import flatten_util, jnp
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import Count, Decay, Positive
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import Count, Decay, Positive
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec

@@ -15,9 +15,9 @@ from psgdsim.core.codec_kernels import UPLINK, CodecKernels
 from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.averaging import Reducer
+from psgdsim.strategies.common.coders import MeanCoder, background_runner
 from psgdsim.strategies.common.gradients import GradientSource
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.summable_payloads import MeanCoder, background_runner
 from psgdsim.strategies.sync.means import MeanGradient
 
 

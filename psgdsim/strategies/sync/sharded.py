@@ -23,9 +23,9 @@ from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.capabilities import Shard
-from psgdsim.strategies.common.members import SubgroupNode
+from psgdsim.strategies.common.coders import MeanCoder
 from psgdsim.strategies.common.ops import placeholder_kernel
-from psgdsim.strategies.common.summable_payloads import MeanCoder
+from psgdsim.strategies.common.subgroup import SubgroupNode
 from psgdsim.strategies.sync.overlap import BackgroundAverager
 from psgdsim.strategies.sync.shard_units import (
     ShardUnit,

@@ -15,9 +15,9 @@ from psgdsim.codecs.shapes import trace_codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.averaging import Reducer
-from psgdsim.strategies.common.members import SubgroupNode
+from psgdsim.strategies.common.coders import MeanCoder, RunCollective
 from psgdsim.strategies.common.state import Stateful
-from psgdsim.strategies.common.summable_payloads import MeanCoder, RunCollective
+from psgdsim.strategies.common.subgroup import SubgroupNode
 from psgdsim.strategies.sync.means import MeanGradient
 from psgdsim.strategies.sync.overlap import DoubleBufferedMean
 from psgdsim.strategies.sync.sharded import ShardedGradient, ShardingConfig

@@ -2,7 +2,7 @@
 
 If one changes, sweeps repeat their runs, and `resume` warns of code that has not changed. `hashed_names.txt` is from
 release 0.20.0. It has names, because the hashes themselves differ between versions of Python. A closure's variables
-count in their alphabetical order. A class may move if `content._HASHED_MODULES` has its former module.
+count in their alphabetical order. A class may move if `content_hash._HASHED_NAMES` has its former module.
 """
 
 import dataclasses
@@ -15,14 +15,14 @@ import pytest
 
 import psgdsim
 from psgdsim import codecs, data, models
-from psgdsim.base import content
+from psgdsim.base.user_code import content_hash
 
 
 def hashed_names(root):
     names = set()
 
     def record(value):
-        parts = content._object_parts(value)
+        parts = content_hash._object_parts(value)
         if isinstance(value, FunctionType) and value.__globals__.get("__name__", "").startswith("psgdsim"):
             names.add(f"function {value.__qualname__}({', '.join(value.__code__.co_freevars)})")
         elif isinstance(value, type) and value.__module__.startswith("psgdsim"):
@@ -31,7 +31,7 @@ def hashed_names(root):
             names.add(f"object {type(value).__qualname__}({', '.join(getattr(value, '__dict__', ()))})")
         return parts
 
-    content._digest(root, record)
+    content_hash._digest(root, record)
     return names
 
 

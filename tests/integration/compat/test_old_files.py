@@ -15,7 +15,7 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.io import checkpoint
 
 ARCHIVE = Path(__file__).parents[2] / "support" / "written_by_0_1_0.tar.xz"

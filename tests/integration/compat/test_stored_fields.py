@@ -2,8 +2,7 @@
 
 from pathlib import Path
 
-from psgdsim.base import meaning
-from psgdsim.base.io import checkpoint
+from psgdsim.base.io import checkpoint, model_metadata
 from psgdsim.core import trace
 from psgdsim.core.metrics import base
 from psgdsim.core.views import history
@@ -18,9 +17,9 @@ STORED_CLASSES = [
     checkpoint._HeaderInfo,
     checkpoint._HashedHeader,
     checkpoint._TensorEntry,
-    meaning.ModelMetadata,
-    meaning.ColumnScale,
-    meaning.TrainingStage,
+    model_metadata.ModelMetadata,
+    model_metadata.ColumnScale,
+    model_metadata.TrainingStage,
     base.BestEvaluation,
     trace.RestartRecord,
     trace.LinkReport,

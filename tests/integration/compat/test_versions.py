@@ -175,7 +175,7 @@ def test_plot_and_report_name_a_mix_once(capsys):
 
 @pytest.mark.usefixtures("_mixed")
 def test_python_functions_name_a_mix_on_standard_error(capsys, monkeypatch):
-    monkeypatch.setattr("psgdsim.base.log._public.handlers", [])  # pytest adds its own
+    monkeypatch.setattr("psgdsim.base.output.log._public.handlers", [])  # pytest adds its own
     assert psgdsim.compare("runs").remarks[0].startswith(MIX)
     plot("runs", kind="loss")
     plot_loss({run.folder.name: run for run in load_sweep("runs").runs})

@@ -10,7 +10,7 @@ import pytest
 
 import psgdsim
 from psgdsim import codecs
-from psgdsim.base.registry import REQUIRED
+from psgdsim.base.parts.registry import REQUIRED
 from psgdsim.codecs import Codec, CodecFacts, register_codec
 from psgdsim.core.compute_times.base import ComputeTime, register_compute_time, resolved_before_run
 from psgdsim.data import Partition, register_partition

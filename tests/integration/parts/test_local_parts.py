@@ -10,7 +10,7 @@ from own_code import CODEC, HALVED, SCENARIO, bits, cell, workspace
 
 import psgdsim
 from psgdsim import scenario
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.explanations import what_if
 from psgdsim.runs.results.identity import identify

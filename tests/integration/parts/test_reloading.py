@@ -14,7 +14,7 @@ from own_code import CODEC, HALVED, SCENARIO, bits, cell, workspace, write
 
 import psgdsim
 from psgdsim import scenario
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.errors import ScenarioError
 from psgdsim.runs.results.identity import identify, read_identity
 

@@ -13,7 +13,7 @@ from safetensors.numpy import load_file, save_file
 
 import psgdsim
 from psgdsim import checkpoint
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.xla.jit import cached_jit
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.runs import dry_run

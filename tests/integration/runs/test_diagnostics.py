@@ -10,9 +10,9 @@ import pytest
 from typer.testing import CliRunner
 
 import psgdsim
-from psgdsim.base.diagnostic_codes import CODES
-from psgdsim.base.diagnostics import SILENCE_VARIABLE, Diagnostic
-from psgdsim.base.log import logger, messages_to, warn
+from psgdsim.base.output.diagnostic_codes import CODES
+from psgdsim.base.output.diagnostics import SILENCE_VARIABLE, Diagnostic
+from psgdsim.base.output.log import logger, messages_to, warn
 from psgdsim.cli.app import app
 from psgdsim.errors import PsgdsimError
 from psgdsim.runs.results.remarks import read_remarks

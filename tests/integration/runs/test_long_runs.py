@@ -17,7 +17,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule, StopTarget
 from psgdsim.runs.execute import extend_shorter_run
 from psgdsim.runs.folder import RunStart
-from psgdsim.runs.head_start import ReusedRun
+from psgdsim.runs.reused_run import ReusedRun
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import run as engines
 from psgdsim.sim.arrivals_first import losses

@@ -18,7 +18,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.real import inputs
 from psgdsim.real.launchers import agent
 from psgdsim.real.launchers.agent_pool import await_surveys, connected_agents, local_login
-from psgdsim.runs.of_scripts.placement import place_ranks
+from psgdsim.runs.script_runs.placement import place_ranks
 from psgdsim.scenario.cluster.hosts import load_hosts
 from psgdsim.scenario.reading import script_files
 from psgdsim.scripts import record

@@ -17,8 +17,8 @@ from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.real.launchers.slurm import BatchJob
 from psgdsim.real.launchers.survey import Survey
-from psgdsim.runs.of_scripts.allocation import rank_hosts
-from psgdsim.runs.of_scripts.machines import network_variables
+from psgdsim.runs.script_runs.allocation import rank_hosts
+from psgdsim.runs.script_runs.machines import network_variables
 from psgdsim.scenario.reading import script_files
 from psgdsim.scripts import record
 

@@ -15,16 +15,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import CodecError, Deadlock, Interrupted
-from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.cli.verify.execution import TOLERANCE, compare_outcomes
 from psgdsim.codecs import Codec
 from psgdsim.core.compute_times import ComputeTime, DurationSampler
 from psgdsim.core.trace import Outcome, TraceEvent
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.sim import fast_paths
 from psgdsim.sim import run as driver
-from psgdsim.sim import ways
 from psgdsim.sim.arrivals_first import gradients
 from psgdsim.sim.arrivals_first import run as arrivals_first
 from psgdsim.sim.network.flow_table import Flow
@@ -98,7 +98,7 @@ def experiment_of(**changes: Any) -> Experiment:
 
 def run_engine(experiment: Experiment) -> Outcome:
     """Run the arrivals-first engine; fail if it does not apply."""
-    assert ways.ARRIVALS_FIRST.applies(experiment)
+    assert fast_paths.ARRIVALS_FIRST.applies(experiment)
     return arrivals_first.run(experiment)
 
 
@@ -150,7 +150,7 @@ def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     ids=lambda changes: next(iter(changes)),
 )
 def test_what_a_message_may_decide_is_not_supported(changes: dict[str, Any]) -> None:
-    assert not ways.ARRIVALS_FIRST.applies(experiment_of(**changes))
+    assert not fast_paths.ARRIVALS_FIRST.applies(experiment_of(**changes))
 
 
 @pytest.mark.parametrize(
@@ -163,7 +163,7 @@ def test_what_a_message_may_decide_is_not_supported(changes: dict[str, Any]) -> 
 )
 def test_networks_with_other_ways_to_meet_take_the_event_driven_engine(changes: dict[str, Any]) -> None:
     experiment = experiment_of(**changes)
-    assert ways.ARRIVALS_FIRST.applies(experiment)
+    assert fast_paths.ARRIVALS_FIRST.applies(experiment)
     with pytest.raises(EngineNotApplicable):
         arrivals_first.run(experiment)
     assert run_sim(experiment).error is None

@@ -16,8 +16,8 @@ from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.node import Kernel
 from psgdsim.scenario import Scenario, from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.sim import fast_paths
 from psgdsim.sim import run as driver
-from psgdsim.sim import ways
 from psgdsim.sim.run import run_clock, run_sim
 
 ENGINES = {"ring": "vectorized", "synchronous server": "vectorized", "asynchronous server": "arrivals first"}
@@ -58,11 +58,11 @@ def test_arrivals_first_lists_the_keys_of_the_network_that_it_models():
     for priority in (False, True):
         network = NewerNetwork.model_construct(**dict(experiment.scenario.network), priority=priority)
         scenario = experiment.scenario.model_copy(update={"network": network})
-        assert ways.ARRIVALS_FIRST.applies(replace(experiment, scenario=scenario)) is not priority
+        assert fast_paths.ARRIVALS_FIRST.applies(replace(experiment, scenario=scenario)) is not priority
 
 
 def test_the_engines_list_only_keys_that_exist():
-    listed = ways.SERVERLESS_VECTORIZED_KEYS | ways.ARRIVALS_FIRST_KEYS
+    listed = fast_paths.SERVERLESS_VECTORIZED_KEYS | fast_paths.ARRIVALS_FIRST_KEYS
     assert {key.partition(".")[0] for key in listed} <= set(Scenario.model_fields)
 
 

@@ -19,7 +19,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values import chains
-from psgdsim.sim.values.one_by_one import EagerBackend
+from psgdsim.sim.values.eager import EagerBackend
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 2}
 SCENARIO = {

@@ -15,7 +15,7 @@ from psgdsim.report import plot_timeline
 from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.forecast import slow_run_notice
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies.common.averaging import AllReduceAlgorithm
@@ -153,7 +153,7 @@ def test_a_rank_that_never_returns_ends_the_run_with_its_name(saved):
 )
 def test_a_run_of_single_messages_names_their_key_and_number(changes, key):
     experiment = build(from_dict(JOB | {"world_size": 128, "max_steps": 100} | changes))
-    line = slow_run_notice(experiment, ways.GROUP_CLOCK.blocking_key(experiment))
+    line = slow_run_notice(experiment, fast_paths.GROUP_CLOCK.blocking_key(experiment))
     assert line.startswith(f"because of {key}, this run simulates some 3,000,000 single messages")  # 100 x 128 x 254
     assert line.endswith(" min")
 
@@ -168,8 +168,8 @@ def test_the_forecast_comes_before_the_first_step_and_only_in_slow_runs(monkeypa
 
 
 def test_a_long_run_of_random_steps_says_so_once(monkeypatch):
-    monkeypatch.setattr("psgdsim.sim.arrays.run.NOTICE_DELAY", 0.0)
-    monkeypatch.setattr("psgdsim.sim.arrays.run.LONG_RUN_MINUTES", 0)
+    monkeypatch.setattr("psgdsim.sim.group_clock.run.NOTICE_DELAY", 0.0)
+    monkeypatch.setattr("psgdsim.sim.group_clock.run.LONG_RUN_MINUTES", 0)
     log = (run(max_steps=None, max_time="5 s").folder / "log.txt").read_text(encoding="utf-8")
     assert log.count("because of compute, no step repeats another; this run takes about") == 1
 

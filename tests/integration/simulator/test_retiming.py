@@ -11,9 +11,9 @@ from run_folders import assert_same_results, retimed
 
 import psgdsim
 from psgdsim.runs import strategy_workload
-from psgdsim.runs.head_start import TaskCache
+from psgdsim.runs.reused_run import TaskCache
 from psgdsim.runs.sweeps.plan import plan
-from psgdsim.runs.sweeps.sharing import group_by_values
+from psgdsim.runs.sweeps.value_sharing import group_by_values
 
 SLOW = {"topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "3 ms", "multicast": "native"}}
 EVERYTHING = {"every": "2 steps", "metrics": ["f1"], "per_worker": True, "at_start": True, "keep_best": "test_loss"}

@@ -9,19 +9,19 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
-from psgdsim.sim.values import side_by_side
-from psgdsim.sim.values.side_by_side import ThreadDispatcher, max_concurrent_calls
+from psgdsim.sim.values import parallel
+from psgdsim.sim.values.parallel import ThreadDispatcher, max_concurrent_calls
 
 VECTOR = np.ones(1000, np.float32)
 
 
 @pytest.fixture(autouse=True)
 def _three_cores(monkeypatch):
-    monkeypatch.setattr(side_by_side, "core_budget", lambda: 3)
+    monkeypatch.setattr(parallel, "core_budget", lambda: 3)
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def test_a_run_has_the_same_bits_and_times(tiny, callers, monkeypatch, strategy)
     experiment = build(from_dict(tiny | {"model": model, "strategy": strategy, "max_steps": 4}))
     spread = run_sim(experiment)
     assert len(callers - {threading.current_thread()}) == 3
-    monkeypatch.setattr(side_by_side, "core_budget", lambda: 1)
+    monkeypatch.setattr(parallel, "core_budget", lambda: 1)
     alone = run_sim(experiment)
     assert spread.error is alone.error is None
     assert (trees.digest(spread.models), spread.time) == (trees.digest(alone.models), alone.time)
@@ -60,9 +60,9 @@ def test_a_run_has_the_same_bits_and_times(tiny, callers, monkeypatch, strategy)
 def test_the_memory_limits_the_calls_at_once(monkeypatch):
     looped = jax.jit(lambda vector: jax.lax.map(jnp.sin, vector))
     assert max_concurrent_calls(looped, (VECTOR,)) == 3
-    monkeypatch.setattr(side_by_side, "memory_budget", lambda: 2 * VECTOR.nbytes / side_by_side.MEMORY_SHARE)
+    monkeypatch.setattr(parallel, "memory_budget", lambda: 2 * VECTOR.nbytes / parallel.MEMORY_SHARE)
     assert max_concurrent_calls(jnp.sin, (VECTOR,)) == 2
-    monkeypatch.setattr(side_by_side, "memory_budget", lambda: 1)
+    monkeypatch.setattr(parallel, "memory_budget", lambda: 1)
     assert max_concurrent_calls(jnp.sin, (VECTOR,)) == 1
 
 

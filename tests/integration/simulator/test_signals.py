@@ -11,7 +11,7 @@ from psgdsim.base.errors import Interrupted
 from psgdsim.runs.retiming import retime
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.arrays.run import GroupClockRun
+from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.run import run_clock, run_sim
 from psgdsim.sim.simulation import Simulation
 

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from psgdsim import collectives
-from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.arrays.run import GroupClockRun
+from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies import Steps, Strategy, Symmetric, elastic
 

@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 import pytest
 
+from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.base.errors import StrategyError
-from psgdsim.base.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.cli.verify.checks import VerifyResult
 from psgdsim.cli.verify.execution import CODED_TOLERANCE, TOLERANCE, compare_outcomes
 from psgdsim.core.node import Node
@@ -20,7 +20,7 @@ from psgdsim.core.trace import Outcome, TraceEvent
 from psgdsim.data.blocks.order import SampleOrder
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.sim import ways
+from psgdsim.sim import fast_paths
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
@@ -97,7 +97,7 @@ def assert_alike(one: Any, other: Any) -> None:
 @pytest.mark.parametrize("case", CASES)
 def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     experiment = experiment_of(**CASES[case])
-    assert ways.VECTORIZED.applies(experiment)
+    assert fast_paths.VECTORIZED.applies(experiment)
     one, other = run_both_ways(experiment)
     is_coded = "top_k" in case or "qsgd" in case or "downlink" in case or "cast" in case
     assert wrong(compare_outcomes(case, one, other, CODED_TOLERANCE if is_coded else 10 * TOLERANCE)) == []
@@ -156,7 +156,7 @@ def test_replicas_end_with_the_same_parameters() -> None:
     ],
 )
 def test_settings_that_treat_ranks_differently_are_not_supported(changes: dict[str, Any]) -> None:
-    assert not ways.VECTORIZED.applies(experiment_of(**changes))
+    assert not fast_paths.VECTORIZED.applies(experiment_of(**changes))
 
 
 # --- programs that part -----------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ import pytest
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
-from psgdsim.sim.values.one_by_one import EagerBackend
+from psgdsim.sim.values.eager import EagerBackend
 
 SCENARIO = {
     "name": "sums",

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import psgdsim
-from psgdsim.base.terminal import TextLayout
+from psgdsim.base.output.terminal import TextLayout
 from psgdsim.report.html import report
 from psgdsim.report.html.answers import comparison_headline
 from psgdsim.runs.results import StoredRun

@@ -12,16 +12,16 @@ import pytest
 from systems import needs_linux
 
 from psgdsim import scenario
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.base.system import affinity, budget, limits, pools, processes
 from psgdsim.base.system.budget import MachineShare
 from psgdsim.base.xla import compile_cache
 from psgdsim.models.host import HostCall
 from psgdsim.runs.machine_limits import within_limits
+from psgdsim.runs.sweeps.machine_shares import assign_shares
 from psgdsim.runs.sweeps.plan import plan
-from psgdsim.runs.sweeps.shares import assign_shares
 from psgdsim.runs.sweeps.workers import ProcessWorker
-from psgdsim.sim.values import forks
+from psgdsim.sim.values import fork_pool
 
 LONG_SUMS = """
 import sys
@@ -123,9 +123,9 @@ def test_ranks_that_lack_memory_get_a_warning(monkeypatch, tiny, mode, num_warni
 @needs_linux("forks")
 def test_calls_stay_in_this_process_if_the_system_refuses_a_fork(monkeypatch):
     monkeypatch.setattr("os.fork", Mock(side_effect=BlockingIOError("no room")))
-    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0)
+    monkeypatch.setattr(fork_pool, "WARM_UP_SECONDS", 0)
     made, said = [], []
-    with messages_to(said.append), contextlib.closing(forks.ForkPool(made.append, 2)) as pool:
+    with messages_to(said.append), contextlib.closing(fork_pool.ForkPool(made.append, 2)) as pool:
         pool.run([HostCall("gradient", {}, {})] * 4)
     assert len(made) == 4
     assert ["refuses to start one: no room" in line for line in said] == [True]

@@ -10,7 +10,7 @@ import ml_dtypes
 import numpy as np
 import pytest
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.checkpoint import load, save
 from psgdsim.core.optimizers import optimizers

@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from psgdsim.base import content
-from psgdsim.base.content import content_digest, factory_digest
+from psgdsim.base.user_code import content_hash
+from psgdsim.base.user_code.content_hash import content_digest, factory_digest
 
 CELL = """
 import functools, logging, random
@@ -90,7 +90,7 @@ def test_the_names_in_a_users_module_count(monkeypatch):
 
 
 def test_of_a_huge_array_only_some_rows_are_read(monkeypatch):
-    monkeypatch.setattr(content, "MAX_NBYTES", 1000)
+    monkeypatch.setattr(content_hash, "MAX_NBYTES", 1000)
     zeros, ones = (np.broadcast_to(np.float32(each), (10**12, 2)) for each in (0, 1))
     assert content_digest(zeros) != content_digest(ones)
 

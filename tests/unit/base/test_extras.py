@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from psgdsim.base import extras
-from psgdsim.base.extras import install_command
+from psgdsim.base.libraries import extras
+from psgdsim.base.libraries.extras import install_command
 from psgdsim.base.system import platforms
 
 ROOT = Path(__file__).parents[3]

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from psgdsim.base.home_thread import call_in_home_thread, run_serving_calls
+from psgdsim.base.user_code.home_thread import call_in_home_thread, run_serving_calls
 
 
 def test_calls_go_home_only_while_that_thread_serves():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from logging.handlers import BufferingHandler
 
-from psgdsim.base.log import logger, messages_to
+from psgdsim.base.output.log import logger, messages_to
 
 
 def test_listeners_get_messages_although_logging_is_disabled(monkeypatch):

@@ -8,7 +8,7 @@ import pytest
 from pydantic import Field
 
 from psgdsim.base.errors import PsgdsimError, format_value, name_hint
-from psgdsim.base.registry import REQUIRED, PartRegistry
+from psgdsim.base.parts.registry import REQUIRED, PartRegistry
 
 
 class Thing:

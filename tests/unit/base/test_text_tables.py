@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from psgdsim.base.terminal import TextLayout
-from psgdsim.base.text_tables import StyledText, TextTable, VerbatimText
+from psgdsim.base.output.terminal import TextLayout
+from psgdsim.base.output.text_tables import StyledText, TextTable, VerbatimText
 
 TIMES = TextTable(["name", "time to target", "bytes sent"], [["ring", "1.5 s", "20 MB"], ["top-k", "12 ms", "1 kB"]])
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from psgdsim.base.torch_store import serve_store
+from psgdsim.base.libraries.torch_store import serve_store
 
 
 @pytest.mark.parametrize(

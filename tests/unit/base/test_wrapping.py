@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from psgdsim.base.wrapping import wrap
+from psgdsim.base.output.wrapping import wrap
 
 
 @pytest.mark.parametrize(

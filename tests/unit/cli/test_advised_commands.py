@@ -8,8 +8,8 @@ from finished_run import write_run
 
 import psgdsim
 from psgdsim.base.errors import Interrupted
+from psgdsim.base.output.wording import cli_wording
 from psgdsim.base.system import platforms
-from psgdsim.base.wording import cli_wording
 from psgdsim.cli import output
 from psgdsim.runs.restarts import resume_command
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.codecs import random_k, top_k
 from psgdsim.codecs.shapes import payload_shapes
 from psgdsim.testing import check_codec

@@ -8,7 +8,7 @@ import pytest
 from codec_table import ROWS
 
 from psgdsim import codecs
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError
 from psgdsim.codecs.shapes import payload_shapes
 from psgdsim.core import wire

@@ -5,8 +5,8 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
+from psgdsim.base.arrays.per_rank import PerRank
 from psgdsim.base.errors import DatasetError
-from psgdsim.base.per_rank import PerRank
 from psgdsim.data.blocks.stream_order import StreamLength, StreamOrder
 
 

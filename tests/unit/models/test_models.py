@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 from pydantic import TypeAdapter, ValidationError
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.core.evaluation import Evaluator
 from psgdsim.data.synthetic import none

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from by_hand import SCENARIO, trained
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.models import cnn, mlp
 from psgdsim.models.binary_linear import binary_linear

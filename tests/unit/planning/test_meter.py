@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.planning.meter import PlanProgress
 
 

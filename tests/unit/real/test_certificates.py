@@ -13,7 +13,7 @@ from psgdsim.cli.certs import certs
 from psgdsim.real.doctor.examine import HostReport
 from psgdsim.real.doctor.facts import Facts
 from psgdsim.real.doctor.findings import diagnose
-from psgdsim.real.doctor.visits import ConnectResult
+from psgdsim.real.doctor.reachability import ConnectResult
 from psgdsim.real.net import tls
 from psgdsim.scenario.cluster.hosts import Host
 

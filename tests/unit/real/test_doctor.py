@@ -14,11 +14,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from psgdsim.real.doctor import visits
+from psgdsim.real.doctor import reachability
 from psgdsim.real.doctor.examine import ClusterExamination, HostReport, HostUnreachable, round_robin
 from psgdsim.real.doctor.facts import Facts, collect_facts
 from psgdsim.real.doctor.findings import diagnose
-from psgdsim.real.doctor.visits import ConnectResult, ReachabilityClient, ReachabilityServer
+from psgdsim.real.doctor.reachability import ConnectResult, ReachabilityClient, ReachabilityServer
 from psgdsim.real.net.tcp import TcpListener
 from psgdsim.scenario.cluster.hosts import Host
 
@@ -57,7 +57,7 @@ def test_a_machine_that_is_reached() -> None:
 def test_troubles_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
     assert visit(3, ("127.0.0.1", 0)).trouble == "wrong host"  # it is node2
     with socket.create_server(("127.0.0.1", 0)) as silent, monkeypatch.context() as patch:
-        patch.setattr(visits, "CHECK_TIMEOUT", 0.2)  # only here: the other visits must not run out of time
+        patch.setattr(reachability, "CHECK_TIMEOUT", 0.2)  # only here: the other visits must not run out of time
         port = silent.getsockname()[1]
         way = visit(2, ("127.0.0.1", port))
         assert way == ConnectResult("wrong host", f"the listener at 127.0.0.1:{port} says nothing")

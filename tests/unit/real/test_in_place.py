@@ -6,9 +6,9 @@ import jax
 import numpy as np
 import pytest
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.xla import host_arrays
-from psgdsim.base.xla.blocks import BUFFER_POOL, BufferPool
+from psgdsim.base.xla.buffer_pool import BUFFER_POOL, BufferPool
 from psgdsim.core.collectives import ADD, CUT, FROM_VECTORS, JOIN, TO_SUM, VECTORS
 from psgdsim.real.in_place import run_on_host
 

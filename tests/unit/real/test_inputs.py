@@ -10,7 +10,7 @@ from types import ModuleType
 import quiet_group
 from churn import scenario
 
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.real import inputs
 from psgdsim.real.coordinator.inputs import InputCheck
 from psgdsim.real.coordinator.members import MemberLeft

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from psgdsim.base.io.row_series import RowSeries
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog

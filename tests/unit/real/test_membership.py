@@ -12,7 +12,7 @@ import quiet_group
 from quiet_group import member
 
 from psgdsim.base.errors import PsgdsimError, RankFailed
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.base.system.signals import KILL
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.members import ChildExited, MemberJoined, MemberLeft, MessageReceived

@@ -10,7 +10,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from psgdsim.base import trees
+from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ProtocolError
 from psgdsim.core import run_checkpoints
 from psgdsim.real.control import messages

@@ -14,7 +14,7 @@ import pytest
 from addresses import needs_ipv6
 
 from psgdsim.base.errors import ProtocolError, PsgdsimError
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.real.net import tcp, tls
 from psgdsim.real.net.certificates import make_certificates
 from psgdsim.real.net.connection import ConnectionEnded, ConnectionNotAuthentic, coalesce

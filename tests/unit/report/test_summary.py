@@ -7,8 +7,8 @@ import shlex
 import pytest
 
 import psgdsim
-from psgdsim.base.display import as_text
-from psgdsim.base.wording import cli_wording
+from psgdsim.base.output.display import as_text
+from psgdsim.base.output.wording import cli_wording
 from psgdsim.cli import main
 from psgdsim.report.run_setup import method_name
 from psgdsim.report.summary import summary_blocks, summary_rows

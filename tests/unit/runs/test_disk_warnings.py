@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from psgdsim.base.log import messages_to
+from psgdsim.base.output.log import messages_to
 from psgdsim.runs.results import live
 
 

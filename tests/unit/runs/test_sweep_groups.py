@@ -10,7 +10,7 @@ import pytest
 import psgdsim
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.runs.sweeps.groups import next_job
+from psgdsim.runs.sweeps.host_groups import next_job
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.table import SweepRecord, SweepTableWriter
 from psgdsim.runs.sweeps.workers import run_all

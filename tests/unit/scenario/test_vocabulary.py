@@ -8,8 +8,8 @@ from string import Template
 
 import pytest
 
-from psgdsim.base.errors import ScenarioError
-from psgdsim.base.names import PartPreset, RejectedAlias, aliased_key, aliases_of, iter_aliases, normalize_name
+from psgdsim.base.errors import ScenarioError, normalize_name
+from psgdsim.base.parts.aliases import PartPreset, RejectedAlias, aliased_key, aliases_of, iter_aliases
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.keys import keys_at, keys_of_part

@@ -12,7 +12,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from psgdsim.base.per_rank import Each, EngineNotApplicable, PerRank
+from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.core.collectives.base import ADD
 from psgdsim.core.node import Kernel
 from psgdsim.core.task import Task
@@ -20,7 +20,7 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.values import to_numpy, vectorized, wrap
 from psgdsim.sim.values.devices import DeviceMesh
-from psgdsim.sim.values.one_by_one import PURGE_THRESHOLD, EagerBackend
+from psgdsim.sim.values.eager import PURGE_THRESHOLD, EagerBackend
 from psgdsim.sim.values.row_programs import RowPlan
 from psgdsim.sim.values.rows import StackedValue, row_of
 from psgdsim.sim.values.vectorized import MAX_PENDING, VectorizedBackend

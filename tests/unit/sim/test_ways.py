@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from psgdsim.sim.ways import FAST_PATHS
+from psgdsim.sim.fast_paths import FAST_PATHS
 
 PAGE = (Path(__file__).parents[3] / "docs" / "details" / "time.md").read_text(encoding="utf-8")
 

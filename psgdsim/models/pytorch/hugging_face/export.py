@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.lazy import np
-from psgdsim.base.log import logger
-from psgdsim.base.tensors import to_numpy
+from psgdsim.base.output.log import logger
 from psgdsim.models import hub, weights
 from psgdsim.models.pytorch.hugging_face import heads
 from psgdsim.models.pytorch.hugging_face.adapters import name_in_file

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from psgdsim.base.meaning import ColumnScale
+from psgdsim.base.io.model_metadata import ColumnScale
 from psgdsim.models.pytorch.tensors import torch
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
-from psgdsim.base.log import warn
+from psgdsim.base.output.log import warn
 from psgdsim.models import hub
 from psgdsim.models.base import ModelContext
 from psgdsim.models.pytorch.tensors import Tensor, channels_first, to_tensor, torch

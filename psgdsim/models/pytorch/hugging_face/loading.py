@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.errors import closest_name
+from psgdsim.base.io.model_metadata import match_classes
 from psgdsim.base.lazy import LazyModule
-from psgdsim.base.meaning import match_classes
 from psgdsim.models import hub
 from psgdsim.models.base import ModelContext
 from psgdsim.models.pytorch.hugging_face.tasks import TransformersTask, check_encoder, check_vocabulary

@@ -9,9 +9,9 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from psgdsim.base.extras import check_versions
-from psgdsim.base.names import also_called
-from psgdsim.base.settings import DataPath
+from psgdsim.base.libraries.extras import check_versions
+from psgdsim.base.parts.aliases import also_called
+from psgdsim.base.parts.settings import DataPath
 from psgdsim.models import hub
 from psgdsim.models.base import Model, ModelContext, Setup, StateMode, register_model
 from psgdsim.models.modules import loss_and_accuracy

@@ -10,9 +10,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from psgdsim.base import meaning
-from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.wording import cli_or_python
+from psgdsim.base.io import model_metadata
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.models import weights
 from psgdsim.models.base import STATE_KEY, ModelContext
 from psgdsim.models.pytorch.hugging_face import export, heads
@@ -140,7 +140,7 @@ class PretrainedNetwork(TorchNetwork):
             self._class_order = order
             self.notes.append(f"the outputs are matched with the classes by name: {format_names([*names.values()])}")
         is_kept = not (problem.inherited.classes or {*heads.parameter_names(self.module)} & {*self.new_parameters})
-        if is_kept and (changes := meaning.renamed_classes(checkpoint.output_names(problem), [*names.values()])):
+        if is_kept and (changes := model_metadata.renamed_classes(checkpoint.output_names(problem), [*names.values()])):
             self.notes.append(
                 f"the head is kept, although its outputs had other names: {format_names(changes, 4)}; if these do not "
                 "belong together, give the data's classes the checkpoint's names"
@@ -191,7 +191,12 @@ class PretrainedNetwork(TorchNetwork):
     def _to_data_scale(self, folder: Path) -> None:
         """Rescale an exported head from the target's units to the data's scaled target, if it is scaled."""
         scale, layer = self.problem.target_scale, heads.regression_layer(self.module)
-        if scale is not None and layer is not None and (kept := meaning.read_metadata(folder)) and kept.has_units:
+        if (
+            scale is not None
+            and layer is not None
+            and (kept := model_metadata.read_metadata(folder))
+            and kept.has_units
+        ):
             heads.from_target_units(layer, scale)
 
     def _has_equal_array(self, name: str, array: Any) -> bool:

@@ -8,10 +8,10 @@ import re
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from psgdsim.base.arrays.layout import matrix_shape
 from psgdsim.base.errors import format_value
-from psgdsim.base.extras import check_versions
 from psgdsim.base.io.files import read_text
-from psgdsim.base.layout import matrix_shape
+from psgdsim.base.libraries.extras import check_versions
 from psgdsim.models import hub
 from psgdsim.models.pytorch.hugging_face.loading import collect_warnings, transformers
 from psgdsim.models.pytorch.layout import infer_layout

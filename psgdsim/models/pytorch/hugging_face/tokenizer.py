@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.lazy import LazyModule
-from psgdsim.base.log import logger, warn
+from psgdsim.base.output.log import logger, warn
 from psgdsim.models.base import ModelContext
 from psgdsim.models.pytorch.hugging_face.loading import transformers
 

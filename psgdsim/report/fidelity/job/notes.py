@@ -41,7 +41,9 @@ def fit_notes(
 def _assumption_notes(scenario: Scenario) -> Iterator[str]:
     batch = "global_batch_size" if scenario.global_batch_size else "batch_size"
     size, per_host = scenario.global_batch_size or scenario.batch_size, scenario.hosts.ranks_per_host
-    yield f"Assumed in all rows, from the scenario: {scenario.strategy.kind}, {batch} {size}, ranks_per_host {per_host}."
+    yield (
+        f"Assumed in all rows, from the scenario: {scenario.strategy.kind}, {batch} {size}, ranks_per_host {per_host}."
+    )
     strategy = scenario.strategy.build()
     if strategy.num_servers and not strategy.is_lock_step:
         yield "A step is one of the server's, as in a run's summary."
@@ -79,13 +81,19 @@ def _value_notes(values: Values) -> Iterator[str]:
         elif (
             unknown.dimension is BANDWIDTH and value * (1 + NOISE) < unknown.start and unknown.start > 1 / MAX_BANDWIDTH
         ):
-            yield f"The {unknown.name} exceeds the scenario's {unknown.text(unknown.start)}: check size, dtype and overlap."
+            yield (
+                f"The {unknown.name} exceeds the scenario's {unknown.text(unknown.start)}: check size, dtype and "
+                "overlap."
+            )
         elif (
             unknown.dimension is BANDWIDTH
             and value > SUSPICIOUS_RATIO * unknown.start
             and unknown.start > 1 / MAX_BANDWIDTH
         ):
-            yield f"The {unknown.name} is far below the scenario's {unknown.text(unknown.start)}: is step_s a time in seconds?"
+            yield (
+                f"The {unknown.name} is far below the scenario's {unknown.text(unknown.start)}: is step_s a time in "
+                "seconds?"
+            )
         if "strategy.round_time" in unknown.keys:
             yield "This file sets `strategy`, and so replaces the strategy of a scenario that includes it."
 

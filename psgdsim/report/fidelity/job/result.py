@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from psgdsim.base.display import TextTable
+from psgdsim.base.output.display import TextTable
 from psgdsim.scenario.yaml.writer import write_flow
 
 

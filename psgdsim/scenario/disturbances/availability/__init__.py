@@ -4,7 +4,7 @@
 maps the trace's machines to the run's. Read `outages` first: it calls these steps and returns each worker's outages.
 """
 
+from psgdsim.scenario.disturbances.availability.named_columns import ColumnRole, TraceSelection
 from psgdsim.scenario.disturbances.availability.outages import AvailabilityOptions, Outage, Outages, read_outages
-from psgdsim.scenario.disturbances.availability.titled import ColumnRole, TraceSelection
 
 __all__ = ["AvailabilityOptions", "ColumnRole", "Outage", "Outages", "TraceSelection", "read_outages"]

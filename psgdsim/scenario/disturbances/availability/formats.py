@@ -13,7 +13,8 @@ from psgdsim.base.errors import format_value
 from psgdsim.base.io.files import read_text
 from psgdsim.base.tables.schema import ColumnSpec, parse_one_of
 from psgdsim.base.units import TIME
-from psgdsim.scenario.disturbances.availability import titled
+from psgdsim.scenario.disturbances.availability import named_columns
+from psgdsim.scenario.disturbances.availability.named_columns import TraceSelection
 from psgdsim.scenario.disturbances.availability.records import json_records
 from psgdsim.scenario.disturbances.availability.rows import (
     COUNT_COLUMN,
@@ -27,7 +28,6 @@ from psgdsim.scenario.disturbances.availability.rows import (
     parse_event,
     unit_text,
 )
-from psgdsim.scenario.disturbances.availability.titled import TraceSelection
 from psgdsim.scenario.disturbances.link_rows import MAX_NBYTES, MAX_ROWS
 
 _JSON: Final = re.compile(r'\s*(\{\s*"|\[\s*[{\[])')
@@ -56,7 +56,7 @@ def read_trace(path: str, unit: str | None, selection: TraceSelection) -> Availa
         selection.require_empty(path, "SkyPilot's counts")
         return _read_skypilot(document, path)
     if selection.columns or not _is_fault_log(document):
-        return titled.read_records(json_records(document, path), path, unit, selection)
+        return named_columns.read_records(json_records(document, path), path, unit, selection)
     selection.require_empty(path, "InfiniteHBD's faults")
     return _read_fault_log(document, path, unit)
 
@@ -86,10 +86,10 @@ def _read_table(text: str, path: str, unit: str | None, selection: TraceSelectio
             problem = str(error)
             if "expected the header" in problem:
                 problem += _OTHER_HEADERS
-    records = titled.find_records(text, path, selection)
+    records = named_columns.find_records(text, path, selection)
     if records is None:
         raise ValueError(problem)
-    return titled.read_records(records, path, unit, selection)
+    return named_columns.read_records(records, path, unit, selection)
 
 
 def _read_plain_table(text: str, path: str, unit: str | None) -> AvailabilityTrace:

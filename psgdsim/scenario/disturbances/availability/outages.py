@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from psgdsim.base.units import TIME, since, time_text
 from psgdsim.scenario.disturbances.availability import slots
 from psgdsim.scenario.disturbances.availability.formats import read_trace
+from psgdsim.scenario.disturbances.availability.named_columns import TraceSelection
 from psgdsim.scenario.disturbances.availability.rows import AvailabilityRow
-from psgdsim.scenario.disturbances.availability.titled import TraceSelection
 
 REPLACE_AFTER: Final = 60.0
 """The default for machines that are added and removed [s]. Without a delay, a spare would hide the preemption."""

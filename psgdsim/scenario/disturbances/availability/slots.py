@@ -40,7 +40,8 @@ def parse_ranks(rows: Iterable[AvailabilityRow], size: int) -> dict[str, int]:
         if not match or int(match[1]) >= size:
             raise ValueError(
                 f"{row.place}: worker: expected a rank of 0 to {size - 1}; "
-                f"got {match[1] if match else format_value(row.machine)}; with replace_after, numbers are names of machines"
+                f"got {match[1] if match else format_value(row.machine)}; with replace_after, numbers are names of "
+                "machines"
             )
         numbers[row.machine] = int(match[1])
     return numbers

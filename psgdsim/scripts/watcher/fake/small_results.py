@@ -7,7 +7,7 @@ from typing import Any, Final
 import torch
 import torch.distributed as dist
 
-from psgdsim.base import torch_versions
+from psgdsim.base.libraries import torch_versions
 from psgdsim.scripts.watcher.costs import collect_tensors
 from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
 

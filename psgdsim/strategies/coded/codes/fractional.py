@@ -73,7 +73,8 @@ class TeamRepetition(GradientCode):
             )
         if num % self._team_code.num_workers:
             loads = [len(self.row(worker)) for worker in range(num)]
-            self.note = f"workers compute {min(loads)} to {max(loads)} blocks, as {self._team_code.num_workers} does not divide {num}"
+            team_size = self._team_code.num_workers
+            self.note = f"workers compute {min(loads)} to {max(loads)} blocks, as {team_size} does not divide {num}"
 
     def error_growth(self) -> float:
         """Return the growth of rounding errors for the worst set of stragglers."""

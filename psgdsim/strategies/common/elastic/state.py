@@ -59,7 +59,7 @@ def apply_carry_over(initial: Any, previous: Any, step: int) -> Any:
 
 
 def pack_state(state: Any, padding: int = 0) -> list[Payload]:
-    """Return a state as `NUM_STATE_PARTS` payloads. An array that occurs several times, as the model does, is sent once.
+    """Return a state as `NUM_STATE_PARTS` payloads. An array that occurs several times, like the model, is sent once.
 
     A state without values may have `padding` [byte], which only adds transfer time.
     """

@@ -14,7 +14,7 @@ from psgdsim.core.node import Collective, Job, Node
 from psgdsim.core.task import Task
 from psgdsim.core.views.protocol import View
 from psgdsim.data.blocks.order import SampleOrder
-from psgdsim.strategies.common.members import SubgroupNode
+from psgdsim.strategies.common.subgroup import SubgroupNode
 
 
 class StepHandler(Protocol):

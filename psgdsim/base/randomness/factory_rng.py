@@ -1,0 +1,70 @@
+"""Seed the global random generators for a user's factory, without importing the libraries that they belong to."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable, Iterator
+from importlib.machinery import ModuleSpec
+from operator import attrgetter
+from types import ModuleType
+from typing import Any, Final
+
+from psgdsim.base import rng
+from psgdsim.base.randomness.global_rng import RNG_LOCK
+
+_RNG_ACCESSORS: Final = {
+    "random": attrgetter("getstate", "setstate", "seed"),
+    "numpy.random": attrgetter("get_state", "set_state", "seed"),
+    "torch": attrgetter("get_rng_state", "set_rng_state", "default_generator.manual_seed"),
+}
+"""For each module, its functions that read, restore and seed its generator."""
+
+
+@contextlib.contextmanager
+def seeded_if_imported(seed: int, purpose: str) -> Iterator[None]:
+    """Seed the generators of Python, numpy and PyTorch (CPU) for a block, and restore them afterwards.
+
+    A library that the block itself imports is seeded right after the import.
+    """
+    with RNG_LOCK, contextlib.ExitStack() as stack:
+
+        def seed_module(name: str, module: ModuleType) -> None:
+            read, restore, set_seed = _RNG_ACCESSORS[name](module)
+            stack.callback(restore, read())
+            set_seed(rng.derive(seed, f"{purpose} by {name}") % 2**32)
+
+        for name in _RNG_ACCESSORS:
+            if (module := sys.modules.get(name)) is not None:
+                seed_module(name, module)
+        hook = _SeedingImportHook(seed_module)
+        sys.meta_path.insert(0, hook)
+        stack.callback(sys.meta_path.remove, hook)
+        yield
+
+
+class _SeedingImportHook:
+    """An import hook that calls a function after one of `_RNG_ACCESSORS` has been imported."""
+
+    def __init__(self, on_import: Callable[[str, ModuleType], None]) -> None:
+        self._on_import = on_import
+
+    def find_spec(self, name: str, path: Any = None, target: ModuleType | None = None) -> ModuleSpec | None:
+        """Return the spec that the other finders give, with a loader that calls `on_import` after loading."""
+        if name not in _RNG_ACCESSORS:
+            return None
+        later = sys.meta_path[sys.meta_path.index(self) + 1 :]
+        spec = next(filter(None, (finder.find_spec(name, path, target) for finder in later)), None)
+        loader: Any = spec and spec.loader
+        if loader is None:
+            return spec
+        execute = loader.exec_module
+
+        def exec_module(module: ModuleType) -> None:
+            loader.exec_module = execute
+            execute(module)
+            if self in sys.meta_path and module.__name__ == name:
+                self._on_import(name, module)
+
+        loader.exec_module = exec_module
+        return spec

@@ -1,0 +1,5 @@
+"""Inspect and call the user's Python code.
+
+`sources` decides which modules are the user's. `content_hash` follows an object's `functions` and values to a hash
+for the run's fingerprint, and `edits` notices modules whose files have changed. Read `content_hash` first.
+"""

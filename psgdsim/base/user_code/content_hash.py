@@ -1,0 +1,291 @@
+"""A hash of a Python object's code and values, which is the same in every process that makes an equal object.
+
+Run folders store these hashes, and psgdsim's own classes and closures count by name. So a name that a model, a data set
+or a notebook's part can reach must stay; `tests/integration/compat/hashed_names.txt` lists them.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import dis
+import hashlib
+import importlib
+import inspect
+import math
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, Final
+
+from psgdsim.base.lazy import np
+from psgdsim.base.randomness.generators import generator_state, global_generators, is_global_generator
+from psgdsim.base.user_code.functions import closure_values, code_names, nested_code
+from psgdsim.base.user_code.sources import is_library, is_users, top_level_name
+
+MAX_NBYTES: Final = 2**30
+"""Of a larger array, evenly spaced rows of about this size are hashed."""
+
+_ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
+_PER_PROCESS_CLASSES: Final = frozenset({"Random", "RandomState", "Logger"})
+"""Classes whose objects differ between processes: the generator behind `random.randint`, and a script's logger."""
+
+_HASHED_NAMES: Final = {
+    "psgdsim.base.arrays.layout": "psgdsim.base.layout",
+    "psgdsim.base.arrays.per_rank": "psgdsim.base.per_rank",
+    "psgdsim.base.per_rank.EngineNotApplicable": "psgdsim.base.per_rank.Parted",
+    "psgdsim.scenario.fields": "psgdsim.scenario.schema",
+    "psgdsim.scenario.schema.Script": "psgdsim.scenario.script.Script",
+}
+"""The names that stored hashes have for modules, and then for single classes, that are called otherwise today."""
+
+
+def content_digest(root: object) -> str:
+    """Return a hash of all that an object refers to: attributes, arrays, and the user's code with its globals.
+
+    Functions and classes of installed libraries count by name. Files that the object reads do not count.
+
+    Example:
+        >>> def scale(factor):
+        ...     return lambda x: factor * x
+        >>> [content_digest(scale(factor)) == content_digest(scale(2)) for factor in (2, 3)]
+        [True, False]
+    """
+    return _digest(root, _object_parts)
+
+
+def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
+    """Return a hash of a factory that has no file, and the user's functions that it refers to.
+
+    This is stricter than `content_digest`, whose hashes are in stored runs and must not change. A notebook's variable
+    counts only if the code reads it, and not because an attribute has its name. The names of arguments count, as do
+    the attributes of functions and the user's modules that a function imports.
+    """
+    functions = []
+
+    def parts_of(value: Any) -> list[Any]:
+        if isinstance(value, FunctionType) and not is_library(value.__globals__.get("__name__", "")):
+            functions.append(value)
+            return _user_function_parts(value)
+        return _object_parts(value) + _factory_only_parts(value)
+
+    return _digest(factory, parts_of), functions
+
+
+def global_generator_digests() -> dict[str, str]:
+    """Return a hash of the state of each imported library's global generator, by its name in messages."""
+    return {
+        f"{library}'s global generator": content_digest(generator_state(generator))
+        for library, generator in global_generators().items()
+        if generator is not None
+    }
+
+
+class VariableWatch:
+    """Notices changes of the data in the globals and closures of the user's functions that an object refers to."""
+
+    def __init__(self, root: object) -> None:
+        self._functions = factory_digest(root)[1]
+        self._before = self._digests()
+
+    def changed(self) -> list[str]:
+        """Return the names of the variables that have changed since this watch was created."""
+        return [name for name, digest in self._digests().items() if self._before.get(name) != digest]
+
+    def _digests(self) -> dict[str, str]:
+        values_by_name: dict[str, list[Any]] = {}
+        for function in self._functions:
+            named_globals = {name: function.__globals__.get(name) for name in code_names(function.__code__)}
+            for name, value in (named_globals | closure_values(function)).items():
+                if _is_user_data(value):
+                    values_by_name.setdefault(name, []).append(value)
+        return {name: content_digest(values) for name, values in values_by_name.items()}
+
+
+def _is_user_data(value: object) -> bool:
+    is_code = callable(value) or isinstance(value, ModuleType) or type(value).__module__.startswith("psgdsim.")
+    return value is not None and not is_code
+
+
+def _digest(root: object, parts_of: Callable[[Any], list[Any]]) -> str:
+    hasher, todo = hashlib.sha256(), [root]
+    seen: dict[int, tuple[int, object]] = {}  # it holds each object, so that no other gets its id
+    while todo:
+        value = todo.pop()
+        if type(value) in _ATOMS:
+            hasher.update(f"{value:x},".encode() if type(value) is int else f"{value!a},".encode())
+        elif id(value) in seen:
+            hasher.update(f"@{seen[id(value)][0]},".encode())
+        else:
+            if type(value) not in (tuple, frozenset):  # whether equal constants are one object is up to Python
+                seen[id(value)] = len(seen), value
+            parts = parts_of(value)
+            hasher.update(f"{type(value).__qualname__}({len(parts)}".encode())
+            todo += parts
+    return hasher.hexdigest()
+
+
+def _object_parts(value: Any) -> list[Any]:
+    """Return the values that determine an object, or its attributes if the object hides its state."""
+    with suppress(Exception):  # the object's own code may raise anything
+        return _code_parts(value) or _array_parts(value) or _value_parts(value)
+    with suppress(Exception):
+        return [type(value), dict(vars(value))]
+    return []
+
+
+def _code_parts(value: Any) -> list[Any]:
+    """Return the parts of a module, class or function, without the user's file names and lines; else nothing."""
+    if isinstance(value, ModuleType | BuiltinFunctionType):
+        return [value.__name__]
+    if isinstance(value, CodeType):
+        return [value.co_code, value.co_consts, value.co_names]
+    if isinstance(value, type):
+        return _class_parts(value)
+    if isinstance(value, FunctionType):
+        return _function_parts(value)
+    if isinstance(value, property):
+        return [value.fget]
+    is_wrapper = isinstance(value, classmethod) or (callable(value) and not isinstance(value, MethodType))
+    return _wrapper_parts(value) if is_wrapper else []
+
+
+def _wrapper_parts(wrapper: Any) -> list[Any]:
+    """Return the function that a wrapper holds, such as that of `jax.jit` without its cache; else nothing."""
+    is_plain = inspect.unwrap(wrapper) is wrapper  # it raises for a proxy that makes up attributes without end
+    return [] if is_plain else [wrapper.__wrapped__]
+
+
+def _class_parts(kind: type) -> list[Any]:
+    if is_library(kind.__module__):
+        module = _HASHED_NAMES.get(kind.__module__, kind.__module__)
+        stored_name = _HASHED_NAMES.get(f"{module}.{kind.__qualname__}")
+        return [*stored_name.rsplit(".", 1)] if stored_name else [module, kind.__qualname__]
+    defined = _class_attributes(kind).items()
+    members = [(name, member) for name, member in defined if isinstance(member, FunctionType) or name[:2] != "__"]
+    return [kind.__qualname__, kind.__bases__, *members]
+
+
+def _class_attributes(kind: type) -> dict[str, Any]:
+    """Return a class's attributes, without the wrapper that PyTorch gives an optimizer's `step` at its first use."""
+    attributes = dict(vars(kind))
+    step = attributes.get("step")
+    original = _unwrap_step(step)
+    if original is step:
+        return attributes
+    if any(_unwrap_step(vars(base).get("step")) is original for base in kind.__mro__[1:]):
+        del attributes["step"]
+    else:
+        attributes["step"] = original
+    return attributes
+
+
+def _unwrap_step(step: Any) -> Any:
+    is_hooked = isinstance(step, FunctionType) and "hooked" in vars(step)
+    return getattr(step, "__wrapped__", step) if is_hooked else step
+
+
+def _function_parts(function: FunctionType) -> list[Any]:
+    parts = [function.__qualname__, *closure_values(function).values()]
+    if is_library(function.__globals__.get("__name__", "")):
+        return parts
+    names = code_names(function.__code__)
+    spaces = [function.__globals__]
+    for space in spaces:  # it grows by the user's modules, for `nets.UNet`
+        for value in (space[name] for name in names if name in space):
+            parts.append(value)
+            is_user_module = isinstance(value, ModuleType) and not is_library(value.__name__)
+            if is_user_module and all(vars(value) is not known for known in spaces):
+                spaces.append(vars(value))
+    return [*parts, function.__code__, function.__defaults__, function.__kwdefaults__]
+
+
+def _user_function_parts(function: FunctionType) -> list[Any]:
+    """Return the parts of a user's function for `factory_digest`."""
+    code, space = function.__code__, function.__globals__
+    read = _operands(code, "LOAD_GLOBAL", "LOAD_NAME")
+    values = [
+        *closure_values(function).values(),
+        *((name, space[name]) for name in read if name in space and name[:2] != "__"),
+    ]
+    modules = [
+        *closure_values(function).values(),
+        *map(space.get, read),
+        *map(_import_user_module, _operands(code, "IMPORT_NAME")),
+    ]
+    values += _module_attributes(modules, code_names(code))
+    return [*values, code, function.__defaults__, function.__kwdefaults__, dict(vars(function))]
+
+
+def _operands(code: CodeType, *operations: str) -> list[str]:
+    """Return the names that the bytecode `operations` use in a function and its nested functions."""
+    instructions = (instruction for inner in nested_code(code) for instruction in dis.get_instructions(inner))
+    return list(dict.fromkeys(instruction.argval for instruction in instructions if instruction.opname in operations))
+
+
+def _import_user_module(name: str) -> ModuleType | None:
+    """Return a user's module that a function imports; the hash must be the same before and after its first call."""
+    with suppress(Exception):  # the function will report it
+        return importlib.import_module(name) if is_users(top_level_name(name)) else None
+    return None
+
+
+def _module_attributes(values: list[Any], names: list[str]) -> list[Any]:
+    """Return the attributes `names` of the user's modules in `values`, including their submodules."""
+    collected, seen, todo = [], set(), list(values)
+    while todo:
+        module = todo.pop()
+        if isinstance(module, ModuleType) and module not in seen and is_users(top_level_name(module.__name__)):
+            seen.add(module)
+            attributes = [vars(module)[name] for name in names if name in vars(module)]
+            collected += attributes
+            todo += attributes
+    return collected
+
+
+def _factory_only_parts(value: Any) -> list[Any]:
+    """Return the parts that only `factory_digest` covers."""
+    if isinstance(value, CodeType):
+        return [value.co_varnames, value.co_freevars, value.co_exceptiontable]
+    if type(value).__name__ in ("custom_jvp", "custom_vjp"):  # jax keeps the rules beside the wrapped function
+        return [getattr(value, name, None) for name in ("jvp", "fwd", "bwd")]
+    if type(value).__name__ in ("Random", "RandomState") and not is_global_generator(value):
+        with suppress(Exception):
+            return _pickle_state(value)
+    return []
+
+
+def _array_parts(value: Any) -> list[Any]:
+    """Return the parts of an array or a tensor; else nothing."""
+    if isinstance(value, np.generic):
+        return [value.tobytes()]
+    if isinstance(value, np.ndarray) and value.dtype.hasobject:
+        return [value.tolist()]
+    if isinstance(value, np.ndarray):
+        rows = np.ascontiguousarray(_sample_rows(value)).reshape(-1).view(np.uint8)
+        return [str(value.dtype), value.shape, hashlib.sha256(rows.data).digest()]
+    if (torch := sys.modules.get("torch")) is not None and isinstance(value, torch.Tensor):
+        flat = _sample_rows(value.detach()).cpu().contiguous().reshape(-1).view(torch.uint8)
+        return [str(value.dtype), tuple(value.shape), value.requires_grad, hashlib.sha256(flat.numpy()).digest()]
+    return []
+
+
+def _value_parts(value: Any) -> list[Any]:
+    kind = type(value)
+    if kind in (list, tuple, dict):
+        return list(value.items() if kind is dict else value)
+    if isinstance(value, set | frozenset):  # the order of texts differs between processes
+        return sorted(repr(member) for member in value if type(member) in (*_ATOMS, tuple))
+    if dataclasses.is_dataclass(kind) and is_library(kind.__module__):  # without what it has cached
+        return [kind, *(getattr(value, field.name) for field in dataclasses.fields(kind))]
+    return [] if kind.__name__ in _PER_PROCESS_CLASSES else _pickle_state(value)
+
+
+def _sample_rows(array: Any) -> Any:
+    return array if array.nbytes <= MAX_NBYTES else array[:: math.ceil(array.nbytes / MAX_NBYTES)]
+
+
+def _pickle_state(value: Any) -> list[Any]:
+    """Return the state from which `copy.copy` would build a copy."""
+    state = value.__reduce_ex__(4)
+    return [state] if isinstance(state, str) else [list(item) if isinstance(item, Iterator) else item for item in state]

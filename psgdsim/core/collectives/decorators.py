@@ -1,0 +1,94 @@
+"""Decorators that adapt a public collective to its caller: copies for users' programs, and trees for sums."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, TypeVar, cast
+
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.state.copies import frozen_copy, frozen_payload
+from psgdsim.base.types import Array, Payload, PyTree
+from psgdsim.core.collectives.base import FROM_VECTORS, VECTORS
+from psgdsim.core.copying_node import CopyingNode, to_python_int, to_python_ints, writable_result
+from psgdsim.core.node import Node
+
+Operation = TypeVar("Operation", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+_LISTS_OF_RANKS: Final = ("ranks", "senders")
+
+
+def payload_collective(operation: Operation) -> Operation:
+    """Decorate a collective that passes payloads on; a user's program gets copies, even of its own payload."""
+    return _copy_user_arguments(operation, frozen_payload)
+
+
+def vector_collective(operation: Operation) -> Operation:
+    """Decorate a collective that cuts or adds vectors; it copies the vector of a user's program once."""
+    return _copy_user_arguments(operation, _freeze_and_narrow)
+
+
+def pytree_collective(operation: Operation) -> Operation:
+    """Decorate a sum of vectors like `vector_collective`, and let it sum trees too: as one vector for each dtype."""
+    return _accept_trees(operation, lambda value: len(getattr(value, "shape", ())) == 1)
+
+
+def unsplit_pytree_collective(operation: Operation) -> Operation:
+    """Like `pytree_collective`, for a sum that splits nothing, and so sends one array of any shape as it is."""
+    return _accept_trees(operation, lambda value: hasattr(value, "shape"))
+
+
+def _accept_trees(operation: Operation, is_accepted: Callable[[PyTree], bool]) -> Operation:
+    @functools.wraps(operation)
+    def call(node: Node, vector: PyTree, **settings: Any) -> Coroutine[Any, Any, Any]:
+        if is_accepted(vector):
+            return operation(node, vector, **settings)
+        return _sum_tree(operation, node, vector, **settings)
+
+    return vector_collective(cast(Operation, call))
+
+
+async def _sum_tree(operation: Callable[..., Any], node: Node, tree: PyTree, *, tag: str, **settings: Any) -> PyTree:
+    """Return the sum of a tree, given an operation on vectors; None on a rank that gets no sum."""
+    tree = _freeze_and_narrow(tree)
+    totals = []
+    for index, vector in enumerate(await node.compute(VECTORS, tree)):
+        totals.append(await operation(node, vector, tag=f"{tag} {index}" if index else tag, **settings))
+    if any(total is None for total in totals):
+        return None
+    return await node.compute(FROM_VECTORS, totals, tree)
+
+
+def _freeze_and_narrow(tree: PyTree) -> PyTree:
+    """Return a frozen tree in the dtypes that kernels compute in, so that all messages have those in both modes."""
+    return frozen_copy(jax.tree.map(_narrow_dtype, frozen_copy(tree)))
+
+
+def _narrow_dtype(leaf: Array) -> Array:
+    if not isinstance(leaf, np.ndarray | np.generic | int | float):
+        return leaf
+    array = np.asarray(leaf)
+    return array.astype(jax.dtypes.canonicalize_dtype(array.dtype), copy=False)
+
+
+def _copy_user_arguments(operation: Operation, freeze: Callable[[Payload], Payload]) -> Operation:
+    async def on_copies(node: CopyingNode, arguments: tuple[Any, ...], settings: dict[str, Any]) -> Any:
+        plain = {name: _freeze_keyword(name, value, freeze) for name, value in settings.items()}
+        return await writable_result(operation(node.inner, *map(freeze, arguments), **plain))
+
+    @functools.wraps(operation)
+    def call(node: Node, *arguments: Any, **settings: Any) -> Coroutine[Any, Any, Any]:
+        if type(node) is CopyingNode:
+            return on_copies(node, arguments, settings)
+        return operation(node, *arguments, **settings)
+
+    return cast(Operation, call)
+
+
+def _freeze_keyword(name: str, value: Any, freeze: Callable[[Payload], Payload]) -> Any:
+    """Return a collective's keyword argument with frozen arrays, and with Python's integers for numpy's."""
+    if name in ("vector", "payload"):
+        return freeze(value)
+    if name in _LISTS_OF_RANKS and value is not None:
+        return to_python_ints(value)
+    return to_python_int(value)

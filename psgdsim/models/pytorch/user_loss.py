@@ -1,0 +1,277 @@
+"""A PyTorch module with the user's loss function, which gets whole batches."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+from psgdsim.base import rng
+from psgdsim.base.arrays.tensors import to_numpy
+from psgdsim.base.errors import name_hint
+from psgdsim.base.lazy import np
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.models.base import ModelContext, UserLoss
+from psgdsim.models.host import HostCall, HostExecutor, read_only
+from psgdsim.models.pytorch import devices
+from psgdsim.models.pytorch.calls import EVAL_ROWS_PER_CALL, SPLIT_SCORES
+from psgdsim.models.pytorch.losses import IGNORE_INDEX
+from psgdsim.models.pytorch.masks import scale_gradient, warn_of_double_shift
+from psgdsim.models.pytorch.mutations import swap_data
+from psgdsim.models.pytorch.network import TorchNetwork
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, to_scalar_tensor, to_tensor, torch
+from psgdsim.models.pytorch.token_counts import LossTermCounter
+from psgdsim.models.pytorch.worker import Batches, lend_module
+
+LossFn = Callable[[Any, Any], Any]
+"""`(module, batch) -> loss`, or a mapping with `loss` and further numbers."""
+
+EvaluateFn = Callable[[Any, Batches], Any]
+"""`(module, batches)` -> a mapping of numbers."""
+
+NUM_PROBED: Final = 256
+"""`evaluate` is tried on this many samples before a run; a score such as the AUC needs several classes."""
+
+_COUNT: Final = ".count"
+
+_LARGER_IS_BETTER: Final = re.compile(
+    r"^(?!.*(loss|err))"
+    r".*(acc|dice|iou|jaccard|f1|auc|auroc|precision|recall|score|psnr|ssim|bleu|rouge|ndcg|mrr|hit|reward|correct"
+    r"|top_?\d|(^|_)(m?ap|r2|elbo)(_|\d|$))"
+)
+"""Any other name is taken for a term of the loss, or an error."""
+
+
+class UserLossNetwork(TorchNetwork):
+    """A network that is only called through a loss; see `from_torch` for the arguments.
+
+    Attributes:
+        rows: the batch size.
+        goals: the names of the loss's further values, each with `max` or `min`.
+        needs_full_batches: whether the loss fails on fewer samples, and the data allows to drop them.
+        reports_loss: whether an evaluation has the value `loss`.
+        term_counter: the terms of a batch's loss, if they are not its samples.
+    """
+
+    def __init__(
+        self,
+        module: Any,
+        problem: ModelContext,
+        device: Any,
+        loss: LossFn,
+        goals: Mapping[str, str],
+        *,
+        evaluate: EvaluateFn | None = None,
+        changing: Sequence[str] = (),
+    ) -> None:
+        self._loss, self.evaluate = loss, evaluate
+        self.goals = dict(goals)
+        self.rows = len(problem.inputs)
+        self.samples = to_tensor(problem.inputs), to_tensor(problem.targets)
+        self._needs_gradients = self._needs_training = self.needs_full_batches = False
+        self.reports_loss = True
+        self.term_counter: LossTermCounter | None = None
+        super().__init__(module, problem, device, changing)
+
+    def inspect_outputs(self) -> None:
+        """Find the names of the metrics, and the mode that an evaluation needs."""
+        names = self._probe_loss() if self.evaluate is None else self._probe_evaluate()
+        self.reports_loss = "loss" in names
+        self._guess_goals([name for name in names if name != "loss"])
+
+    def _probe_evaluate(self) -> list[str]:
+        self._needs_gradients = self._needs_training = True  # the loss is never called in eval mode
+        num = len(self.problem.train_rows[0])
+        ids = np.sort(rng.stream(0, "evaluation").choice(num, min(num, NUM_PROBED), replace=False))
+        trained = [tensor for tensor in self.module.parameters() if tensor.requires_grad and not _is_lazy(tensor)]
+        with swap_data([*trained, *self._buffers()], torch.clone):
+            return [*self._evaluate_split(*self.read_rows(ids))]
+
+    def _buffers(self) -> list[Tensor]:
+        return [tensor for tensor in self.module.buffers() if not _is_lazy(tensor)]
+
+    def _probe_loss(self) -> list[str]:
+        with warn_of_double_shift(self):
+            names = self._probe_eval_modes()
+        if any(tensor.grad is not None for tensor in self.module.parameters()):
+            raise ValueError("loss: expected it to return the loss; remove its call of backward()")
+        if self._needs_training:
+            self.notes.append("the loss fails in eval mode, so evaluations have dropout and batch statistics")
+        elif self.module.training:
+            self.warnings.append(
+                Diagnostic("training-flags", "the loss calls train(), so evaluations have dropout and batch statistics")
+            )
+        if self.problem.drop_last and self.rows > 1:
+            try:
+                self._evaluate_batch(*(tensor[1:] for tensor in self.samples))
+            except Exception:  # user code can raise anything
+                self.needs_full_batches = True
+                self.notes.append("the loss takes only full batches, so evaluations drop their last batch, too")
+        return names
+
+    def _probe_eval_modes(self) -> list[str]:
+        """Find the least that the loss needs to work in an evaluation, and return the names of its values."""
+        errors = []
+        # A loss may differentiate the module's outputs, and detectors return their losses only in training.
+        for self._needs_gradients, self._needs_training in ((False, False), (True, False), (True, True)):
+            try:
+                return [*self._evaluate_batch(*self.samples)]
+            except Exception as error:  # user code can raise anything
+                errors.append(error)
+        raise errors[-1]
+
+    def _guess_goals(self, names: list[str]) -> None:
+        source = "the loss" if self.evaluate is None else "evaluate"
+        for name in self.goals.keys() - names:
+            raise ValueError(f"goals: {source} returns no {name!r}; {name_hint(name, names)}")
+        guessed = {name: "max" if _LARGER_IS_BETTER.search(name.lower()) else "min" for name in names}
+        unsure = [f"{name}: {goal}" for name, goal in guessed.items() if name not in (*self.goals, "accuracy")]
+        self.notes += [f"guessed the goals {', '.join(unsure)}; from_torch(goals=) sets them"] if unsure else []
+        self.goals = guessed | self.goals
+
+    def probe(self, *, is_training: bool) -> Tensor:
+        """Return the loss on the problem's samples."""
+        with torch.set_grad_enabled(self._needs_gradients or torch.is_grad_enabled()):
+            return self._call_loss(*self.samples, is_training=is_training or self._needs_training)["loss"]
+
+    def try_training(self) -> None:
+        """Raise `ValueError` unless the loss depends on a trained parameter."""
+        self._evaluate_batch(*self.samples)  # `weights` may have undone an initialisation from data, as in ActNorm
+        with torch.enable_grad(), self.use_tensors({}):
+            loss = self.probe(is_training=True)
+            if not loss.requires_grad or all(tensor is None for tensor in self.gradient(loss).values()):
+                raise ValueError(
+                    "loss: expected a tensor that depends on the parameters of its first argument; it must call that "
+                    "module, and must not use item(), detach() or no_grad()"
+                )
+
+    def loss(self, inputs: Tensor | None, targets: Tensor | None, _ids: Tensor | None) -> Tensor:
+        """Return the training loss of a batch."""
+        results = self._call_loss(inputs, targets, is_training=True)
+        if self.term_counter is None or inputs is None:
+            return results["loss"]
+        return scale_gradient(results["loss"], results[_COUNT].item() / (len(inputs) * self.term_counter.mean))
+
+    def evaluated_loss(self, ids: np.ndarray) -> float:
+        """Return the loss of the training samples `ids` in an evaluation."""
+        return float(self._evaluate_batch(*self.read_rows(ids))["loss"].item())
+
+    def scores(self, inputs: Tensor, targets: Tensor, first: int) -> Tensors:
+        """Return the values and the count of each batch in an evaluation, as a row; `first` numbers the first batch."""
+        from psgdsim.base.randomness.global_rng import seed_all
+
+        rows = []
+        for number, batch in enumerate(zip(inputs.split(self.rows), targets.split(self.rows), strict=True), first):
+            seed_all(rng.derive(self.problem.seed, "evaluation", number) % 2**32)
+            results = self._evaluate_batch(*batch)
+            count = results.pop(_COUNT, torch.zeros(()))
+            if results.keys() != {"loss", *self.goals}:
+                raise ValueError(f"loss: expected the keys {['loss', *self.goals]} for every batch; got {[*results]}")
+            rows.append([*(results[name].item() for name in ("loss", *self.goals)), count.item()])
+        return {".scores": torch.tensor(rows, dtype=torch.float64)}
+
+    def _evaluate_batch(self, inputs: Tensor, targets: Tensor) -> Tensors:
+        buffers = self._buffers() if self._needs_training else []
+        with torch.set_grad_enabled(self._needs_gradients), swap_data(buffers, torch.clone):
+            return self._call_loss(inputs, targets, is_training=self._needs_training, has_metrics=True)
+
+    def split_scores(self, inputs: Tensor, targets: Tensor, num_samples: int) -> Tensors:
+        """Return the values of the user's `evaluate` for the samples of a split, as a row."""
+        results, names = self._evaluate_split(inputs, targets, num_samples), self.metric_names
+        if results.keys() != set(names):
+            raise ValueError(f"evaluate: expected the keys {names} in every call; got {[*results]}")
+        return {".scores": torch.tensor([results[name] for name in names], dtype=torch.float64)}
+
+    def _evaluate_split(self, inputs: Tensor, targets: Tensor, num_samples: int = 0) -> dict[str, float]:
+        assert self.evaluate is not None
+        parts = np.split(np.arange(len(inputs)), range(self.rows, len(inputs), self.rows))
+        batches = Batches(parts, lambda ids: self.batch(inputs[ids], targets[ids]), num_samples)
+        with lend_module(self.module, is_training=False):
+            results = self.evaluate(self.module, batches)
+        if not isinstance(results, Mapping):
+            got = "None" if results is None else f"a {type(results).__name__}"
+            raise ValueError(f"evaluate: expected it to return a dict, such as {{'accuracy': 0.9}}; got {got}")
+        return {name: to_scalar_tensor("evaluate", name, value).item() for name, value in results.items()}
+
+    @property
+    def metric_names(self) -> list[str]:
+        """The names of an evaluation's values."""
+        return ["loss", *self.goals] if self.reports_loss else [*self.goals]
+
+    def _call_loss(self, inputs: Tensor, targets: Tensor, *, is_training: bool, has_metrics: bool = False) -> Tensors:
+        self.set_mode(is_training=is_training)
+        batch = self.batch(inputs, targets)
+        # The loss may take its labels out of the batch.
+        count = (
+            {}
+            if self.term_counter is None
+            else {_COUNT: torch.tensor(self.term_counter.count_batch(batch), dtype=torch.float64)}
+        )
+        results = self._loss(self.module, batch)
+        if not isinstance(results, Mapping | torch.Tensor) or (isinstance(results, Mapping) and "loss" not in results):
+            got = f"the keys {[*results]}" if isinstance(results, Mapping) else f"a {type(results).__name__}"
+            raise ValueError(f"loss: expected it to return a tensor, or a dict with 'loss' and metrics; got {got}")
+        values = results if isinstance(results, Mapping) else {"loss": results}
+        return {
+            name: to_scalar_tensor("loss", name, values[name]) for name in (values if has_metrics else ["loss"])
+        } | count
+
+    def batch(self, inputs: Tensor, targets: Tensor) -> Any:
+        """Convert rows of the data to the batch that the user's code gets."""
+        problem = self.problem
+        if problem.reader is None or not problem.has_batches:
+            if problem.has_masks:  # as PyTorch's embeddings and cross-entropy expect them
+                inputs, targets = inputs.clamp(min=0), targets.masked_fill(targets < 0, IGNORE_INDEX)
+            inputs = self.convert_batch(inputs)
+            return [channels_first(inputs) if problem.has_images else inputs, self.convert_batch(targets)]
+        batch = problem.reader.read(to_numpy(inputs))
+        return batch if self.device.type == "cpu" else devices.move_to_device(batch, self.device)
+
+
+def _is_lazy(tensor: Tensor) -> bool:
+    return bool(torch.nn.parameter.is_lazy(tensor))
+
+
+def make_user_loss(network: UserLossNetwork, host: HostExecutor) -> UserLoss:
+    """Return the evaluation of a network, which needs no jax program."""
+    if network.evaluate is not None:
+        return _make_split_evaluation(network, host)
+    rows, names = network.rows, network.metric_names
+    num = rows * math.ceil(EVAL_ROWS_PER_CALL / rows)
+
+    def scores(params: Any, inputs: Any, targets: Any, _num_samples: int) -> dict[str, Any]:
+        arrays = {name: read_only(array) for name, array in params.items()}
+        results, calls = np.empty((math.ceil(len(inputs) / rows), len(names) + 1)), []
+        for at in range(0, len(inputs), num):
+            batches = {".inputs": inputs[at : at + num], ".targets": targets[at : at + num], ".first": at // rows}
+            arguments = arrays | {name: read_only(array) for name, array in (batches | {".seed": at}).items()}
+            calls.append(HostCall("scores", arguments, {".scores": results[at // rows : (at + num) // rows]}))
+        host.run(calls)
+        results, counts = results[:, :-1], results[:, -1]
+        if counts.any():
+            results[:] = np.average(results[counts > 0], axis=0, weights=counts[counts > 0])
+        return dict(zip(names, results.repeat(rows, axis=0)[: len(inputs)].T, strict=True))
+
+    return UserLoss(network.goals, rows, scores, needs_full_batches=network.needs_full_batches)
+
+
+def _make_split_evaluation(network: UserLossNetwork, host: HostExecutor) -> UserLoss:
+    names = network.metric_names
+
+    def scores(params: Any, inputs: Any, targets: Any, num_samples: int) -> dict[str, Any]:
+        results = np.empty(len(names))
+        if names and len(inputs):
+            arguments = params | {".inputs": inputs, ".targets": targets, ".samples": num_samples, ".seed": 0}
+            host.run(
+                [
+                    HostCall(
+                        SPLIT_SCORES,
+                        {name: read_only(array) for name, array in arguments.items()},
+                        {".scores": results},
+                    )
+                ]
+            )
+        return {name: np.full(len(inputs), value) for name, value in zip(names, results, strict=True)}
+
+    return UserLoss(network.goals, network.rows, scores, is_whole=True, has_loss=network.reports_loss)

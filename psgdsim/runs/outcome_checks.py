@@ -1,0 +1,177 @@
+"""Checks of an outcome that no single rank can make: divergence, disagreeing replicas, an early end."""
+
+from __future__ import annotations
+
+import math
+from array import array
+from typing import Final
+
+from psgdsim.base.errors import PeerLost, PsgdsimError, RankFailed, StrategyError
+from psgdsim.base.io.row_series import chain_rows
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.log import logger
+from psgdsim.core.metrics.base import ERROR_KEY
+from psgdsim.core.trace import Outcome
+from psgdsim.runs.results.summary import last_evaluation, scored_rank
+from psgdsim.runs.workload import Mode
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.warnings.rules import divergence_warning
+
+MAX_DRIFT: Final = 1e-3
+"""The largest `Outcome.drift` that rounding explains."""
+
+MAX_LAG: Final = 0.1
+"""The share of a mean step by which a worker may end a step after its servers without counting as a straggler."""
+
+UNREPLICATED_HINT: Final = "Strategy(..., models=Models(is_replicated=False))"
+SERVER_ONLY_HINT: Final = (
+    "write Strategy(..., is_lock_step=False), and let workers call node.end_step(step) instead of node.checkpoint"
+)
+
+
+def check_divergence(experiment: Experiment, outcome: Outcome) -> None:
+    """Fail a run that has diverged in updates that were never checked, or in the very last one."""
+    if experiment.scenario.on_nonfinite == "fail" and outcome.error is None:
+        reason = divergence_warning(experiment, outcome)
+        outcome.error = None if reason is None else PsgdsimError(reason)
+
+
+def validate_outcome(experiment: Experiment, mode: Mode, outcome: Outcome) -> None:
+    """Validate a run that seems to have completed, or explain why losing a rank ended it."""
+    if outcome.error is None:
+        outcome.error = _replica_mismatch(experiment, mode, outcome) or _early_end_error(experiment, outcome)
+        outcome.error = outcome.error or _metric_error(outcome)
+        _log_scored_rank(experiment, outcome)
+        _warn_of_stragglers(experiment, outcome)
+    elif _is_rank_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
+        kind, reason = experiment.scenario.strategy.kind, experiment.strategy.recovery.needs_all
+        outcome.error.add_note(f"strategy {kind!r} cannot continue without a rank: {reason}")
+
+
+def _metric_error(outcome: Outcome) -> PsgdsimError | None:
+    """Return an error if a metric failed in the last evaluation."""
+    problems = [row[ERROR_KEY] for row in last_evaluation(outcome.evals) if ERROR_KEY in row]
+    return PsgdsimError(problems[0]) if problems else None
+
+
+def _is_rank_loss(error: Exception) -> bool:
+    """Whether a rank was lost after start-up."""
+    return isinstance(error, PeerLost) or (isinstance(error, RankFailed) and error.where != "start-up")
+
+
+def _replica_mismatch(experiment: Experiment, mode: Mode, outcome: Outcome) -> StrategyError | None:
+    """Return an error if ranks that should hold the same parameters do not; after an unforeseen end, only warn."""
+    digests = _replica_digests(experiment, outcome)
+    first = min(digests, default=0)
+    differing = [rank for rank, digest in digests.items() if digest != digests[first]]
+    if not differing or _is_rounding(experiment, mode, outcome):
+        return None
+    rank = (
+        max(differing) if max(differing) >= experiment.world_size else min(differing)
+    )  # a server tells more about the cause
+    size = f", by up to {outcome.drift:.2g} of their size" if 0 < outcome.drift < math.inf else ""
+    problem = f"rank {rank} ends with other parameters than rank {first}{size}"
+    if experiment.task.schedule.is_stopped(outcome.evals):  # `Node.is_last` cannot tell a program to finish its round
+        outcome.warnings.append(
+            Diagnostic(
+                "different-replicas",
+                f"{problem}; the run has scored the model of rank {first}, and ended within a round",
+            )
+        )
+        logger.info(outcome.warnings[-1])
+        return None
+    return StrategyError(
+        f"{problem}, but the strategy declares equal replicas; {_mismatch_advice(experiment, outcome, rank)}"
+    )
+
+
+def _replica_digests(experiment: Experiment, outcome: Outcome) -> dict[int, str]:
+    """Return the digests of the replicas, by rank; a fault may have kept some ranks from the last step."""
+    replicas = set(experiment.strategy.replicas(experiment.world_size))
+    if outcome.membership is not None:
+        replicas.intersection_update(outcome.membership.members)
+    reports = [report for report in outcome.reports if report.rank in replicas]
+    if experiment.faults and outcome.membership is None:
+        steps = {report.rank: report.rows[-1]["step"] for report in reports if report.rows}
+        last = max(steps.values(), default=0)
+        reports = [report for report in reports if steps.get(report.rank) == last]
+    return {report.rank: report.digest for report in reports}
+
+
+def _is_rounding(experiment: Experiment, mode: Mode, outcome: Outcome) -> bool:
+    """Return whether rounding on different machines, devices or batches explains the replicas' difference."""
+    if not outcome.is_exact:
+        return True
+    if mode != "sim" or experiment.scenario.execution == "exact":
+        return False
+    may_round = outcome.engine == "vectorized" or any(not device.startswith("cpu") for device in outcome.devices)
+    return may_round and not outcome.drift > MAX_DRIFT  # NaN: the run has diverged, and says so
+
+
+def _mismatch_advice(experiment: Experiment, outcome: Outcome, rank: int) -> str:
+    """Return advice for a strategy whose replica on `rank` differs."""
+    if experiment.scenario.strategy.part.is_built_in:
+        return "the machines' arithmetic differs"
+    if 0 < outcome.drift <= MAX_DRIFT:
+        return f"let all ranks add in the same order, or write {UNREPLICATED_HINT}"
+    if rank >= experiment.world_size:
+        return f"to score the server's model, {SERVER_ONLY_HINT}"
+    return f"if each worker has a model of its own, write {UNREPLICATED_HINT}"
+
+
+def _log_scored_rank(experiment: Experiment, outcome: Outcome) -> None:
+    """Name the rank whose model is scored, if a user's strategy has several that differ."""
+    strategy = experiment.strategy
+    ranks = experiment.counting_ranks
+    is_obvious = strategy.models.is_replicated or len(ranks) == 1 or not outcome.evals
+    if is_obvious or experiment.scenario.strategy.part.is_built_in:
+        return
+    rank = scored_rank(experiment, outcome)
+    line = f"the ranks have models of their own, and evaluations score that of rank {rank}"
+    if strategy.num_servers and rank < experiment.world_size:
+        line += f", a worker; to score the server's model, {SERVER_ONLY_HINT}"
+    logger.info(line)
+
+
+def _warn_of_stragglers(experiment: Experiment, outcome: Outcome) -> None:
+    """Warn if a run's reported times come from workers that the servers did not wait for."""
+    if experiment.leading_server(outcome.reports) is None and _have_servers_run_ahead(experiment, outcome):
+        single = "" if experiment.strategy.num_servers == 1 else " keep the whole model on the first server,"
+        server_end = max(row["time"] for row in outcome.rows if row["rank"] >= experiment.world_size)
+        outcome.warnings.append(
+            Diagnostic(
+                "scored-worker",
+                "a server ended steps without some workers, but this run scores a worker's model, so it waits for "
+                f"them: the last server finished at {server_end:.3g} s, and the last worker at {outcome.time:.3g} s; "
+                f"to time the server's model,{single} {SERVER_ONLY_HINT}",
+            )
+        )
+        logger.info(outcome.warnings[-1])
+
+
+def _have_servers_run_ahead(experiment: Experiment, outcome: Outcome) -> bool:
+    """Return whether servers in lock step have skipped workers, and a worker ended a step well after all of them."""
+    if not any(report.has_skipped_workers for report in outcome.reports):
+        return False
+    rows = outcome.rows
+    num_steps = experiment.num_steps(rows)
+    server_ends = array("d", [-1.0]) * (num_steps + 1)
+    for row in rows:
+        if row["rank"] >= experiment.world_size:
+            server_ends[row["step"]] = max(server_ends[row["step"]], row["time"])
+    max_lag = MAX_LAG * outcome.time / num_steps
+    return any(0 <= server_ends[row["step"]] < row["time"] - max_lag for row in rows)
+
+
+def _early_end_error(experiment: Experiment, outcome: Outcome) -> StrategyError | None:
+    """Return an error if the programs ended although no stop rule says so."""
+    schedule = experiment.task.schedule
+    steps = experiment.num_steps(chain_rows(report.rows for report in outcome.reports))
+    if steps and (schedule.max_time is not None or schedule.is_stopped(outcome.evals)):
+        return None
+    if steps >= schedule.last_step:
+        return None
+    return StrategyError(
+        f"the strategy's programs ended after step {steps} of {schedule.last_step:g}; a program ends every step with "
+        "node.checkpoint and continues until that returns False"
+    )

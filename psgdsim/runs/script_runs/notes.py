@@ -1,0 +1,114 @@
+"""Notes for the user on a script's run: assumptions, guesses and omissions."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import Final
+
+from psgdsim.base.errors import format_list
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.core.trace import Outcome
+from psgdsim.runs.script_runs.clock import TimedRecord
+from psgdsim.runs.script_runs.stop_rules import unknown_target_warning
+from psgdsim.runs.workload import Mode
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.script import backend_of
+from psgdsim.scripts import tables
+from psgdsim.scripts.record import Call, ScriptRecord, flatten_entries
+
+REAL_CLOCKS_NOTE: Final = "the script's own clocks and timers show this machine's time, not the simulated one"
+MEASURED_NOTE: Final = "script: times are measured while it is watched; bytes are counted by the back end's algorithms"
+
+NOTABLE_BYTE_SHARE: Final = 0.01
+"""A share of the bytes that is worth a remark if it is left out."""
+
+
+def run_notes(scenario: Scenario, record: ScriptRecord, timed: TimedRecord, mode: Mode) -> Iterator[Diagnostic]:
+    """Yield one line for each assumption, guess or omission."""
+    yield from with_code(
+        "script-recording",
+        (f"script: {note}" for note in dict.fromkeys(note for recorded in record.ranks for note in recorded.notes)),
+    )
+    yield from with_code("script-timing", [MEASURED_NOTE] if mode == "real" else _timing_notes(scenario, timed))
+    yield from with_code("script-ranks", _rank_notes(record))
+    yield from with_code("script-recording", _trailing_call_notes(record))
+    yield from with_code("low-memory", _memory_notes(scenario, record))
+    if not scenario.global_rows:
+        yield (
+            Diagnostic(
+                "assumed-samples",
+                f"samples: {tables.guess_samples(record):,} per step are assumed, from the first dimension of the "
+                "model's input; otherwise set global_batch_size",
+            )
+        )
+    yield from with_code("script-recording", _value_notes(timed.outcome))
+    yield from with_code("renamed-columns", _metric_name_notes(record))
+    if warning := unknown_target_warning(scenario, timed.outcome.evals):
+        yield Diagnostic("suspect-target", warning)
+
+
+def _timing_notes(scenario: Scenario, timed: TimedRecord) -> Iterator[str]:
+    library = {"nccl": "NCCL on GPUs", "gloo": "gloo on CPUs"}[backend_of(scenario)]
+    yield f"script: its calls are timed as with {library} (script.backend); {REAL_CLOCKS_NOTE}"
+    compute, seconds = scenario.compute.build(), timed.experiment.compute.mean
+    if compute.is_measured:
+        yield f"compute: a step takes {seconds:.3g} s of this machine's CPU, the watcher included"
+    elif compute.flop_rate is not None:
+        device = compute.device
+        yield (
+            f"compute: a step takes {seconds:.3g} s: products at {device.rate / 1e12:.3g} TFLOP/s whatever their "
+            f"type, memory at {device.memory_bandwidth / 1e9:.4g} GB/s, {device.launch_time * 1e6:g} us per kernel"
+        )
+    elif seconds == 0:
+        yield "compute: steps take no time; give one, or a device, such as compute: {kind: flops, device: a100}"
+
+
+def _value_notes(outcome: Outcome) -> Iterator[str]:
+    if any((row["test_accuracy"] or 0) > 1 for row in outcome.evals):
+        yield "psgdsim.log: test_accuracy is above 1; the tools expect 0 to 1, not a percentage"
+    nonfinite = [row["step"] for row in outcome.rows if not math.isfinite(row.get("loss", 0.0))]
+    if nonfinite and max(nonfinite) == max(row["step"] for row in outcome.rows):
+        yield Diagnostic(
+            "diverged",
+            f"the training has diverged: the script's loss is NaN or infinity, first in step {min(nonfinite)}",
+        )
+
+
+def _metric_name_notes(record: ScriptRecord) -> Iterator[str]:
+    columns = {name: tables.column_of(name) for name in tables.logged_names(record)}
+    if moved := [f"{name} is in {column}" for name, column in columns.items() if column != name]:
+        yield f"psgdsim.log: psgdsim uses some of these names too; in evals.csv, {', '.join(moved)}"
+
+
+def _rank_notes(record: ScriptRecord) -> Iterator[str]:
+    longest = max(len(recorded.steps) for recorded in record.ranks)
+    if longest > record.num_steps + 1:  # one more can come of a stop
+        yield f"script: its ranks made {record.num_steps} to {longest} steps; the run has those that all have made"
+    if len(record.ranks) < record.world_size:
+        ranks = format_list([str(recorded.rank) for recorded in record.ranks])
+        noun = "ranks" if len(record.ranks) > 1 else "rank"
+        yield f"script.values: the other ranks are taken for copies of {noun} {ranks}"
+    alone = not any(recorded.groups for recorded in record.ranks)
+    if alone and record.world_size > 1:
+        yield f"script: its {record.world_size} ranks never communicate, so each trains alone"
+
+
+def _trailing_call_notes(record: ScriptRecord) -> Iterator[str]:
+    """Name the largest call after the last step, if such calls would have added to the bytes."""
+    for rank in record.ranks:
+        if rank.rest is None:
+            continue
+        calls = [[item for item in flatten_entries(pattern) if isinstance(item, Call)] for pattern in rank.patterns]
+        nbytes = [sum(call.nbytes for call in pattern_calls) for pattern_calls in calls]
+        if nbytes[rank.rest.pattern] > NOTABLE_BYTE_SHARE * sum(nbytes[step.pattern] for step in rank.steps):
+            line = rank.lines[max(calls[rank.rest.pattern], key=lambda call: call.nbytes).line]
+            yield f"script: the calls after its last step are not counted, such as {line.op} at {line.place}"
+            return
+
+
+def _memory_notes(scenario: Scenario, record: ScriptRecord) -> Iterator[str]:
+    device = scenario.compute.build().device
+    peak = max(recorded.peak_nbytes or 0 for recorded in record.ranks)
+    if device is not None and device.memory is not None and peak > device.memory:
+        yield f"compute: the script's tensors take {peak / 1e9:,.4g} GB per device, which has {device.memory / 1e9:.4g}"

@@ -1,0 +1,178 @@
+"""The disturbances of a collective: link changes and outages, frozen workers, random delays and competing collectives.
+
+A cost model holds for one state of the links. A disturbed collective is therefore simulated twice with a rough model
+of its messages, with and without the disturbances, and ends later by the difference.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from typing import Final
+
+import numpy as np
+
+from psgdsim.sim.group_clock.delays import RandomDelays
+from psgdsim.sim.group_clock.faults import FreezeSpans
+from psgdsim.sim.group_clock.link_states import LinkInterval, NetworkState
+from psgdsim.sim.network.max_min import Floats, Ints
+
+TimesByState = Callable[[NetworkState], Floats]
+"""A function from a state of the links to one duration per message [s]."""
+
+_EPSILON: Final = 1e-30
+
+
+class CollectiveConditions:
+    """The disturbances of one collective; `intervals` yields the link states from the first entry on.
+
+    Args:
+        freezes: returns the freezes that begin before a time [s]; None if no worker ever freezes.
+        keeps_rates: whether a message keeps the rate with which it has begun, as in the network model `ideal`.
+
+    Attributes:
+        stretch: how many times longer competing collectives make each worker's messages; None without any.
+        delays: the random delays of messages; None without any.
+    """
+
+    def __init__(
+        self,
+        intervals: Iterator[LinkInterval],
+        freezes: Callable[[float], FreezeSpans] | None = None,
+        delays: RandomDelays | None = None,
+        *,
+        keeps_rates: bool = False,
+    ) -> None:
+        self.stretch: Floats | None = None
+        self.delays = delays
+        self.keeps_rates = keeps_rates
+        self._upcoming = intervals
+        self._intervals = [next(intervals)]
+        self._ends = [self._intervals[0].end]
+        self._find_freezes = freezes
+        self._freezes = None if freezes is None else freezes(self._intervals[0].start)
+
+    @staticmethod
+    def undisturbed(state: NetworkState) -> CollectiveConditions:
+        """Return the conditions that a cost model assumes: one constant link state, and no disturbance."""
+        return CollectiveConditions(iter([LinkInterval(0.0, math.inf, state)]))
+
+    def subset(self, positions: Ints) -> CollectiveConditions:
+        """Return the conditions for the workers at `positions`, which are renumbered from 0."""
+        find = self._find_freezes
+        freezes = None if find is None else lambda time: find(time).subset(positions)
+        subset = CollectiveConditions(self._intervals_from(0.0), freezes, self.delays, keeps_rates=self.keeps_rates)
+        subset.stretch = None if self.stretch is None else self.stretch[positions]
+        return subset
+
+    def are_undisturbed(self, state: NetworkState, starts: Floats, ends: Floats) -> bool:
+        """Return whether the links stay in `state`, and no worker is frozen, from `starts` to `ends` [s]."""
+        last = float(ends.max())
+        for interval in self._intervals_from(0.0):
+            if interval.state is not state:
+                return False
+            if interval.end >= last:
+                break
+        return self._freezes is None or self.first_freeze(starts, ends).min() == math.inf
+
+    def _intervals_from(self, time: float) -> Iterator[LinkInterval]:
+        index = bisect_right(self._ends, time)
+        while True:
+            while index == len(self._intervals):
+                self._intervals.append(next(self._upcoming))
+                self._ends.append(self._intervals[-1].end)
+            if self._ends[index] > time:
+                yield self._intervals[index]
+            index += 1
+
+    def interval_at(self, time: float) -> LinkInterval:
+        """Return the state of the links at a time [s]."""
+        return next(self._intervals_from(time))
+
+    def values_at(self, times: Floats, by_state: TimesByState) -> Floats:
+        """Return `by_state` for each message, in the link state at that message's entry of `times` [s]."""
+        last = times.max()
+        intervals = self._intervals_from(times.min())
+        interval = next(intervals)
+        values = by_state(interval.state)
+        while interval.end <= last:
+            interval = next(intervals)
+            values = np.where(times >= interval.start, by_state(interval.state), values)
+        return values
+
+    def finish_times(self, begins: Floats, seconds: TimesByState) -> Floats:
+        """Return the end times of messages that start at `begins` [s]; `seconds` gives durations per state."""
+        intervals = self._intervals_from(begins.min())
+        interval = next(intervals)
+        duration = seconds(interval.state)
+        ends = begins + duration
+        left = np.ones_like(begins)
+        is_open = ends > interval.end
+        while is_open.any():
+            done = np.maximum(interval.end - begins, 0.0) / np.maximum(duration, _EPSILON)
+            if self.keeps_rates:
+                is_open &= done == 0
+            left = left - done
+            interval = next(intervals)
+            duration = seconds(interval.state)
+            begins = np.maximum(begins, interval.start)
+            ends = np.where(is_open, begins + np.maximum(left, _EPSILON) * duration, ends)
+            is_open &= ends > interval.end
+        return ends
+
+    def first_change(self, begins: Floats, ends: Floats, by_state: TimesByState, usual: NetworkState) -> Floats:
+        """Return when `by_state` first differs from its `usual` value during each message [s], or infinity."""
+        first = np.full(len(begins), math.inf)
+        last = ends.max()
+        for interval in self._intervals_from(begins.min()):
+            is_met = (by_state(interval.state) != by_state(usual)) & (interval.start < ends) & (interval.end > begins)
+            first = np.where(is_met, np.minimum(first, interval.start), first)
+            if interval.end >= last:
+                break
+        return first
+
+    # --- frozen workers ---------------------------------------------------------------------------------------
+
+    def first_freeze(self, begins: Floats, ends: Floats) -> Floats:
+        """Return the start of each worker's first freeze between its times [s]; infinity if it has none."""
+        first = np.full(len(begins), math.inf)
+        if (freezes := self._freezes_before(float(ends.max()))) is not None:
+            is_met = (freezes.start < ends[freezes.position]) & (freezes.end > begins[freezes.position])
+            np.minimum.at(first, freezes.position[is_met], freezes.start[is_met])
+        return first
+
+    def frozen_since(self, times: Floats) -> Floats:
+        """Return each worker's time [s], or if it is frozen then, the start of that freeze."""
+        return np.minimum(times, self.first_freeze(times, times))
+
+    def _freezes_before(self, time: float) -> FreezeSpans | None:
+        if self._freezes is not None and self._freezes.known_until <= time:
+            assert self._find_freezes is not None
+            self._freezes = self._find_freezes(time)
+        return self._freezes
+
+    def ready_times(self, times: Floats, entry_of: Ints | None = None) -> Floats:
+        """Return `times` [s], postponed until frozen workers thaw; `entry_of` gives each worker's flat index."""
+        while self._freezes is not None:
+            freezes = self._freezes_before(float(times.max()))
+            assert freezes is not None
+            entries = freezes.position if entry_of is None else entry_of[freezes.position]
+            wanted = times.take(entries)
+            is_frozen = (freezes.start <= wanted) & (wanted < freezes.end)
+            if not is_frozen.any():
+                break
+            times = times.copy()
+            np.maximum.at(times.reshape(-1), entries[is_frozen], freezes.end[is_frozen])
+        return times
+
+    def send_times(self, times: Floats, senders: Ints) -> Floats:
+        """Return `ready_times` for messages, given the worker that sends each."""
+        while (freezes := self._freezes_before(float(times.max()))) is not None:
+            near = np.flatnonzero((freezes.start <= times.max()) & (freezes.end > times.min()))[:, None]
+            is_frozen = (senders == freezes.position[near]) & (freezes.start[near] <= times)
+            thaws = np.where(is_frozen, freezes.end[near], 0.0).max(axis=0, initial=0.0)
+            if (thaws <= times).all():
+                break
+            times = np.maximum(times, thaws)
+        return times

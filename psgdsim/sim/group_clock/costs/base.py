@@ -1,0 +1,122 @@
+"""The interface of cost models, and the layout of the groups that run a collective in parallel."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from typing import NamedTuple, TypeVar, cast
+
+import numpy as np
+from numpy.typing import NDArray
+
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.sim.group_clock.conditions import CollectiveConditions
+from psgdsim.sim.group_clock.load import LinkLoad
+from psgdsim.sim.network.max_min import Floats, Ints
+
+_Number = TypeVar("_Number", bound=np.generic)
+
+
+class GroupLayout:
+    """The first worker's group, and its shifted copies, which cover all `num` workers.
+
+    Attributes:
+        members: the workers, with a column for each group and a row for each position in it.
+        group_of: the group of each worker.
+
+    Example:
+        >>> GroupLayout(range(0, 4, 2), 8).members.T.tolist()
+        [[0, 2], [1, 3], [4, 6], [5, 7]]
+    """
+
+    def __init__(self, first: Sequence[int], num: int) -> None:
+        ascending = sorted(first)
+        stride = ascending[1]
+        span = stride * len(first)
+        if num % span or ascending != list(range(0, span, stride)):
+            raise EngineNotApplicable("strategy (its groups differ in shape)")
+        shifts = np.add.outer(np.arange(0, num, span), np.arange(stride)).ravel()
+        self.size = len(first)
+        self.members: Ints = np.add.outer(np.array(first), shifts)
+        self._by_group = self.members.T.copy()
+        self._order = np.argsort(self.members, axis=None)
+        self.group_of = self._order % len(shifts)
+
+    def by_worker(self, grouped: NDArray[_Number]) -> NDArray[_Number]:
+        """Return the entry of each worker, given an array whose first two axes are those of `members`."""
+        return grouped.reshape(-1, *grouped.shape[2:])[self._order]
+
+    def broadcast(self, per_group: Floats) -> Floats:
+        """Return for each worker the entry of its group."""
+        return per_group.take(self.group_of, mode="clip")  # that mode checks no bounds, and is faster
+
+    def latest_in_group(self, times: Floats) -> Floats:
+        """Return for each worker the latest time in its group."""
+        return self.broadcast(self.group_max(times))
+
+    def group_max(self, per_worker: Floats) -> Floats:
+        """Return the largest entry of each group."""
+        # numpy reduces a short last axis slowly, so the longer one comes last.
+        if self.size > self.members.shape[1]:
+            return cast(Floats, per_worker.take(self._by_group, mode="clip").max(axis=1))
+        return cast(Floats, per_worker.take(self.members, mode="clip").max(axis=0))
+
+
+class CollectiveTiming(NamedTuple):
+    """When each worker ends a collective, and how long it has sent or received in it [s]."""
+
+    ends: Floats
+    transfer: Floats
+
+
+class LinkDemand(NamedTuple):
+    """The `busy` time that each group needs of each link [s], as a sparse matrix; a connection's mean total [bit]."""
+
+    group: Ints
+    link: Ints
+    busy: Floats
+    nbits: float
+
+
+class CollectiveCostModel(ABC):
+    """The cost of one collective of all groups, without other traffic. Arrays have one entry per worker.
+
+    Attributes:
+        groups: the groups.
+        sent: each worker's total of frames and of the tensors in them [byte].
+        seconds: the time of each group if its members enter together.
+        demand: the link time for which the collective competes with other collectives.
+        load: the collective's load on the links.
+        is_dense: whether each member sends to all others.
+        has_shared_rounds: whether members change their peers, so that an early one may slow a late one's links.
+        is_fragile: whether the times are far off if members enter while others are in the previous collective.
+        peers: the peer to which each worker sends over its slowest route.
+        peer_seconds: the time in which that route carries its traffic.
+    """
+
+    groups: GroupLayout
+    sent: Ints
+    seconds: Floats
+    demand: LinkDemand
+    load: LinkLoad
+    is_dense = False
+    has_shared_rounds = False
+    is_fragile = False
+    peers: Ints
+    peer_seconds: Floats
+
+    @abstractmethod
+    def is_exact(self, starts: Floats, /) -> bool:
+        """Return whether the model's times equal those of simulated messages, given the entry times [s]."""
+
+    @abstractmethod
+    def timing(self, starts: Floats) -> CollectiveTiming:
+        """Return the collective's timing, given when each worker enters [s]."""
+
+    @abstractmethod
+    def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
+        """Return each worker's approximate end time under `conditions` [s]; callers use only differences."""
+
+    @abstractmethod
+    def sent_before(self, starts: Floats, stops: Floats) -> Ints:
+        """Return `sent` if each worker begins no further message from its time in `stops` on [s]."""

@@ -1,0 +1,212 @@
+"""Cost models of collectives that send in bursts: all at once, as in an all-to-all, or in a few rounds.
+
+A bottleneck never rests while it has a message. So whatever the shares are, it finishes when a queue would that serves
+the messages in their order of entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+
+from psgdsim.sim.group_clock.conditions import CollectiveConditions
+from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming, GroupLayout, LinkDemand
+from psgdsim.sim.group_clock.costs.disturbed import QueuedMessages
+from psgdsim.sim.group_clock.costs.flows import FlowArrays
+from psgdsim.sim.group_clock.costs.pairs import LinkBundles
+from psgdsim.sim.group_clock.costs.windows import CongestionWindows
+from psgdsim.sim.group_clock.load import LinkLoad
+from psgdsim.sim.network.max_min import Floats, Ints
+
+EVEN_TOLERANCE: Final = 1e-6
+"""Times within this share of each other count as equal; parts may differ by one value."""
+
+
+class MessageBurst:
+    """One message of `nbits` bits on each of `flows`; each message stands for `weight` equal messages.
+
+    Attributes:
+        sent: each worker's total of frames and of the tensors in them [byte].
+        load: the load on the links.
+        contended_seconds: each message's time on its links if all start together [s].
+    """
+
+    def __init__(
+        self, flows: FlowArrays, windows: CongestionWindows | None, nbits: Floats, sent: Ints, weight: float = 1.0
+    ) -> None:
+        self.flows = flows
+        self.windows = windows
+        self.nbits = nbits
+        self.sent = sent
+        self._weight = weight
+        self._solo_seconds = nbits * flows.solo_bit_time
+        work = weight * flows.cost * nbits[flows.flow] if flows.has_sharing else np.zeros_like(flows.cost)
+        self._assign_queues(flows.link, work)
+
+    def _assign_queues(self, queue: Ints, work: Floats) -> None:
+        """Give each entry of the flows' matrix a queue, and its time there [s]."""
+        flows = self.flows
+        totals = np.bincount(queue, work, flows.num_links).astype(float)
+        counts = np.bincount(queue, minlength=flows.num_links)
+        self._queue = queue
+        self._work = work
+        self._used = np.flatnonzero(counts)
+        self._counts = counts[self._used]
+        self.contended_seconds = flows.max_per_flow(totals[queue], self._solo_seconds)
+        self.load = flows.load(self.nbits, self.contended_seconds / self.nbits, self._weight)
+
+    def balance_over(self, bundles: LinkBundles, flows_per_route: float) -> None:
+        """Let parallel links share their messages as a hash would; ranks of the same two hosts have one route."""
+        link = self.flows.link
+        imbalance = bundles.imbalance(bundles.bundle_mean(self.load.peak_messages) / flows_per_route)
+        self._assign_queues(bundles.bundle_of[link], self._work * (imbalance / bundles.width)[link])
+        self.load = LinkLoad(*map(bundles.bundle_mean, vars(self.load).values()))
+
+    @property
+    def sampling_error(self) -> float:
+        """The share by which the busiest queue changes if each worker keeps only half of its receivers."""
+        num_peers = len(self.nbits) // len(self.sent)
+        is_kept = self.flows.flow < num_peers // 2 * len(self.sent)
+        half_load = np.bincount(self._queue, self._work * is_kept).max(initial=0) * num_peers / (num_peers // 2)
+        full_load = np.bincount(self._queue, self._work).max(initial=0)
+        return float(abs(half_load / full_load - 1)) if full_load else 0.0
+
+    def arrivals(self, starts: Floats, windows: CongestionWindows | None) -> Floats:
+        """Return when each message arrives at the latest [s], given when each worker sends its own."""
+        flows = self.flows
+        enters: Floats = starts[flows.src] + flows.delay
+        if windows is not None:
+            enters += windows.extra_delay(starts[flows.src], self.nbits, flows.delay, flows.solo_bit_time)
+        if flows.are_disjoint or self.is_even or not len(self._queue):
+            return enters + self.contended_seconds
+        drained = flows.max_per_flow(self._drain_times(enters)[self._queue], enters + self._solo_seconds)
+        arrivals: Floats = np.minimum(drained, enters + self.contended_seconds)
+        return arrivals
+
+    @cached_property
+    def rough_model(self) -> QueuedMessages:
+        """The rough model of the burst, for disturbed collectives."""
+        return QueuedMessages(self.flows, self.nbits, self._weight, self._queue, self._work)
+
+    def _drain_times(self, enters: Floats) -> Floats:
+        """Return when each queue has served its last message [s]."""
+        turn = np.empty(len(enters), np.int64)
+        turn[np.argsort(enters)] = np.arange(len(enters))
+        order = np.argsort(self._queue * len(enters) + turn[self.flows.flow])
+        work = self._work[order]
+        done = np.cumsum(work)
+        ends = np.cumsum(self._counts)
+        from_here = np.repeat(done[ends - 1], self._counts) - done + work
+        drained = np.zeros(self.flows.num_links)
+        drained[self._used] = np.maximum.reduceat(enters[self.flows.flow[order]] + from_here, ends - self._counts)
+        return drained
+
+    @cached_property
+    def is_even(self) -> bool:
+        """Whether each sender's messages take equally long, limited by its own link whenever the others send."""
+        flows = self.flows
+        if self.windows is not None or not len(self._queue):
+            return self.windows is None and not np.ptp(flows.delay)
+        sender = flows.src[flows.flow]
+        _, inverse = np.unique(sender * flows.num_links + self._queue, return_inverse=True)
+        solo = flows.max_per_flow(np.bincount(inverse, self._work).astype(float)[inverse], self._solo_seconds)
+        utilisation = np.bincount(self._queue, self._work / np.maximum(solo[flows.flow], 1e-30))
+        seconds = flows.delay + solo
+        per_sender = np.zeros(len(self.sent))
+        per_sender[flows.src] = seconds
+        is_even = utilisation.max() <= 1 + EVEN_TOLERANCE and np.allclose(
+            seconds, per_sender[flows.src], rtol=EVEN_TOLERANCE, atol=0
+        )
+        return bool(is_even and np.allclose(self.contended_seconds, solo, rtol=EVEN_TOLERANCE, atol=0))
+
+
+class BurstCostModel(CollectiveCostModel):
+    """Consecutive bursts: a worker begins a burst once all its messages of the previous burst have arrived.
+
+    With `is_dense`, each member exchanges messages with all others, so a group ends a burst together.
+    """
+
+    def __init__(self, groups: GroupLayout, bursts: Sequence[MessageBurst], *, is_dense: bool = False) -> None:
+        self._bursts = bursts
+        self.is_dense = is_dense
+        self.groups = groups
+        self.sent = np.sum([burst.sent for burst in bursts], axis=0)
+        self.load = LinkLoad.sequential([burst.load for burst in bursts])
+        num = len(self.sent)
+        self.peers = np.roll(np.arange(num), -1)
+        self.peer_seconds = np.zeros(num)
+        for burst in sorted(bursts, key=lambda burst: burst.contended_seconds.max()):
+            self._add_peers(burst)
+        self.seconds = np.sum([self._burst_seconds(burst) for burst in bursts], axis=0)
+        self.demand = self._demand()
+
+    def _burst_seconds(self, burst: MessageBurst) -> Floats:
+        seconds = np.zeros(self.groups.members.shape[1])
+        np.maximum.at(seconds, self.groups.group_of[burst.flows.src], burst.flows.delay + burst.contended_seconds)
+        return seconds
+
+    def _demand(self) -> LinkDemand:
+        """Divide the load of each link among the groups by their flows on it."""
+        group = np.concatenate([self.groups.group_of[burst.flows.src[burst.flows.flow]] for burst in self._bursts])
+        link = np.concatenate([burst.flows.link for burst in self._bursts])
+        pairs, counts = np.unique(group * len(self.load.busy) + link, return_counts=True)
+        groups, links = np.divmod(pairs, len(self.load.busy))
+        busy = self.load.busy[links] * counts / np.bincount(link)[links]
+        return LinkDemand(groups, links, busy, sum(float(burst.nbits.mean()) for burst in self._bursts))
+
+    def _add_peers(self, burst: MessageBurst) -> None:
+        seconds = burst.flows.delay + burst.contended_seconds
+        slowest_first = np.argsort(-seconds, kind="stable")
+        senders, first = np.unique(burst.flows.src[slowest_first], return_index=True)
+        self.peers[senders] = burst.flows.dst[slowest_first[first]]
+        self.peer_seconds[senders] += seconds[slowest_first[first]]
+
+    def _ends(self, burst: MessageBurst, starts: Floats, arrivals: Floats) -> Floats:
+        ends = starts.copy()
+        np.maximum.at(ends, burst.flows.src, arrivals)
+        if self.is_dense:
+            return self.groups.latest_in_group(ends)
+        np.maximum.at(ends, burst.flows.dst, arrivals)
+        return ends
+
+    def is_exact(self, _starts: Floats, /) -> bool:
+        """Return whether the model's times equal those of simulated messages."""
+        return self.is_dense and all(burst.is_even for burst in self._bursts)
+
+    def timing(self, starts: Floats) -> CollectiveTiming:
+        """Return the collective's timing, given when each worker enters [s]."""
+        ends = starts
+        for burst in self._bursts:
+            ends = self._ends(burst, ends, burst.arrivals(ends, burst.windows))
+        if self.is_dense:
+            return CollectiveTiming(ends, ends - starts - self._gaps(starts))
+        return CollectiveTiming(ends, np.minimum(ends - starts, self.groups.broadcast(self.seconds)))
+
+    def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
+        """Return each worker's approximate end time under `conditions` [s]."""
+        for burst in self._bursts:
+            arrivals = burst.rough_model.arrivals(starts[burst.flows.src], conditions)
+            starts = conditions.ready_times(self._ends(burst, starts, arrivals))
+        return starts
+
+    def _gaps(self, starts: Floats) -> Floats:
+        """Return how long each worker waits with no message in flight, between the entries of later ones [s]."""
+        entries = starts[self.groups.members]
+        order = np.argsort(-entries, axis=0)
+        latest_first = np.take_along_axis(entries, order, axis=0)
+        apart = -np.diff(latest_first, axis=0, prepend=latest_first[:1])
+        idle = np.maximum(apart - self.seconds / len(self._bursts), 0.0)
+        gaps = np.empty_like(entries)
+        np.put_along_axis(gaps, order, np.cumsum(idle, axis=0), axis=0)
+        return self.groups.by_worker(gaps)
+
+    def sent_before(self, starts: Floats, stops: Floats) -> Ints:
+        """Return `sent` if each worker begins no further message from its time in `stops` on [s]."""
+        sent = np.zeros_like(self.sent)
+        for burst in self._bursts:
+            sent += burst.sent * (starts < stops)[:, None]
+            starts = self._ends(burst, starts, burst.arrivals(starts, burst.windows and burst.windows.idle_copy()))
+        return sent

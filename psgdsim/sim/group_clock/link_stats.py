@@ -1,0 +1,90 @@
+"""The statistics of links, from the loads of whole collectives; each counts evenly from its start to its end."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+
+from psgdsim.core.trace import LinkBin, LinkReport
+from psgdsim.sim.group_clock.load import LinkLoad
+from psgdsim.sim.network.link_stats import FIRST_WIDTH, MAX_ROWS, MIN_BINS, num_bins_for
+
+MAX_SPANS: Final = 4096
+MAX_LOADS: Final = 32
+"""Spans are collected up to these numbers before they go into the bins, which takes a pass over all links."""
+
+
+class GroupLinkStats:
+    """The traffic of the links with these names."""
+
+    def __init__(self, names: Sequence[str]) -> None:
+        self._names = names
+        self._width = FIRST_WIDTH
+        self._bins = np.zeros((num_bins_for(len(names)), 2, len(names)))  # bits and busy seconds
+        self._occupied = np.zeros(len(names))
+        self._peak_messages = np.zeros(len(names))
+        self._spans: dict[LinkLoad, list[tuple[float, float, float]]] = defaultdict(list)
+
+    def add(self, load: LinkLoad, start: float, end: float, amount: float = 1.0) -> None:
+        """Count a multiple of a load between two times [s]."""
+        spans = self._spans[load]
+        spans.append((start, end, amount))
+        if len(spans) > MAX_SPANS or len(self._spans) > MAX_LOADS:
+            self._flush()
+
+    def _flush(self) -> None:
+        for load, spans in self._spans.items():
+            starts, ends, amounts = np.array(spans).T
+            self._widen_bins(float(ends.max()))
+            edges = self._width * np.arange(1, len(self._bins) + 1)[:, None]
+            progress = np.where(edges >= ends, 1.0, 0.0)
+            np.divide(edges - starts, ends - starts, out=progress, where=(starts < edges) & (edges < ends))
+            shares = np.diff((progress * amounts).sum(axis=1), prepend=0.0)
+            touched = np.flatnonzero(shares)
+            self._bins[touched] += shares[touched, None, None] * np.array([load.nbits, load.busy])
+            self._occupied += amounts.sum() * load.occupied
+            self._peak_messages = np.maximum(self._peak_messages, load.peak_messages)
+        self._spans.clear()
+
+    def _widen_bins(self, time: float) -> None:
+        """Double the width of the bins until they cover a time [s]."""
+        factor = 1
+        while time > factor * self._width * len(self._bins):
+            factor *= 2
+        if factor > 1:
+            merged = np.add.reduceat(self._bins, range(0, len(self._bins), factor))
+            self._bins[:] = 0.0
+            self._bins[: len(merged)] = merged
+            self._width *= factor
+
+    def reports(self, end: float, *, has_queues: bool) -> list[LinkReport]:
+        """Return the totals of each link in a run that ends at a time [s]."""
+        self._flush()
+        elapsed = end or 1.0
+        nbits, busy = np.maximum(self._bins.sum(axis=0), 0.0)
+        columns = [map(round, (nbits / 8).tolist()), (busy / elapsed).tolist()]
+        if has_queues:
+            columns += [(self._occupied / elapsed).tolist(), map(round, self._peak_messages.tolist())]
+        return list(map(LinkReport, self._names, *columns))
+
+    def bins(self, end: float) -> list[LinkBin]:
+        """Return the time series, ordered by bin; with very many links, only for the busiest links."""
+        self._flush()
+        self._widen_bins(end)
+        busiest = np.argsort(-self._bins[:, 1].sum(axis=0), kind="stable")[: MAX_ROWS // MIN_BINS]
+        links = np.sort(busiest)
+        names = [self._names[link] for link in links]
+        num = max(1, math.ceil(end / self._width))
+        edges = [*(i * self._width for i in range(num)), end]
+        totals = np.maximum.accumulate(np.cumsum(self._bins[:num, :, links], axis=0))
+        nbytes = np.diff(np.rint(totals[:, 0] / 8), axis=0, prepend=0.0).tolist()
+        used = (np.diff(totals[:, 1], axis=0, prepend=0.0) / np.maximum(np.diff(edges), FIRST_WIDTH)[:, None]).tolist()
+        return [
+            LinkBin(edges[i], edges[i + 1], name, int(size), fraction)
+            for i in range(num)
+            for name, size, fraction in zip(names, nbytes[i], used[i], strict=True)
+        ]

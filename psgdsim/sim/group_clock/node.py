@@ -1,0 +1,193 @@
+"""The node on which the first worker's program stands for all workers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, NoReturn
+
+import numpy as np
+
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.base.types import Params, Payload, PyTree
+from psgdsim.core.collectives.base import JOIN
+from psgdsim.core.columns import recorded_columns
+from psgdsim.core.fast_paths import CollectiveSpec
+from psgdsim.core.node import ANY, Job, Kernel, Message, Node, snapshot
+from psgdsim.core.views.protocol import MembershipRequest
+from psgdsim.sim.group_clock.cluster import GroupClockCluster
+from psgdsim.sim.group_clock.counters import Row
+from psgdsim.sim.group_clock.members import ElasticGroupMembership, GroupMembership
+from psgdsim.sim.group_clock.steps import GroupStepHandler
+from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.ranks.coroutines import SimJob, wait
+from psgdsim.sim.values import Value
+from psgdsim.sim.values.shapes import BlankValue, ShapeBackend
+
+# ruff: noqa: D102, ARG002 - `Node` documents the methods
+
+
+class GroupClockNode(Node):
+    """Rank 0, with a clock for each worker. Anything that may differ between workers raises `EngineNotApplicable`.
+
+    Args:
+        restored: the state that the program continues from; None for its initial one.
+        fail: called with the error of a job that no coroutine waits for.
+
+    Attributes:
+        times: each worker's time in the coroutine that is running [s]. Every operation sets it after it has waited,
+            so that each job keeps its own.
+        jobs: the spawned jobs that still run.
+    """
+
+    rank = 0
+    num_servers = 0
+    fuses_steps = False
+
+    def __init__(
+        self,
+        cluster: GroupClockCluster,
+        members: GroupMembership,
+        steps: GroupStepHandler,
+        restored: PyTree,
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        self.world_size = cluster.experiment.world_size
+        self.times = members.workers.step_starts
+        self.jobs: dict[SimJob, None] = {}
+        self._cluster = cluster
+        self._members = members
+        self._steps = steps
+        self._restored = restored
+        self._fail = fail
+        self._recorded: Row = {}
+
+    @property
+    def now(self) -> float:
+        return float(self.times[0])
+
+    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        self._cluster.call_counts.num_kernels += 1
+        result = result_shapes(self._cluster.shapes, kernel, arguments)
+        self.times = await self._members.workers.compute(self.times, kernel, arguments, result)
+        return result
+
+    async def read(self, value: PyTree) -> Any:
+        return self._cluster.shapes.read(value)
+
+    async def sleep(self, seconds: float) -> None:
+        times = self.times + seconds
+        await self._members.workers.wait_until(times)
+        self.times = times
+
+    # --- communication ----------------------------------------------------------------------------------------
+
+    async def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str) -> Any:
+        self._cluster.call_counts.exchanges[exchange] += 1
+        workers = self._members.workers
+        self.times = await workers.run_collective(self.times, lambda costs: costs.cost_model(exchange, value), tag)
+        return workers.costs.result_shapes(exchange, value)
+
+    async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
+        members = self._members
+        if not (isinstance(members, ElasticGroupMembership) and members.is_copying):
+            _refuse_message(tag)
+        members.state_payloads.append(payload)
+
+    async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
+        _refuse_message(tag)
+
+    async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
+        _refuse_message(tag)
+
+    async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
+        jobs = []
+        try:
+            for coroutine in coroutines:
+                jobs.append(self.spawn(coroutine))
+        finally:
+            for coroutine in coroutines[len(jobs) :]:
+                coroutine.close()
+        return [await job.wait() for job in jobs]
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
+        async def with_end() -> tuple[Any, Floats]:
+            return await coroutine, self.times
+
+        times = self.times
+        job = SimJob(self._cluster.env, with_end(), self.jobs, self._fail)
+        self.times = times
+        return _GroupClockJob(self, job)
+
+    # --- steps ------------------------------------------------------------------------------------------------
+
+    async def consult(self, request: MembershipRequest) -> Any:
+        members = self._members
+        if not isinstance(members, ElasticGroupMembership):
+            return await super().consult(request)
+        if request.is_watch:  # a loss shows only in the next vote
+            return await wait(self._cluster.env.event())
+        if request.kind == "commit":
+            verdict, self.times = await members.commit(request.step, self.times)
+            return verdict
+        view = members.regroup(request.step)
+        self.times = members.workers.step_starts
+        return view
+
+    def record(self, **values: Any) -> None:
+        columns = recorded_columns(self.rank, values)
+        self._recorded |= {name: None if isinstance(value, Value) else value for name, value in columns.items()}
+
+    async def restore(self, state: PyTree) -> Any:
+        return state if self._restored is None else snapshot(self._restored)
+
+    async def is_last(self, step: int) -> bool:
+        return self._steps.is_last(step, self.times)
+
+    async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
+        recorded = self._recorded
+        self._recorded = {}
+        continues = await self._steps.end(step, self.times, state, recorded)
+        self.times = self._members.workers.step_starts
+        return continues
+
+    def end_step(self, step: int, moment: Any = None) -> None:
+        raise EngineNotApplicable("strategy")
+
+
+def result_shapes(shapes: ShapeBackend, kernel: Kernel, arguments: tuple[Any, ...]) -> PyTree:
+    """Return the shapes of a kernel's result."""
+    if kernel.forwards is not None:
+        return tuple(arguments[place] for place in kernel.forwards)
+    if kernel is JOIN and all(isinstance(part, Value) and part.shape for part in arguments[0]):
+        return _concat_shape(shapes, arguments[0])
+    if kernel.is_weighted_sum or kernel.is_reduction:  # tracing thousands of terms would take minutes
+        arguments = (arguments[0][:2], arguments[1][:2], *arguments[2:])
+    result = shapes.call(kernel, arguments)
+    return result if kernel.judge is None else result[0]
+
+
+def _concat_shape(shapes: ShapeBackend, parts: Sequence[Value]) -> BlankValue:
+    """Return the shape of a concatenation; one part of each shape is traced, because thousands would take seconds."""
+    sample = shapes.call(JOIN, (list({part.code: part for part in parts}.values()),))
+    return BlankValue((sum(part.shape[0] for part in parts), *sample.shape[1:]), sample.dtype)
+
+
+def _refuse_message(tag: str) -> NoReturn:
+    raise EngineNotApplicable(f"strategy (its message {tag!r} belongs to no collective with a price)")
+
+
+class _GroupClockJob:
+    """A job with its own times; a worker that waits for it continues at the later of the two."""
+
+    def __init__(self, node: GroupClockNode, job: SimJob) -> None:
+        self._node = node
+        self._job = job
+
+    def cancel(self) -> None:
+        self._job.cancel()
+
+    async def wait(self) -> Any:
+        times = self._node.times
+        result, ends = await self._job.wait() or (None, times)
+        self._node.times = np.maximum(times, ends)
+        return result

@@ -1,0 +1,156 @@
+"""The end of a step on the group clock: checkpoints, faults, rows, the decision to continue, and skips."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable
+
+import numpy as np
+
+from psgdsim.base.types import PyTree
+from psgdsim.core.node import snapshot
+from psgdsim.core.trace import WRITE_EVENT
+from psgdsim.scenario.building.device_memory import state_nbytes
+from psgdsim.sim.group_clock.cluster import GroupClockCluster
+from psgdsim.sim.group_clock.costs.base import CollectiveCostModel
+from psgdsim.sim.group_clock.counters import Row
+from psgdsim.sim.group_clock.faults import just_after
+from psgdsim.sim.group_clock.members import GroupMembership
+from psgdsim.sim.group_clock.restarts import GroupCheckpoint, GroupRestartManager
+from psgdsim.sim.group_clock.skipping import RoundSkipper
+from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.ranks.standstill import StandstillDetector
+
+
+class GroupStepHandler:
+    """The steps of the programs that begin after the last checkpoint; `report` is called after each.
+
+    Attributes:
+        step: the last step that has ended or was skipped.
+        has_skipped: whether any step was skipped.
+    """
+
+    def __init__(
+        self,
+        cluster: GroupClockCluster,
+        members: GroupMembership,
+        restarts: GroupRestartManager,
+        report: Callable[[], None],
+    ) -> None:
+        experiment = cluster.experiment
+        self.step = restarts.last.step
+        self.has_skipped = False
+        self._cluster = cluster
+        self._members = members
+        self._restarts = restarts
+        self._report = report
+        self._schedule = experiment.task.schedule
+        self._step_spec = experiment.strategy.steps
+        self._standstill = StandstillDetector(experiment)
+        self._decided_step = 0  # the last step for which it is decided whether it ends the run
+        self._final_step = math.inf
+        is_steady = experiment.compute.is_steady and not cluster.delays.has_any
+        self._may_skip = is_steady and self._step_spec.repeats_from is not None
+        self._round_skipper = RoundSkipper(cluster, members, restarts, self._step_spec.period)
+        self._local_skipper = RoundSkipper(cluster, members, restarts, 1)
+        cluster.timeline.step = self.step + 1
+
+    def _times_before_stop(self, times: Floats) -> Floats:
+        """Return the `times` that workers reach before a fault stops them [s]; all `times` if none does."""
+        is_reached = times <= self._members.workers.stops
+        return times[is_reached] if is_reached.any() and not is_reached.all() else times
+
+    def is_last(self, step: int, times: Floats) -> bool:
+        """Return whether the run ends with a step; the first worker to ask decides for all."""
+        if self._decided_step < step < self._final_step:
+            self._decided_step = step
+            if self._schedule.is_end(step, float(self._times_before_stop(times).min()), None):
+                self._final_step = step
+        return step >= self._final_step
+
+    async def end(self, step: int, times: Floats, state: PyTree, recorded: Row) -> bool:
+        """End a step at `times` [s], and return whether the run continues.
+
+        `WorkerClocks.step_starts` then holds the times at which the next step begins.
+        """
+        members = self._members
+        is_saved = self._restarts.is_due(step, float(self._times_before_stop(times).min()))
+        if is_saved:
+            times = await members.workers.wait_for_thaw(await self._write_checkpoint(times, state))
+        is_last = self.is_last(step, times)
+        self._apply_faults(step, times, is_last=is_last)
+        collectives = self._close_step(step, times, recorded)
+        if is_saved:
+            self._record_checkpoint(step, times, state)
+        members.raise_if_stopped(times, is_last=is_last)
+        if standstill := self._standstill.check_step(0, step, float(times[0])):
+            raise standstill
+        self._report()
+        if self._may_skip and not is_last and not self._cluster.timeline.is_recording:
+            self._skip(collectives)
+            await members.workers.wait_until(members.workers.step_starts)
+        return not is_last
+
+    async def _write_checkpoint(self, times: Floats, state: PyTree) -> Floats:
+        settings = self._cluster.experiment.scenario.checkpoint
+        if settings is None or settings.write_rate is None:
+            return times
+        return await self._members.workers.pause(times, state_nbytes(state) / settings.write_rate, WRITE_EVENT)
+
+    def _record_checkpoint(self, step: int, times: Floats, state: PyTree) -> None:
+        checkpoint = None
+        if self._members.all_reach(times):
+            checkpoint = GroupCheckpoint(step, snapshot(state), state_nbytes(state), self._cluster.counters.snapshot())
+        written = self._times_before_stop(times)
+        self._restarts.record_checkpoint(checkpoint, float(written.min()), float(written.max()))
+
+    def _apply_faults(self, step: int, times: Floats, *, is_last: bool) -> None:
+        cluster = self._cluster
+        if not (cluster.experiment.faults or cluster.experiment.changes):
+            return
+        workers = self._members.workers
+        reached = self._times_before_stop(times)
+        # No fault comes after the final model, which `max_time` takes from the first worker without a barrier.
+        before = float(reached.min() if is_last and step < self._schedule.last_step else reached.max())
+        self._members.apply_losses(step, before)
+        if not is_last:
+            self._begin_step(step + 1, times)
+            self._members.apply_losses(step + 1, before)
+        cluster.slowdowns.forget(float(workers.step_starts.min()))
+        cluster.links.check_and_prune(float(workers.step_starts.min()), before)
+
+    def _begin_step(self, step: int, times: Floats) -> None:
+        """Trigger the faults of a step in the order of time, because a loss keeps later workers from beginning it."""
+        workers = self._members.workers
+        losses = sorted({loss.deadline for loss in self._cluster.outages.queue.due_in(step, workers.ranks, times)})
+        for deadline in [*losses, math.inf]:
+            has_begun = times <= np.minimum(workers.stops, deadline)
+            self._cluster.begin_step(step, workers.ranks, np.where(has_begun, times, math.inf))
+            if deadline < math.inf:
+                self._members.apply_losses(step, just_after(deadline))
+
+    def _close_step(self, step: int, times: Floats, recorded: Row) -> Counter[CollectiveCostModel]:
+        cluster = self._cluster
+        workers = self._members.workers
+        collectives = workers.update_counters(times)
+        ended = times <= workers.stops
+        cluster.counters.close_step(step, workers.ranks[ended], times[ended], cluster.outages.incarnations, recorded)
+        self.step = step
+        cluster.timeline.step = step + 1
+        return collectives
+
+    def _skip(self, collectives: Counter[CollectiveCostModel]) -> None:
+        period = self._step_spec.period
+        num_repeating = self.step + 1 - (self._step_spec.repeats_from or 1)
+        if num_repeating <= 0:
+            return
+        self._round_skipper.collectives += collectives
+        if offset := num_repeating % period:
+            self._local_skipper.collectives += collectives
+            num, skipped = self._local_skipper.after_round(self.step, stop=self.step - offset + period)
+            self._round_skipper.collectives += skipped
+        else:
+            num, _ = self._round_skipper.after_round(self.step)
+        self.step += num
+        self.has_skipped |= num > 0
