@@ -63,7 +63,7 @@ def test_the_best_of_several_models_is_not_one_that_diverged(tmp_path):
         (["strategy={kind: coded_shuffle, code: cdc_all_gather, redundancy: 4}", "batch_size=1"], "70 blocks need"),
     ],
 )
-def test_what_cannot_be_dealt_out_starts_nothing(tmp_path, overrides, words):
+def test_impossible_data_partition_is_refused_before_the_run(tmp_path, overrides, words):
     with pytest.raises(ScenarioError, match=words):
         psgdsim.run("scenarios/ring_8nodes.yaml", out=tmp_path / "run", overrides=overrides)
     assert not (tmp_path / "run").exists()
@@ -75,14 +75,14 @@ def test_a_program_cannot_overwrite_the_columns_of_a_step(values):
         RankLog(0, lambda: 0.0).record(values)
 
 
-def test_there_is_a_bound_on_blocks():
+def test_too_many_data_blocks_are_refused():
     overrides = ["world_size=100000", "strategy={kind: coded_shuffle, redundancy: 50000}"]
     with pytest.raises(ScenarioError, match=f"more than {MAX_BLOCKS} blocks"):
         psgdsim.run("scenarios/ring_8nodes.yaml", overrides=overrides)
 
 
 @pytest.mark.parametrize("too_large", ["steps.csv", "trace.json", "summary.json", "params.npz"])
-def test_a_full_disk_costs_only_the_files_that_find_no_room(too_large, tmp_path, monkeypatch):
+def test_full_disk_fails_the_run_but_keeps_the_other_result_files(too_large, tmp_path, monkeypatch):
     write = results.write_atomically
 
     def write_if_there_is_room(path, content):

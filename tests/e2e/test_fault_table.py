@@ -47,7 +47,7 @@ def test_every_built_in_strategy_has_a_row():
 
 
 @pytest.mark.parametrize("name", ROWS)
-def test_a_row_says_what_is_accepted(name):
+def test_documented_faults_match_those_the_strategy_accepts(name):
     lost, joins, lies = ROWS[name]
     assert is_accepted(name)
     for response in ("drop", "wait"):

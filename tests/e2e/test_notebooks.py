@@ -60,7 +60,7 @@ def test_notebook_is_kept_as_it_ran(path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_notebook_tells_nothing_of_the_machine(path: Path) -> None:
+def test_notebook_has_no_local_paths_or_machine_metadata(path: Path) -> None:
     notebook = json.loads(path.read_text(encoding="utf-8"))
     assert notebook["metadata"] == {
         "kernelspec": {"display_name": "Python 3", "language": "python", "name": "python3"},

@@ -46,7 +46,7 @@ def test_parts_run_in_the_first_scenario(part):
     "name",
     ["ssgd", "asgd", "pa", "fast", "plain", "ccdc", "ndc", "dc-asgd", "sgq", "tqn", "fed-avg", "laq", "GradDiffPS"],
 )
-def test_every_name_of_that_platform_has_a_row(name):
+def test_every_parallel_sgd_method_name_is_documented(name):
     assert re.search(rf"^\| `{name}`", PAGE, re.MULTILINE)
 
 

@@ -56,7 +56,7 @@ def test_every_scenario_has_its_figures() -> None:
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
-def test_scenario_says_what_it_asks_and_what_to_see(path: Path) -> None:
+def test_scenario_starts_with_question_and_see_comments(path: Path) -> None:
     lines = path.read_text(encoding="utf-8").splitlines()
     assert lines[0].startswith("# Question: ")
     assert lines[1].startswith("# See: ")

@@ -47,7 +47,7 @@ def test_a_run_that_fails_is_a_row(tiny, tmp_path):
     assert len(done.runs) == 1
 
 
-def test_a_sweep_that_is_killed_goes_on(tiny, tmp_path, bin_folder):
+def test_killed_sweep_resumes_and_reuses_finished_runs(tiny, tmp_path, bin_folder):
     from psgdsim import scenario
 
     file = tmp_path / "case.yaml"
@@ -64,7 +64,7 @@ def test_a_sweep_that_is_killed_goes_on(tiny, tmp_path, bin_folder):
     assert set(load_sweep(tmp_path / "s").table["status"]) == {"completed"}
 
 
-def test_what_is_left_of_a_run_that_was_cut_off_is_in_no_ones_way(tiny, tmp_path):
+def test_leftovers_of_interrupted_runs_do_not_block_a_sweep(tiny, tmp_path):
     for name in ("seed=1", "seed=2"):
         (tmp_path / "s" / name / "live").mkdir(parents=True)
     (tmp_path / "s" / "seed=2" / ".scenario.yaml.f00").write_text("cut o")
@@ -128,7 +128,7 @@ def test_a_cluster_runs_commands_and_gets_nothing_but_text(tiny, tmp_path, dask)
     assert {each.name for each in (tmp_path / "s").iterdir() if each.is_dir()} == {"max_steps=2", "max_steps=3"}
 
 
-def test_what_a_cluster_loses_is_a_row(tiny, tmp_path, dask):
+def test_failed_cluster_task_is_recorded_in_the_sweep_table(tiny, tmp_path, dask):
     def submit(*_args, **_kwargs):
         raise RuntimeError("the machine went down")
 
@@ -167,7 +167,7 @@ def labelled(tiny, *labels):
     return plan({**tiny, "sweep": {"settings": {"length": steps}}}, {}, None, "sim")[0]
 
 
-def test_runs_are_found_whatever_they_were_called(tiny, tmp_path):
+def test_existing_runs_are_matched_by_key_not_by_label(tiny, tmp_path):
     for job in labelled(tiny, "short", "long"):
         SweepRecord(tmp_path / job.name, job.key, job.settings, None).write()
         (tmp_path / job.name / "summary.json").write_text("{}")

@@ -116,7 +116,7 @@ def test_an_answer_is_learnt_with_its_end_and_nothing_else(template, messages, l
     assert report.dataset_warnings(data) == []
 
 
-def test_what_the_model_never_sees_is_counted(tmp_path):
+def test_text_dropped_by_template_or_tokenizer_gets_warnings(tmp_path):
     template = each("{% if m.role != 'system' %}" + HEAD + TEXT + "<end>{% endif %}")
     rows = [[said("system", "rules"), TALK[0], said("assistant", "one three", reasoning="why")], TALK]
     assert report.dataset_warnings(load(tmp_path, template, rows)) == [

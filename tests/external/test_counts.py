@@ -48,7 +48,7 @@ def test_a_module_on_chat_data(strategy, tmp_path):
 
 
 @pytest.mark.parametrize("loss", [token_mean, sample_mean])
-def test_an_own_loss_on_chat_data_is_weighted_by_what_it_is_a_mean_of(loss, tmp_path):
+def test_custom_chat_loss_is_weighted_by_its_token_or_sample_count(loss, tmp_path):
     data = {"kind": "chat", "path": chat_file(tmp_path, 3 * ROWS), "test_share": 0}
     assert distance(tmp_path, IN_PARTS | {"data": data}, 3, model=from_torch(make, loss=loss)) < 1e-4
 

@@ -114,7 +114,7 @@ def test_synthetic_data_may_have_no_test_rows_but_not_too_many_numbers():
         synthetic_classification(num_samples=1_000_000, num_features=1000)
 
 
-def test_none_is_sample_ids():
+def test_none_dataset_has_sample_ids_as_inputs():
     data = none(num_samples=4).load(0)
     assert data.train_inputs.tolist() == [0, 1, 2, 3]
     assert data.train_inputs.dtype == np.int32
@@ -127,7 +127,7 @@ def idx(shape, values, element_type=8):
     return header + bytes(values)
 
 
-def test_a_missing_file_names_itself_every_place_and_the_way_out(tmp_path, monkeypatch):
+def test_missing_file_error_lists_searched_folders_and_the_fix(tmp_path, monkeypatch):
     monkeypatch.setenv("PSGDSIM_DATA_DIR", str(tmp_path / "given"))
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     with pytest.raises(DatasetError) as caught:
@@ -210,7 +210,7 @@ needs_mnist = pytest.mark.skipif(
 
 
 @needs_mnist
-def test_the_real_mnist():
+def test_real_mnist_has_the_known_shapes_and_statistics():
     data = mnist(scale="centered").load(0)
     assert_sound(data)
     assert (data.train_inputs.shape, data.test_inputs.shape) == ((60_000, 28, 28), (10_000, 28, 28))
@@ -248,7 +248,7 @@ def test_the_split_t10k_divides_the_real_test_images():
 
 
 @needs_fashion_mnist
-def test_the_real_fashion_mnist():
+def test_real_fashion_mnist_has_the_known_statistics():
     data = fashion_mnist(subset=1000).load(0)
     assert_sound(data)
     assert np.bincount(data.test_targets).tolist() == [1000] * 10

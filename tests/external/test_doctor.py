@@ -38,7 +38,7 @@ def doctor(cluster: machines.Machines, *arguments: str) -> tuple[int, dict[str, 
     return process.returncode, json.loads(out)
 
 
-def test_three_things_are_wrong(cluster: machines.Machines) -> None:
+def test_doctor_reports_unresolved_filtered_and_refusing_hosts(cluster: machines.Machines) -> None:
     (cluster.folder / "hosts.yaml").write_text(HOSTS)
     cluster.close(2, "drop")
     cluster.close(3, "reject with tcp reset")
@@ -57,7 +57,7 @@ def test_three_things_are_wrong(cluster: machines.Machines) -> None:
     assert [line for i in (1, 2, 3) for line in cluster.processes(i)] == []
 
 
-def test_another_machine_answers(cluster: machines.Machines) -> None:
+def test_doctor_reports_an_address_that_reaches_the_wrong_host(cluster: machines.Machines) -> None:
     (cluster.folder / "hosts.yaml").write_text("- node1\n- node2\n- node3\n")
     cluster.translate(2, 3)
     code, said = doctor(cluster)

@@ -78,7 +78,7 @@ def assert_same(found, expected):
 
 
 @pytest.mark.parametrize("dtype", ["float32", "bfloat16", "int8", "uint32"])
-def test_sums_and_their_parts(perform, array, dtype):
+def test_all_reduce_and_reduce_scatter_sum_each_dtype(perform, array, dtype):
     values = [array(np.arange(7) * factor, jnp.dtype(dtype)) for factor in (1, 2, 3)]
     total = (np.arange(7) * 6).astype(jnp.dtype(dtype))
     sums = perform(CollectivePattern.RING_ALL_REDUCE, values)
@@ -122,7 +122,7 @@ def test_a_backend_that_pytorch_lacks_is_named():
 
 
 @pytest.mark.parametrize("setting", [{"emulate": "user"}, {"record": "order"}, {}])
-def test_what_needs_psgdsims_own_messages_is_refused(setting, tmp_path, monkeypatch):
+def test_gloo_is_refused_with_emulation_recording_or_tls(setting, tmp_path, monkeypatch):
     if not setting:
         monkeypatch.setenv("PSGDSIM_CERTS", "certs")
     with pytest.raises(ScenarioError, match="expected tcp beside"):

@@ -284,7 +284,7 @@ def test_an_adapter_is_refused_by_the_name_of_its_setting(torch, transformers, p
             task_of(scenario("gpt", TEXT, weights="adapter"))
 
 
-def test_a_run_brings_its_checkpoint_and_its_frozen_a(here):
+def test_weights_from_a_run_restore_its_base_model_and_frozen_lora_a(here):
     lora = {"rank": 2, "freeze_a": True}
     loss, _ = exported(scenario("gpt", TEXT, lora=lora))
     assert all("lora_B" in name for name in psgdsim.load_run("run").params)

@@ -107,7 +107,7 @@ def test_a_browser_draws_the_page_without_complaint_and_offers_no_upload(folders
     assert f">{NAME}" not in drawn
 
 
-def test_what_limits_a_run_without_a_timeline_is_estimated():
+def test_bottleneck_is_estimated_without_a_timeline():
     def run(name, accuracies, load=0.1, **seconds):
         times = {"compute": 0.0, "encode": 0.0, "transfer": 0.0, "wait": 0.0, **seconds}
         links = {"host8.down": {"nbytes": 1, "utilisation": load}}

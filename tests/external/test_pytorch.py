@@ -148,7 +148,7 @@ def test_many_ranks_train_alike_in_each_engine(strategy, cnn, monkeypatch, tmp_p
     np.testing.assert_allclose(fast.worker_evals["f1"], exact.worker_evals["f1"])
 
 
-def test_an_unusual_module_has_its_own_gradient_by_both_ways(torch, modules, cnn):
+def test_unusual_module_matches_autograd_on_both_gradient_paths(torch, modules, cnn):
     task, ids = task_of(cnn, kind="torch_odd"), np.arange(70)
     params, inputs, targets = start_of(task), task.dataset.train_inputs[ids], task.dataset.train_targets[ids]
     assert {"first.weight", "state/calls"} <= params.keys()
@@ -193,7 +193,7 @@ def test_a_saved_model_is_the_evaluated_one_for_pytorch_and_for_psgdsim(keys, to
     assert trees.digest(continued) == trees.digest(result.params)
 
 
-def test_numbers_and_a_loss_of_ones_own_have_the_gradients_of_their_formulas(torch):
+def test_regression_and_custom_loss_gradients_match_their_formulas(torch):
     inputs, targets = np.arange(6, dtype=np.float32).reshape(2, 3), np.array([1, -1], np.float32)
     squared = from_torch(lambda: torch.nn.Linear(3, 1), predict="number")
     absolute = replace(squared, loss=lambda outputs, targets: jnp.abs(outputs[:, 0] - targets))
@@ -222,7 +222,7 @@ def test_a_module_that_does_not_fit_is_one_clear_error(make, message, torch):
         model.prepare(model, ModelContext(np.ones((2, 3), np.float32), np.zeros(2, np.int32), 2))
 
 
-def test_what_a_module_cannot_do_is_refused(torch, cnn):
+def test_module_instance_mixed_precision_and_flop_counting_are_refused(torch, cnn):
     with pytest.raises(ValueError, match="expected a function that creates a module"):
         from_torch(torch.nn.Linear(1, 1))
     with pytest.raises(ValueError, match="computes in its own precision"):

@@ -35,7 +35,7 @@ def assert_own(arrays, dtype=torch.float32):
 
 @pytest.mark.parametrize("name", ["w.pt", "w.PTH", "pytorch_model.bin", "last.ckpt", "checkpoint.pth.tar"])
 @pytest.mark.parametrize("is_zip", [True, False])
-def test_a_state_dict(name, is_zip, tmp_path):
+def test_state_dict_loads_from_each_file_format(name, is_zip, tmp_path):
     arrays, notes = loaded(tmp_path / name, OWN, _use_new_zipfile_serialization=is_zip)
     assert_own(arrays)
     assert notes == [f"7 arrays from {tmp_path / name}"]
@@ -64,7 +64,7 @@ def test_the_prefix_of_a_wrapper_is_removed(prefix, tmp_path):
 
 
 @pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float16, torch.float64])
-def test_other_floats(dtype, tmp_path):
+def test_bfloat16_float16_and_float64_weights_load(dtype, tmp_path):
     assert_own(loaded(tmp_path / "w.pt", {name: each.to(dtype) for name, each in OWN.items()})[0], dtype)
 
 
@@ -88,7 +88,7 @@ def test_tensors_of_a_gpu(tmp_path, monkeypatch):
         ({"0.weight": torch.ones(2, 3).to("meta")}, "0.weight: expected a dense tensor of numbers.*on meta"),
     ],
 )
-def test_other_content_is_refused(saved, message, tmp_path):
+def test_file_without_a_usable_state_dict_is_refused(saved, message, tmp_path):
     with pytest.raises(ValueError, match=rf"^weights: .*w\.pt: .*{message}"):
         loaded(tmp_path / "w.pt", saved)
 

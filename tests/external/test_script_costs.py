@@ -52,7 +52,7 @@ def test_a_lookup_moves_only_its_rows_and_a_view_nothing():
     assert (lane.other_nbytes, lane.launches) == (4 * 30 * 4, 2)
 
 
-def test_only_the_same_part_of_a_living_storage_is_a_use():
+def test_only_overlapping_views_of_live_storage_count_as_using_a_result():
     results, buffer = InFlightResults(), torch.zeros(10)
     first, second = StartedWork(EntryLane(), 0), StartedWork(EntryLane(), 0)
     results.add([buffer[:5]], first)

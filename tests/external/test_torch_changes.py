@@ -114,7 +114,7 @@ def test_a_change_of_a_trained_parameter_is_refused_by_name(strategy, run):
         run(lambda: Bounded(400, 16, max_norm=1.0), changes={"strategy": strategy}, loss=called)
 
 
-def test_an_own_optimizer_keeps_such_a_change(run):
+def test_custom_optimizer_keeps_in_place_parameter_changes(run):
     def optimizer(net):
         return torch.optim.SGD(net.parameters(), 0.0)
 
@@ -165,7 +165,7 @@ def test_a_loss_that_exists_only_in_training_is_evaluated_in_training_mode(run):
     ],
     ids=["gradients", "sgd", "nesterov", "momentum"],
 )
-def test_calls_without_jax_have_the_results_of_its_programs(strategy, optimizer, run, monkeypatch):
+def test_direct_pytorch_calls_match_calls_through_jax(strategy, optimizer, run, monkeypatch):
     functions, direct_of = set(), building.make_direct_calls
 
     def watched(host):

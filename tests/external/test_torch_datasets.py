@@ -91,7 +91,7 @@ def test_labels_that_a_dataset_changes_are_those_that_count(torch):
         from_torch(Poisoned(400), Poisoned(), num_outputs=3).load(0).train_targets[:]
 
 
-def test_pytorch_numpy_and_python_draw_other_numbers(torch):
+def test_pytorch_numpy_and_python_rngs_are_seeded_differently(torch):
     class Draws(Noisy):
         def __getitem__(self, index):
             return np.array([int(torch.randint(8, ())), np.random.randint(8), random.randrange(8)], "f"), 0

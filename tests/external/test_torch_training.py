@@ -276,7 +276,7 @@ def remembering_from_the_second_round():
     return train
 
 
-def test_a_function_that_fills_a_list_is_told_that_processes_do_not_share_it(run):
+def test_train_function_that_mutates_a_closure_list_gets_a_warning(run):
     losses = []
     said = run({"train": lambda *given: losses.append(descend(*given).item())}, max_steps=1).said
     assert "train changes the variable 'losses', of which each process has its own copy" in said
@@ -488,7 +488,7 @@ def test_an_optimizer_continues_from_saved_state_dicts(run, monkeypatch):
     assert run(own.with_optimizer, **keys).summary["params_sha256"] == usual.summary["params_sha256"]
 
 
-def test_a_function_that_prefetches_is_told_that_the_batches_have_ended(run):
+def test_reading_past_the_last_batch_raises_a_clear_error(run):
     def train(net, batches, worker):
         remaining = iter(batches)
         for _ in range(len(batches) + 1):

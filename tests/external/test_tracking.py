@@ -46,7 +46,7 @@ def notes(monkeypatch: pytest.MonkeyPatch) -> list[Notes]:
     return started
 
 
-def test_a_point_has_means_over_workers_and_what_all_had_sent(tmp_path: Path) -> None:
+def test_tracked_point_has_worker_means_and_total_bytes(tmp_path: Path) -> None:
     found = points(psgdsim.load_run(write_run(tmp_path / "run")))
     assert [point["step"] for point in found] == [0, 1, 2, 3]
     assert found[0] == {"step": 0, "time_s": 0, "train_loss": 2.5, "test_loss": 2.5, "test_accuracy": 0.1, "bytes": 0}
@@ -55,7 +55,7 @@ def test_a_point_has_means_over_workers_and_what_all_had_sent(tmp_path: Path) ->
     assert found[3].items() >= {"time_s": 3.1, "test_accuracy": 0.9, "compute_s": 0.5}.items()
 
 
-def test_steps_count_once_all_have_ended_them_but_for_ranks_long_silent(tmp_path: Path) -> None:
+def test_completed_step_count_ignores_long_silent_ranks(tmp_path: Path) -> None:
     steps = {"rank": [0, 1, 2, 0, 0, 1, 3], "step": [1, 1, 1, 2, 3, 2, 9], "time": [1.0, 1, 1, 2, 3, 2, 3]}
     run = psgdsim.RunResult(tmp_path, {"world_size": 3})
     run.__dict__["steps"] = {name: np.asarray(column) for name, column in steps.items()}
@@ -71,7 +71,7 @@ def test_a_run_may_have_been_evaluated_before_any_step_is_known(tmp_path: Path) 
     assert [(point["step"], point["bytes"]) for point in points(run)] == [(0, 0), (3, 0)]
 
 
-def test_a_run_is_told_as_it_comes(notes: list[Notes], tmp_path: Path) -> None:
+def test_live_tracking_logs_the_same_points_as_tracking_afterwards(notes: list[Notes], tmp_path: Path) -> None:
     """At the end, a tracker that has followed a run knows what one knows that is told all at once."""
     run = psgdsim.load_run(write_run(tmp_path / "run"))
     told = iter([0, 1, 3])
@@ -110,7 +110,9 @@ def test_a_sweep_is_an_experiment(notes: list[Notes], tmp_path: Path) -> None:
     assert notes[0].subject.settings.items() >= {"strategy.kind": "all_reduce", "model.hidden": "[8, 8]"}.items()
 
 
-def test_what_cannot_be_tracked_is_refused_before_the_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_or_uninstalled_tracker_is_refused_before_the_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with pytest.raises(PsgdsimError, match=r"^no tracker is called 'tensorbord'; did you mean 'tensorboard'"):
         psgdsim.run("ring_8nodes", out=tmp_path / "run", track="tensorbord")
     monkeypatch.setattr(trackers, "TRACKERS", {"mlflow": "not_installed"})

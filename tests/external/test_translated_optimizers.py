@@ -161,7 +161,7 @@ def used(params):
         (whole(optim.SGD), lambda _: schedulers.StepLR(optim.SGD(tensors().values()), 2), "optimizer beside it"),
     ],
 )
-def test_what_has_no_translation_is_refused_by_name(make, schedule, message):
+def test_untranslatable_optimizer_or_scheduler_is_refused_by_name(make, schedule, message):
     with pytest.raises(ValueError, match=message):
         translate(make, schedule)
 

@@ -95,7 +95,7 @@ def total(outcome, kind):
 @pytest.mark.parametrize("disturbances", [{}, DISTURBANCES], ids=["healthy", "disturbed"])
 @pytest.mark.parametrize("model", ["fluid", "fifo", "ideal"])
 @pytest.mark.parametrize("multicast", ["native", "relay", "unicast"])
-def test_up_goes_what_is_sent_and_down_comes_what_is_received(multicast, model, disturbances):
+def test_uplink_bytes_equal_sent_and_downlink_bytes_equal_received(multicast, model, disturbances):
     outcome = simulate(topology={**STAR, "multicast": multicast}, network={"model": model}, **disturbances)
     up, down = (sum(link.nbytes for link in outcome.links if link.name.endswith(way)) for way in (".up", ".down"))
     assert up == total(outcome, "send") == sum(report.sent_nbytes for report in outcome.reports)

@@ -113,7 +113,7 @@ def test_bytes_are_the_formulas_plus_headers_exactly(num):
             assert sent == payload + messages * header
 
 
-def test_a_codec_saves_what_it_says():
+def test_top_k_payload_bytes_match_its_ratio():
     plain = run_sim(build(from_dict(scenario(3, "broadcast", max_steps=1))))
     spec = {"kind": "top_k", "ratio": 0.1}
     coded = run_sim(build(from_dict(scenario(3, "broadcast", max_steps=1, codec=spec))))

@@ -124,7 +124,7 @@ def test_the_geometric_median_is_exact_wherever_the_faulty_updates_are(scale):
     np.testing.assert_array_equal(combine(np.ones((7, 30), np.float32)), 1)
 
 
-def test_buckets_take_every_update_once_and_change():
+def test_bucketing_uses_each_update_once_and_varies_with_the_seed():
     sizes = rules.bucketing(rules.Aggregation(lambda means: (means > 0) * np.array([[1], [2], [3]])))
     combine = jax.jit(
         lambda seed: sizes.combine(jax.numpy.eye(5), rules.AggregationContext(None, jax.random.key(seed))).sum(0)

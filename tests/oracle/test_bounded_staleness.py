@@ -79,7 +79,7 @@ def ends_by_events(times, bound):
 
 @pytest.mark.parametrize("bound", [0, 1, 3, 50])
 @pytest.mark.parametrize("num", [1, 2, 5])
-def test_the_loop_is_the_rule(num, bound):
+def test_ssp_recurrence_matches_an_event_based_reference(num, bound):
     times = np.random.default_rng(num).pareto(1.5, (40, num))
     np.testing.assert_allclose(bounded_ends(times, bound), ends_by_events(times, bound), rtol=1e-12)
 
@@ -94,12 +94,12 @@ def test_a_clock_takes_as_long_as_the_table_says(bound):
     assert per_clock.mean() == pytest.approx(TIMES_PER_CLOCK[bound], rel=0.004)
 
 
-def test_no_bound_takes_the_mean_of_all_times():
+def test_unbounded_staleness_takes_the_mean_compute_time_per_clock():
     assert 8 * bounded_time(8, 80_000, 10_000) == pytest.approx(1.0, abs=4 / np.sqrt(80_000))
 
 
 @pytest.mark.parametrize("bound", TIMES_PER_CLOCK)
-def test_a_clock_takes_what_the_loop_finds_with_the_same_times(bound, row):
+def test_ssp_time_per_clock_matches_the_table_and_the_recurrence(bound, row):
     n, num = 8, 2_400
     got = n * run_server(n, num, sync="ssp", staleness_bound=bound).time
     name = f"ssp Exp(1) N={n} s={bound} [s per clock]"

@@ -43,7 +43,7 @@ def simulate(*arguments, **changes):
 
 
 @pytest.mark.parametrize(("k", "r"), SETTINGS)
-def test_every_missing_value_is_wanted_by_one_and_known_to_all_others_of_its_group(k, r):
+def test_needed_block_is_held_by_all_group_members_but_its_receiver(k, r):
     for placement in (ccdc_placement(k, r), cdc_placement(k, r)):
         for group in placement.groups:
             for needs in group.rounds:

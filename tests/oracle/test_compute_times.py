@@ -84,14 +84,14 @@ def test_closed_forms_have_the_published_values():
 
 
 @pytest.mark.parametrize("num_ranks", [8, 16])
-def test_exponential(num_ranks):
+def test_exponential_order_statistics_match_theory(num_ranks):
     values = np.sort(times(exponential(1.0), num_ranks), axis=0)
     for k in range(1, num_ranks + 1):
         assert_mean(values[k - 1], exponential_order(k, num_ranks))
 
 
 @pytest.mark.parametrize("load", [1.0, 7.0, 0.25])
-def test_load_scaled_shifted_exponential(load):
+def test_load_scaled_shifted_exponential_order_statistics_match_theory(load):
     # P(T <= t) = 1 - exp(-(mu / load) (t - a load)), a = 2 s, a mu = 0.8.
     values = np.sort(times(load_scaled_shifted_exponential(2.0, 0.8), 8, samples=20_000, load=load), axis=0)
     assert values.min() >= 2.0 * load
@@ -99,14 +99,14 @@ def test_load_scaled_shifted_exponential(load):
         assert_mean(values[k - 1], load * (2.0 + exponential_order(k, 8) * 2.0 / 0.8))
 
 
-def test_shifted_exponential():
+def test_shifted_exponential_order_statistics_match_theory():
     values = np.sort(times(shifted_exponential(1.0, 1.0), 8, samples=20_000), axis=0)
     for k in range(1, 9):
         assert_mean(values[k - 1], 1.0 + exponential_order(k, 8))
 
 
 @pytest.mark.parametrize(("shape", "largest"), [(2.0, 7), (3.0, 8), (1.259, 6)])
-def test_pareto(shape, largest):
+def test_pareto_order_statistics_match_theory(shape, largest):
     # The k-th smallest of 8 has a finite variance while (9 - k) * shape > 2; beyond that see the medians.
     values = ordered_pareto(shape)
     for k in range(1, largest + 1):
@@ -126,7 +126,7 @@ def test_slowest_of_lognormal_times(num_ranks, expected):
     assert_mean(times(lognormal(1.0, 0.5), num_ranks).max(axis=0), expected)
 
 
-def test_bernoulli_slowdown():
+def test_bernoulli_slowdown_order_statistics_match_theory():
     values = np.sort(times(bernoulli_slowdown(1.0, 4.0, 0.1), 8), axis=0)
     binomial = [math.comb(8, j) * 0.1**j * 0.9 ** (8 - j) for j in range(9)]
     expected = [1.0 + 4.0 * sum(binomial[8 - k + 1 :]) for k in range(1, 9)]
@@ -188,7 +188,7 @@ def test_markov_is_slow_for_its_stationary_share_from_the_first_computation_on()
     assert model.mean == 2.0
 
 
-def test_markov_spells():
+def test_markov_slow_and_fast_periods_have_the_expected_mean_lengths():
     is_slow = times(markov(1.0, 5.0, 0.1, 0.3))[0] == 5.0
     # Neighbours correlate with r = 1 - 0.1 - 0.3, so a mean of n samples is as good as one of n (1 - r) / (1 + r).
     error = math.sqrt(0.25 * 0.75 / len(is_slow) * (1 + 0.6) / (1 - 0.6))
@@ -204,7 +204,7 @@ def test_markov_spells():
 # --- traces ---------------------------------------------------------------------------------------------------------
 
 
-def test_trace_file(tmp_path):
+def test_trace_file_scales_compute_time_per_rank_and_timestamp(tmp_path):
     path = tmp_path / "factors.csv"
     path.write_text("t,worker,factor\n0.5,1,2\n\n1.5,1,0.5\n0,0,3\n")
     model = trace_file(str(path), 2.0)

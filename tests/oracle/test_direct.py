@@ -180,5 +180,5 @@ def test_auto_says_that_direct_is_faster_where_downlinks_bind_a_broadcast(multic
         "codec={kind: cast}",
     ],
 )
-def test_nothing_is_said_if_broadcast_was_asked_for_or_costs_little(override):
+def test_no_warning_if_broadcast_is_explicit_or_cheap(override):
     assert slow_broadcast_warning(build(from_dict(LARGE, [override]))) is None

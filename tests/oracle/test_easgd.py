@@ -35,7 +35,7 @@ def centre(*arguments, **changes):
 
 @pytest.mark.parametrize("beta", [0.5, 0.9, 1.0])
 @pytest.mark.parametrize("num", [1, 3, 8])
-def test_springs_of_all_contract_by_the_closed_form(num, beta):
+def test_synchronous_centre_converges_as_the_closed_form_predicts(num, beta):
     # Each worker makes five steps from 1 towards 0 and then none: x = 0.9^5, c = 1. From there on, the sum of all is
     # kept, so c goes to L = (N x + c) / (N + 1), and mean(x) - c contracts by 1 - alpha (N + 1) each time.
     still = {"optimizer": {"kind": "sgd", "learning_rate": 0.1, **STILL}}
@@ -50,7 +50,7 @@ def test_springs_of_all_contract_by_the_closed_form(num, beta):
 
 
 @pytest.mark.parametrize("compute", [{"kind": "constant", "time": "1 s"}, {"kind": "exponential", "mean": "1 s"}])
-def test_springs_keep_the_sum_whoever_comes_first(compute):
+def test_asynchronous_exchanges_conserve_the_parameter_sum(compute):
     still = {"optimizer": {"kind": "sgd", "learning_rate": 0.1, **STILL}}
     found = centre(compute=compute, max_steps=400, **still)
     assert found == pytest.approx((4 * 0.9**5 + 1) / 5, rel=1e-5)
@@ -60,7 +60,7 @@ def test_springs_keep_the_sum_whoever_comes_first(compute):
 
 
 @pytest.mark.parametrize("sync", ["bsp", "async"])
-def test_it_is_what_a_plain_loop_computes(sync):
+def test_easgd_matches_a_reference_loop(sync):
     # Equally fast workers on one noisy bowl; asynchronously they come in the order of their ranks.
     noisy = {"model": {"kind": "quadratic", "dim": 4, "noise": 0.5}, "max_steps": 30}
     task = build(from_dict({**BASE, **noisy})).task
@@ -93,7 +93,7 @@ def test_a_slow_worker_holds_up_nobody():
     assert train("bsp", **slow).time == pytest.approx(1000, rel=0.02)
 
 
-def test_ends_are_told_to_all():
+def test_async_run_ends_without_unread_messages():
     outcome = train("async", max_steps=30)
     assert all(report.unread == 0 for report in outcome.reports)
     assert [row["step"] for row in outcome.reports[4].rows] == list(range(1, 31))
@@ -130,7 +130,7 @@ def test_bytes_are_one_model_up_and_one_down_per_period(num):
         ({"sync": "round_robin"}, r"strategy\.sync: expected one of async, bsp; got 'round_robin'"),
     ],
 )
-def test_what_cannot_work_is_refused(parameters, message):
+def test_invalid_strategy_settings_are_refused(parameters, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": {"kind": "easgd", **parameters}})
 

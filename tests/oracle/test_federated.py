@@ -34,14 +34,14 @@ def mean_change(x, number, mu=0.0):
     return np.average([local(x, i, number, mu)[0] - x for i in clients], 0, [len(shard(i)) for i in clients])
 
 
-def test_fedprox(row):
+def test_fedprox_matches_a_reference_loop(row):
     x = start()
     for number in range(1, STEPS + 1):
         x = x + mean_change(x, number, mu=0.7)
     row(agree("FedProx", trained({**FEDAVG, "proximal": 0.7}), x, "a loop after arXiv 1812.06127"))
 
 
-def test_scaffold(row):
+def test_scaffold_matches_a_reference_loop(row):
     x, rows = start(), np.array([len(shard(i)) for i in range(N)])
     assert len(set(rows)) > 1
     controls = np.zeros((N, len(x)))
@@ -56,7 +56,7 @@ def test_scaffold(row):
     row(agree("SCAFFOLD", got, x, "a loop after arXiv 1910.06378"))
 
 
-def test_fedavgm(row):
+def test_fedavgm_matches_a_reference_loop(row):
     x, v = start(), 0
     for number in range(1, STEPS + 1):
         v = 0.9 * v + mean_change(x, number)
@@ -66,7 +66,7 @@ def test_fedavgm(row):
 
 
 @pytest.mark.parametrize(("name", "kind"), [("FedAdam", "fed_adam"), ("FedYogi", "fed_yogi")])
-def test_adaptive_servers(name, kind, row):
+def test_fedadam_and_fedyogi_match_a_reference_loop(name, kind, row):
     x, m, v = start(), 0, 0.01**2
     for number in range(1, STEPS + 1):
         d = mean_change(x, number)
@@ -126,7 +126,7 @@ def staleness_of(outcome):
     return sorted(each["staleness"] for report in outcome.reports[:N] for each in report.rows)
 
 
-def test_fedbuff(row):
+def test_fedbuff_matches_a_reference_loop(row):
     x, seen = serve(2, lambda _x, sent, y, tau: 0.8 * (y - sent) / np.sqrt(1 + tau), most=2)
     settings = {"buffer_size": 2, "max_staleness": 2, "server_optimizer": {"kind": "sgd", "learning_rate": 0.8}}
     outcome = run({**FEDAVG, "kind": "fedbuff", **settings}, **UNLIKE)
@@ -136,7 +136,7 @@ def test_fedbuff(row):
 
 
 @pytest.mark.parametrize(("name", "hinge"), [("polynomial", None), ("hinge", 1)])
-def test_fedasync(name, hinge, row):
+def test_fedasync_matches_a_reference_loop(name, hinge, row):
     def change(x, _sent, y, tau):
         alpha = 0.6 * ((tau + 1) ** -0.5 if hinge is None else 1 if tau <= hinge else 1 / (0.5 * (tau - hinge) + 1))
         return (1 - alpha) * x + alpha * y - x
@@ -155,7 +155,7 @@ def test_the_staleness_and_bytes_of_fedbuff(row):
 
 
 @pytest.mark.parametrize("interrupt", [False, True])
-def test_ringmaster(interrupt, row):
+def test_ringmaster_matches_a_reference_loop(interrupt, row):
     x, k, draws = start(), 0, [1] * N
     busy = {i: (SLOWNESS[i], 0, x) for i in range(N)}
     while k < N * STEPS:
@@ -181,7 +181,7 @@ def test_ringmaster(interrupt, row):
         ({"delay_threshold": 1, "interrupt": True}, {"sync": "k_sync", "k": 1}),
     ],
 )
-def test_the_limits_of_ringmaster(settings, other):
+def test_ringmaster_reduces_to_async_and_k_sync_in_its_limit_cases(settings, other):
     ours, theirs = (
         trained({"kind": "parameter_server", **each}, **UNLIKE) for each in ({"sync": "ringmaster", **settings}, other)
     )

@@ -19,7 +19,7 @@ STEPS = 40
 @pytest.mark.parametrize(
     "inner", [top_k(ratio=0.1), random_k(ratio=0.1), codecs.scaled_sign(), codecs.power_sgd(rank=1), top_k(0.1, "auto")]
 )
-def test_what_was_sent_and_the_residual_are_all_updates(inner):
+def test_sent_updates_plus_residual_equal_the_sum_of_all_updates(inner):
     tree = {"bias": normals(10), "weight": normals((10, 9))}
     ends = Ends(error_feedback(inner), tree)
     total = sent = jax.tree.map(lambda leaf: np.zeros(leaf.shape), tree)
@@ -46,14 +46,14 @@ def test_the_virtual_iterate_is_that_of_plain_sgd():
         assert np.max(np.abs(iterate - plain)) > 1e-2
 
 
-def test_error_feedback_of_what_adds_up_adds_up():
+def test_error_feedback_is_summable_only_if_its_inner_codec_is():
     codec = error_feedback(random_k(ratio=0.2))
     assert codec.is_summable
     assert not error_feedback(top_k()).is_summable
 
 
 @pytest.mark.parametrize("make", [ef21, diana])
-def test_differences_add_up_only_where_no_sum_is_rounded(make):
+def test_ef21_and_diana_are_not_summable_with_lossy_inner_codecs(make):
     assert make(identity()).is_summable
     assert not make(codecs.cast()).is_summable
     assert not make(random_k()).is_summable
@@ -226,13 +226,13 @@ def test_a_chain_sends_few_values_in_few_bits():
         codecs.compressed(top_k()),
     ],
 )
-def test_what_sends_now_more_and_now_fewer_floats_cannot_begin_a_chain(first):
+def test_variable_length_codec_must_be_last_in_a_chain(first):
     with pytest.raises(ValueError, match=r"send as many floats in each message, .*; got another as number 2 of 3"):
         codecs.chain([identity(), first, codecs.cast()])
     codecs.chain([identity(), first])
 
 
-def test_a_chain_after_momenta_follows_them():
+def test_chain_of_dgc_and_cast_equals_casting_the_dgc_output():
     ends = Ends(codecs.chain([dgc(ratio=0.01), codecs.cast("float16")]), normals(1000))
     other = Ends(dgc(ratio=0.01), normals(1000))
     for step in range(5):
@@ -241,7 +241,7 @@ def test_a_chain_after_momenta_follows_them():
 
 
 @pytest.mark.parametrize("structured", [codecs.power_sgd(), codecs.layers({"default": identity()})])
-def test_codecs_made_of_one_that_looks_at_arrays_look_at_arrays(structured):
+def test_wrappers_except_flat_inherit_is_structured(structured):
     assert structured.is_structured
     around = [error_feedback, ef21, diana, momentum_correction, codecs.leafwise, codecs.compressed]
     for make in around:

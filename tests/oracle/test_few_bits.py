@@ -41,7 +41,7 @@ def signs(x):
 
 
 @pytest.mark.parametrize("mix", ["after_step", "with_step"])
-def test_choco_sgd(mix, row):
+def test_choco_sgd_matches_a_reference_loop(mix, row):
     ring = sum(np.roll(np.eye(N), shift, 0) for shift in (-1, 0, 1)) / 3
     x = copies = np.tile(start(), (N, 1))
     for step in range(1, STEPS + 1):
@@ -79,7 +79,7 @@ def test_signum_with_majority_vote(row):
     assert sent(outcome) == STEPS * 2 * N * (1 + 3)  # 3 and 21 bits
 
 
-def test_ef21_bc(row):
+def test_ef21_bc_matches_a_reference_loop(row):
     x, own, g = start(), 0, 0
     for step in range(1, STEPS + 1):
         own = own + top_k(gradients(x, step) - own)
@@ -90,7 +90,7 @@ def test_ef21_bc(row):
     assert sent(outcome) == STEPS * 2 * N * SPARSE
 
 
-def test_double_squeeze(row):
+def test_double_squeeze_matches_a_reference_loop(row):
     x, own, servers = start(), 0, 0
     for step in range(1, STEPS + 1):
         up = gradients(x, step) + own
@@ -100,7 +100,7 @@ def test_double_squeeze(row):
     row(agree("DoubleSqueeze", got, x, "a loop after arXiv 1905.05957"))
 
 
-def test_one_bit_adam(row):
+def test_one_bit_adam_matches_a_reference_loop(row):
     def one_bit(rows):
         return signs(rows) * np.linalg.norm(rows, axis=1, keepdims=True) / np.sqrt(rows.shape[1])
 
@@ -127,7 +127,7 @@ def test_one_bit_adam_leaves_alone_what_has_never_had_a_gradient():
 
 
 @pytest.mark.parametrize(("name", "full_batch"), [("MARINA", True), ("VR-MARINA", False)])
-def test_marina(name, full_batch, row):
+def test_marina_matches_a_reference_loop(name, full_batch, row):
     coins = [step == 1 or rng.stream(task().seed, "marina", step).random() < 0.3 for step in range(1, STEPS + 1)]
     assert 1 < sum(coins) < STEPS
     x = before = start()

@@ -49,7 +49,7 @@ def test_mixing_with_all_after_the_step_is_synchronous_sgd(strategy, tiny):
     np.testing.assert_allclose(models, sync, rtol=1e-5, atol=1e-6)
 
 
-def test_mixing_with_all_along_with_the_step_is_not(tiny):
+def test_complete_graph_mixing_with_the_step_leaves_replicas_different(tiny):
     models, _ = train({"kind": "d_psgd", "graph": "complete"}, 4, tiny, max_steps=10)
     assert np.ptp(models, axis=0).max() > 1e-3  # each rank keeps the whole of its own last gradient
 
@@ -91,11 +91,11 @@ def test_no_step_shrinks_the_distance_by_less_than_the_second_eigenvalue(graph):
 
 
 @pytest.mark.parametrize("num", [8, 16])
-def test_one_step_before_two_to_the_k_ranks_have_the_exact_mean_they_are_apart(num):
+def test_sgp_has_no_consensus_one_step_before_log2_n_steps(num):
     assert distance(train({"kind": "sgp"}, num, **APART, max_steps=num.bit_length() - 2)[0]) > 1
 
 
-def test_six_ranks_do_not():
+def test_sgp_on_six_ranks_has_no_consensus_after_three_steps():
     models, _ = train({"kind": "sgp"}, 6, **APART, max_steps=3)
     assert distance(models) > 0.1
 
@@ -121,7 +121,7 @@ def test_late_shares_lead_to_the_same_mean(tau):
 
 @pytest.mark.parametrize("tau", [0, 1, 2, 5])
 @pytest.mark.parametrize("strategy", [{"kind": "sgp"}, {"kind": "sgp", "graph": "exponential"}, IRREGULAR])
-def test_weights_with_those_under_way_add_up_to_the_number_of_ranks(strategy, tau):
+def test_push_weights_including_those_in_flight_sum_to_the_world_size(strategy, tau):
     num, steps = 5, 12
     _, rows = train({**strategy, "tau": tau}, num, **APART, max_steps=steps)
     weights = np.array([row["push_weight"] for row in rows]).reshape(num, steps).T

@@ -226,7 +226,7 @@ def additive_tail() -> ComputeTime:
 
 
 @pytest.mark.parametrize(("name", "stragglers"), [("cyclic_repetition", 2), ("fractional_repetition", 2)])
-def test_a_step_lasts_until_all_but_s_are_there(name, stragglers):
+def test_step_waits_for_all_but_the_s_slowest_workers(name, stragglers):
     # Everybody begins anew in every step, so each worker draws once per step: the order statistics of these draws.
     compute = {"kind": "additive_tail_of_a_test"}
     outcome = simulate(coded(stragglers, name), world_size=6, compute=compute, max_steps=40)

@@ -110,7 +110,7 @@ def test_background_traffic_counts_on_its_links_until_it_ends():
 
 
 @pytest.mark.parametrize("strategy", ["ring", "chunks", "hsdp", "direct"])
-def test_what_touches_no_collective_changes_nothing(strategy):
+def test_disturbances_outside_collectives_do_not_change_the_time(strategy):
     idle = {
         "changes": [background(at="9 h"), {"kind": "link_down", "links": "*", "at": "10 ms", "for": "10 ms"}],
         "faults": [{"kind": "cut", "ranks": [3], "at": "9 h"}, {"kind": "freeze", "rank": 2, "at": "9 h"}],
@@ -155,7 +155,7 @@ def test_a_crash_at_a_step_keeps_later_ranks_from_their_own():
         ({"message_overhead": {"cpu": "1 ms"}, "tcp": "linux"}, 0.005),
     ],
 )
-def test_a_ring_with_whole_messages_or_time_on_cpus_has_a_price_and_an_all_to_all_has_none(network, error):
+def test_fifo_and_cpu_overhead_are_modelled_for_ring_but_not_all_to_all(network, error):
     scenario = scenario_of(network=network)
     assert by_group_clock(scenario).time == pytest.approx(by_messages(scenario).time, rel=error)
     with pytest.raises(EngineNotApplicable, match=r"network\.m"):

@@ -19,7 +19,7 @@ HIDING = {
 
 
 @pytest.mark.parametrize("name", HIDING)
-def test_what_is_shorter_than_a_gradient_takes_no_time(name):
+def test_communication_shorter_than_the_gradient_computation_is_hidden(name):
     # A gradient takes 100 ms and a message 10 ms, or 20 where two share a link; the last one may come after all else.
     changes = {"world_size": 2, "model": {"kind": "quadratic", "dim": 2_500}, "max_steps": 10}
     outcome = run_scenario({**BASE, **changes, "strategy": HIDING[name]})

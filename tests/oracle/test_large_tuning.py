@@ -21,7 +21,7 @@ def tuning(tiny):
     return lambda keys: base | {"model": {"kind": "softmax_regression", **keys}}
 
 
-def test_a_run_sends_the_adapters_and_says_so(tuning, tmp_path):
+def test_lora_run_sends_only_adapters_and_reports_their_assumed_size(tuning, tmp_path):
     summary = psgdsim.run(tuning(LORA), out=tmp_path / "run").summary
     assert summary["bytes"]["sent"][0] == pytest.approx(4 * ADAPTERS, rel=0.01)
     assert "sends 34,000 parameters (assumed: one adapter of rank 4 per layer" in str(summary["remarks"])

@@ -63,7 +63,7 @@ USES = {
 
 
 @pytest.mark.parametrize("use", USES)
-def test_twins_send_and_learn_the_same(use, tiny, tmp_path):
+def test_transposed_layouts_give_the_same_bytes_time_and_weights(use, tiny, tmp_path):
     first, last = (psgdsim.run(with_twin(tiny, axis=it) | USES[use], out=tmp_path / str(it)) for it in (0, -1))
     assert (first.summary["bytes"], first.summary["time_s"]) == (last.summary["bytes"], last.summary["time_s"])
     assert not any("engine" in line for line in first.summary.get("remarks", ()))

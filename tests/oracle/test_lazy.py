@@ -189,7 +189,7 @@ def train(kind, **parameters):
 
 
 @pytest.mark.parametrize("parameters", [{}, {"trigger": "server"}, {"trigger": "server", "smoothness": 1.0}], ids=str)
-def test_without_laziness_it_is_synchronous_sgd(parameters):
+def test_lag_with_zero_threshold_equals_synchronous_sgd(parameters):
     outcome, plain = train("lag", **parameters, xi=0.0), train("all_reduce")
     for ours, theirs in zip(jax.tree.leaves(outcome.models), jax.tree.leaves(plain.models), strict=True):
         # float32: what is sent is a difference, added again at the server. Adam divides by small numbers.
@@ -197,7 +197,7 @@ def test_without_laziness_it_is_synchronous_sgd(parameters):
     assert outcome.reports[0].staleness == {0: 7}
 
 
-def test_with_many_bits_and_without_laziness_it_is_gradient_descent():
+def test_lag_and_16_bit_laq_with_zero_threshold_equal_gradient_descent():
     plain = weights("parameter_server")
     np.testing.assert_allclose(weights("laq", {"bits": 16, "xi": 0.0}), plain, atol=1e-4)
     np.testing.assert_allclose(weights("lag", {"xi": 0.0}), plain, atol=1e-6)
@@ -263,7 +263,7 @@ def plain_loop(steps, *, xi, history=10, ask=None, bits=None, max_staleness=100,
     ],
     ids=str,
 )
-def test_it_is_what_a_plain_loop_computes(kind, parameters, settings):
+def test_lazy_aggregation_matches_a_reference_loop(kind, parameters, settings):
     # 20 steps: until then no change comes so near to the limit, or to half a step of the grid, that float32 decides or
     # rounds otherwise than float64.
     outcome = learn(kind, parameters, max_steps=20)
@@ -282,7 +282,7 @@ def test_it_is_what_a_plain_loop_computes(kind, parameters, settings):
     ],
     ids=str,
 )
-def test_without_workers_that_are_lost_it_is_what_a_plain_loop_computes(kind, parameters, settings):
+def test_lazy_aggregation_with_lost_workers_matches_a_reference_loop(kind, parameters, settings):
     # A step takes 1 s. Worker 8 is back in the ninth and takes part from the tenth; 0 is never there, 4 is at first.
     faults = [
         {"kind": "crash", "rank": 0, "at": "0 s"},
@@ -296,7 +296,7 @@ def test_without_workers_that_are_lost_it_is_what_a_plain_loop_computes(kind, pa
     np.testing.assert_allclose(outcome.models[0]["weight"], expected, atol=1e-4)
 
 
-def test_under_a_schedule_each_way_is_measured_in_its_own_rate():
+def test_lag_with_a_learning_rate_schedule_matches_a_reference_loop():
     schedule = {"kind": "step_decay", "every_steps": 5, "factor": 0.5}
     optimizer = {"kind": "sgd", "learning_rate": RATE, "schedule": schedule}
     outcome = learn("lag", max_steps=20, optimizer=optimizer)

@@ -48,5 +48,5 @@ def test_after_the_warm_up_cosine_is_the_one_with_warm_up_of_optax(warmup_steps)
     "schedule",
     [opt.constant(), opt.step_decay(5), opt.cosine(20), opt.cosine(20, 5), opt.warmup(20), opt.inverse_time(5)],
 )
-def test_no_step_is_wasted(schedule):
+def test_schedules_are_positive_at_every_step(schedule):
     assert all(float(schedule.factor(step)) > 0 for step in range(1, 21))

@@ -112,7 +112,7 @@ def train(strategy, changes):
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_both_end_alike(case):
+def test_equivalent_strategies_end_with_the_same_weights(case):
     one, other, changes = CASES[case]
     pair = changes if isinstance(changes, tuple) else (changes, changes)
     with jax.enable_x64(True):

@@ -110,7 +110,7 @@ def test_a_period_of_one_without_memory_is_synchronous_sgd_without_momentum():
 
 @pytest.mark.parametrize("buffers", ["maintain", "reset", "average"])
 @pytest.mark.parametrize("optimizer", ["momentum", "adam"])
-def test_it_is_what_a_plain_loop_computes(buffers, optimizer):
+def test_local_sgd_matches_a_reference_loop(buffers, optimizer):
     changes = {**NETWORK, "optimizer": {"kind": optimizer, "learning_rate": 0.02}}
     expected = reference(changes, 3, buffers=buffers)
     assert_is(train("local_sgd", {"period": 3, "buffers": buffers}, **changes), expected)
@@ -132,7 +132,7 @@ def test_post_local_sgd_is_synchronous_first():
     assert payload[1] == payload[3]  # the last round has one step
 
 
-def test_a_round_after_the_switch_begins_with_it():
+def test_post_local_rounds_are_counted_from_the_switch_step():
     outcome = train("local_sgd", {"period": 3, "post_local": 4}, **{**NETWORK, "max_steps": 10})
     size = wire_size(outcome.models[0])
     assert sum(report.payload_nbytes for report in outcome.reports) == 2 * 2 * size * (4 + 2)

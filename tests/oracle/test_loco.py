@@ -46,7 +46,7 @@ def over_senders(sent):
     return ROWS @ sent / np.maximum(ROWS @ (sent != 0), 1)
 
 
-def test_an_outer_optimizer_around_replicas(row):
+def test_diloco_with_replicas_and_outer_adam_matches_a_reference_loop(row):
     theta, first, second = start(), 0, 0
     for number in range(STEPS // 3):
         models = np.tile(theta, (WORKERS, 1))
@@ -60,7 +60,7 @@ def test_an_outer_optimizer_around_replicas(row):
     row(agreement("diloco with Adam outside and 2 replicas against a plain loop", got, theta, "arXiv 2311.08105"))
 
 
-def test_demo(row):
+def test_demo_matches_a_reference_loop(row):
     theta, momenta = start(), np.zeros((WORKERS, 104))
     for step in range(1, STEPS + 1):
         rate = RATE * min(1, step / 4)
@@ -73,7 +73,7 @@ def test_demo(row):
     row(agreement("demo against a plain loop", got, theta, "arXiv 2411.19870"))
 
 
-def test_sparse_loco(row):
+def test_sparse_loco_matches_a_reference_loop(row):
     theta, errors = start(), np.zeros((WORKERS, 104))
     for done in range(0, STEPS, 3):
         errors = 0.95 * errors + [theta - local_steps(theta, worker, done, 3) for worker in ALL]
@@ -89,7 +89,7 @@ def test_sparse_loco(row):
 
 
 @pytest.mark.parametrize("period", [None, 4])
-def test_sparta(row, period):
+def test_sparta_matches_a_reference_loop(row, period):
     theta, momentum, models, seen = start(), 0, np.tile(start(), (WORKERS, 1)), set()
     for step in range(1, STEPS + 1):
         models -= RATE * gradients(models, step)
@@ -105,7 +105,7 @@ def test_sparta(row, period):
     row(agreement(f"sparta{' within diloco' if period else ''} against a plain loop", got, models[0], "EXO Gym"))
 
 
-def test_des_loc(row):
+def test_des_loc_matches_a_reference_loop(row):
     models, first, second = np.tile(start(), (WORKERS, 1)), 0, 0
     for step in range(1, STEPS + 1):
         first, second, update = adam(first, second, gradients(models, step), step)
@@ -117,7 +117,7 @@ def test_des_loc(row):
     row(agreement("des_loc against a plain loop", got, models[0], "arXiv 2505.22549"))
 
 
-def test_no_loco(row):
+def test_no_loco_matches_a_reference_loop(row):
     slow, momenta, seen = np.tile(start(), (WORKERS, 1)), np.zeros((WORKERS, 104)), set()
     for done in range(0, STEPS, 2):
         changes = [local_steps(slow[worker], worker, done, 2) for worker in ALL] - slow
@@ -188,7 +188,7 @@ LIMITS = {
 
 
 @pytest.mark.parametrize("name", LIMITS)
-def test_limit(row, name):
+def test_limit_case_equals_the_simpler_strategy(row, name):
     kind, settings, other, others, changes = LIMITS[name]
     models = trained(kind, settings, **changes), trained(other, others, **changes)
     row(agreement(f"{kind} with {name} is {other}", *models, "a limit case"))

@@ -51,7 +51,7 @@ def hold(row, kind, settings, time, theta, source, **changes):
     row(agreement(f"{kind} against a plain loop", vector(outcome.models), theta, source))
 
 
-def test_async_diloco(row):
+def test_async_diloco_matches_a_reference_loop(row):
     env, server, made = simpy.Environment(), Server(0.7, 0.9, 3, 0.1), []
     for worker in range(WORKERS):
         env.process(server.serve(env, worker, 3, LATENCY, LATENCY, made.append))
@@ -62,7 +62,7 @@ def test_async_diloco(row):
     hold(row, "async_diloco", settings, env.now, server.theta, "arXiv 2401.09135")
 
 
-def test_halos(row):
+def test_halos_matches_a_reference_loop(row):
     env, central, made = simpy.Environment(), Server(0.3, 0.5, 2), []
 
     class Region(Server):
@@ -101,7 +101,7 @@ def radial(changes, weights):
     return np.average(lengths, weights=weights) * direction / np.linalg.norm(direction)
 
 
-def test_decoupled_diloco(row):
+def test_decoupled_diloco_matches_a_reference_loop(row):
     """Nobody waits, so that step s of a worker ends at a known time, and the server hears of it a latency later."""
     ends = 2 * LATENCY + SECONDS[:, None] * np.arange(1, 100)
     parts, theta, momentum, sent = [slice(8, None), slice(8)], start(), np.zeros(104), []

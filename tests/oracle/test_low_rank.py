@@ -53,7 +53,7 @@ def test_the_warm_start_finds_the_best_approximation():
     assert all(error < np.linalg.norm(matrix) for error in errors)
 
 
-def test_zeros_leave_nothing_that_a_later_matrix_could_not_use():
+def test_zero_updates_do_not_break_the_power_sgd_warm_start():
     matrix = low_rank(12, 9, 3)
     ends = Ends(power_sgd(rank=3), matrix)
     for given in (np.zeros_like(matrix), low_rank(12, 9, 1), np.zeros_like(matrix)):
@@ -194,7 +194,7 @@ def test_fetch_sgd_with_room_for_everything_is_sgd():
             np.testing.assert_allclose(total, sum(of_ranks), atol=1e-5)
 
 
-def test_fetch_sgd_gathers_the_momentum_of_what_waits():
+def test_fetch_sgd_accumulates_momentum_of_unsent_coordinates():
     vector = np.zeros(100, np.float32)
     vector[[3, 50]] = 1.0, 0.4
     ends = Ends(fetch_sgd(rows=5, columns=5000, ratio=0.01, momentum=0.5), vector)
@@ -216,14 +216,14 @@ def test_fetch_sgd_does_not_let_noise_grow_in_small_sketches(size, columns, rati
     assert np.linalg.norm(end) < 0.8 * np.linalg.norm(start)
 
 
-def test_fetch_sgd_keeps_what_is_not_large_enough_yet():
+def test_fetch_sgd_accumulates_small_coordinates_until_they_are_sent():
     vector = np.zeros(100, np.float32)
     vector[[3, 50]] = 1.0, 0.6
     ends = Ends(fetch_sgd(rows=5, columns=5000, ratio=0.01, momentum=0), vector)
     assert [int(np.argmax(ends.send(vector))) for _ in range(4)] == [3, 50, 3, 50]
 
 
-def test_a_sum_of_vectors_of_a_tree_goes_the_same_way():
+def test_flat_fetch_sgd_reduction_of_a_tree_matches_encode_and_decode():
     codec = flat(fetch_sgd(rows=3, columns=100, ratio=0.1))
     tree = {"a": normals(30), "b": normals((3, 4))}
     ((total, _),) = add_up(codec, [tree], [codec.init(tree)])

@@ -118,7 +118,7 @@ def test_random_topologies_against_linear_programs(start):
         assert few(*case) == pytest.approx(expected, rel=1e-6), f"seed {seed}"
 
 
-def test_both_ways_agree():
+def test_solver_for_few_flows_matches_the_general_solver():
     for seed in range(1000, 1400):
         case = random_case(seed)
         assert few(*case) == pytest.approx(list(maxmin(*case)), rel=1e-11), f"seed {seed}"

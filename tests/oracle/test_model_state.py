@@ -67,7 +67,7 @@ def test_a_recomputed_state_is_not_sent_and_is_that_of_the_data(tiny):
         ({"model": {"kind": "centred_for_test", "state": "shard"}}, "did you mean 'shared'"),
     ],
 )
-def test_what_would_spoil_a_shared_state_is_refused(changes, error, tiny):
+def test_settings_that_would_distort_shared_state_are_refused(changes, error, tiny):
     with pytest.raises(ScenarioError, match=error):
         from_dict({**tiny, "model": {"kind": "centred_for_test", "state": "shared"}, **changes})
 
@@ -112,7 +112,7 @@ def test_where_all_rows_are_zero_an_averaged_state_decays_as_that_of_one_worker(
     assert params["state"].item() == pytest.approx(5 * 0.9**4, rel=1e-5)
 
 
-def test_a_comparison_of_averaged_and_local_states_says_so(tiny, tmp_path):
+def test_compare_warns_of_mixed_shared_and_recomputed_model_state(tiny, tmp_path):
     tiny |= {"model": {"kind": "centred_for_test"}, "data": DATA}
     runs = [psgdsim.run({**tiny, "strategy": {"kind": kind}}, out=tmp_path / kind) for kind in ("ssgd", "asgd")]
     assert [run.summary["model_state"] for run in runs] == ["shared", "recomputed"]

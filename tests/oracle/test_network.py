@@ -166,7 +166,7 @@ def first_come_first_served(workers, service):
     return 1 / (service + empty / workers)
 
 
-def test_first_come_first_served_is_told_apart():
+def test_fifo_throughput_matches_its_model_and_exceeds_fair_sharing():
     expected = first_come_first_served(8, 0.1)
     assert expected == pytest.approx(6.83, rel=0.005)
     assert expected > 1.03 * mean_value_analysis(8, 0.1)
@@ -205,7 +205,7 @@ def test_cm02_window(latency, seconds):
     assert ends[0] == pytest.approx(seconds, abs=5e-7)
 
 
-def test_no_window():
+def test_flow_without_a_tcp_window_gets_the_full_bandwidth():
     no_window = {"gamma": None}
     ends = simulate_flows(cable("80 Gbit/s", "1 ms"), [("a", "b", 10**10, 0.0)], tcp=no_window)
     assert ends[0] == pytest.approx(1.001, rel=1e-12)

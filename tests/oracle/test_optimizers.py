@@ -150,7 +150,7 @@ def test_other_strategies_report_the_same_average(tiny, tmp_path):
         ({"kind": "muon", "adam_for": ["layer.0.weight"]}, {"kind": "all_reduce"}, "did you mean 'layers.0.weight'"),
     ],
 )
-def test_what_would_train_something_else_is_refused(optimizer, strategy, error, tiny):
+def test_incompatible_optimizer_and_strategy_are_refused(optimizer, strategy, error, tiny):
     with pytest.raises(ScenarioError, match=error):
         build(from_dict(scenario_of(tiny, optimizer, strategy=strategy)))
 

@@ -105,7 +105,7 @@ def sequential(experiment, delay):
 
 @pytest.mark.parametrize("num", [1, 2, 3, 4])
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
-def test_it_trains_what_a_plain_loop_does(way, num):
+def test_overlapped_training_matches_a_reference_loop(way, num):
     experiment, outcome = train(num, **way)
     assert_close(outcome.models[0], sequential(experiment, delay=int(way.get("double_buffer", False))))
 
@@ -218,7 +218,7 @@ def test_a_gradient_in_parts_takes_the_time_of_a_whole_one(kind):
         assert times(train(bandwidth=None, latency="0 s", changes=changes, **way)[1]) == pytest.approx(expected)
 
 
-def test_what_is_kept_of_a_run_does_not_change_its_times():
+def test_full_trace_does_not_change_step_times():
     """With all events kept nothing is computed as a whole (see `sim.collectives`)."""
     for way in WAYS.values():
         _, outcome = train(changes={"trace": "full"}, **way)
@@ -240,7 +240,7 @@ def test_buckets_are_the_same_tensors_with_headers_of_their_own(bucket_size, num
 
 
 @pytest.mark.parametrize("way", [WAYS["micro-batches"], WAYS["a double buffer"]])
-def test_other_ways_send_what_plain_steps_send(way):
+def test_micro_batches_and_double_buffering_do_not_change_bytes_sent(way):
     _, plain = train()
     _, outcome = train(**way)
     assert [report.sent_nbytes for report in outcome.reports] == [report.sent_nbytes for report in plain.reports]

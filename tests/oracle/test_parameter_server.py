@@ -74,7 +74,7 @@ def test_one_worker_is_plain_sgd_bit_for_bit(tiny, sync, on_peer_loss, tmp_path)
 
 @pytest.mark.parametrize("lost", [0, 3])
 @pytest.mark.parametrize("rows", [(2, 2, 2, 2), (3, 3, 2, 2)])
-def test_what_is_left_of_a_step_is_averaged_by_rows(rows, lost, tmp_path):
+def test_gradients_of_surviving_workers_are_weighted_by_sample_count(rows, lost, tmp_path):
     scenario = {**BASE, "topology": FREE, "batch_size": None, "global_batch_size": sum(rows), **strategy("bsp", "drop")}
     faults = [{"kind": "crash", "rank": lost, "at": "250 ms"}]
     # The more rows a rank has, the longer it computes: it is lost in the third step all the same.
@@ -89,7 +89,7 @@ def test_what_is_left_of_a_step_is_averaged_by_rows(rows, lost, tmp_path):
     np.testing.assert_allclose(result.params["weight"], train(scenario, by_step)["weight"], rtol=1e-5)
 
 
-def test_the_mean_of_a_worker_that_is_waited_for_is_that_of_all(tmp_path):
+def test_wait_mode_averages_over_all_workers_despite_a_restart(tmp_path):
     scenario = {**BASE, "topology": FREE, **strategy("bsp", "wait")}
     faults = [{"kind": "crash", "rank": 1, "at": "250 ms", "restart_after": "1 s"}]
     result = psgdsim.run({**scenario, "faults": faults}, out=tmp_path / "run")

@@ -43,7 +43,7 @@ def value(metric, dataset, outputs):
         ("2", "4", 4.0, "4"),
     ],
 )
-def test_two_classes(tmp_path, rare, common, given, expected):
+def test_binary_f1_and_auc_use_the_expected_positive_class(tmp_path, rare, common, given, expected):
     dataset = data.table(table(tmp_path, np.array([rare, common])[IS_COMMON])).load(0)
     names, scores = np.array(dataset.class_names), dataset.train_inputs
     truths, predicted = names[dataset.train_targets], names[(scores[:, 0] > 0).astype(int)]
@@ -54,7 +54,7 @@ def test_two_classes(tmp_path, rare, common, given, expected):
         assert got == pytest.approx((f1, auc))
 
 
-def test_one_of_three_classes(tmp_path):
+def test_multiclass_f1_and_auc_with_a_positive_class_are_one_vs_rest(tmp_path):
     dataset = data.table(table(tmp_path, np.array([*"abc"])[np.arange(len(X)) % 3])).load(0)
     outputs, is_c = np.random.default_rng(1).normal(size=(240, 3)), dataset.train_targets == 2
     expected = sklearn.f1_score(is_c, outputs.argmax(1) == 2), sklearn.roc_auc_score(is_c, softmax(outputs, 1)[:, 2])

@@ -85,7 +85,7 @@ def test_a_few_bits_train_as_well_as_32(codec, most, source, row):
 
 
 @pytest.mark.parametrize(("codec", "least"), [({"kind": "top_k", "ratio": 0.001}, 5.0), ({"kind": "scaled_sign"}, 2.0)])
-def test_without_error_feedback_they_do_not(codec, least, row):
+def test_biased_codecs_lose_accuracy_without_error_feedback(codec, least, row):
     loss = with_codec("identity") - with_codec(**codec)
     row(at_least(f"dense - {label(codec)} alone [points]", least, loss, "arXiv 1901.09847"))
 

@@ -70,7 +70,7 @@ def test_elias_message_by_hand():
     assert packed["norms"] == pytest.approx([5.0, 2.0])
 
 
-def test_what_is_not_finite_makes_its_block_so():
+def test_nonfinite_value_turns_only_its_own_block_into_nan():
     vector = np.ones(64, np.float32)
     blockwise = codecs.qsgd(bucket_size=32), codecs.block_quantize(4, 32), codecs.natural_dithering(bucket_size=32)
     for bad in (np.nan, np.inf, -np.inf):

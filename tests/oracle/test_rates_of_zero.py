@@ -64,7 +64,7 @@ def test_the_model_stays_finite(name, schedule):
 
 @pytest.mark.parametrize("schedule", SCHEDULES)
 @pytest.mark.parametrize("name", ["lag", "lag that knows"])
-def test_nobody_sends_what_will_not_be_used(name, schedule):
+def test_lag_uploads_nothing_at_learning_rate_zero(name, schedule):
     outcome, _ = end(name, STILL[name], SCHEDULES[schedule], 20)
     assert outcome.reports[4].rows[-1]["uploads"] == 0
 

@@ -84,7 +84,7 @@ def interrupted(whole: Path, after: int) -> Path:
 
 
 @pytest.mark.parametrize("name", CHANGES)
-def test_goes_on_bit_for_bit(name: str, tmp_path: Path) -> None:
+def test_resumed_run_is_bit_identical_to_an_uninterrupted_one(name: str, tmp_path: Path) -> None:
     psgdsim.run({**SCENARIO, **CHANGES[name]}, out=tmp_path / "whole")
     part = interrupted(tmp_path / "whole", 8 if name != "ring" else 4)
     again = psgdsim.resume(part)
@@ -151,7 +151,7 @@ def test_saving_does_not_change_the_engine(name: str, engine: str, tmp_path: Pat
 
 
 @pytest.mark.parametrize("unsaid", [{}, UNSAID], ids=["plain", "a value that is not in the state"])
-def test_goes_on_beyond_its_end(unsaid: dict[str, Any], tmp_path: Path) -> None:
+def test_extended_run_equals_a_longer_run(unsaid: dict[str, Any], tmp_path: Path) -> None:
     scenario = {**SCENARIO, **unsaid}
     longer = psgdsim.run(scenario, out=tmp_path / "longer")
     psgdsim.run({**scenario, "max_steps": 4}, out=tmp_path / "short")
@@ -162,7 +162,7 @@ def test_goes_on_beyond_its_end(unsaid: dict[str, Any], tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("end", [{"max_steps": 2}, {"max_time": "1.5 s"}])
-def test_a_round_that_the_end_has_cut_short_stays_so(end: dict[str, Any], tmp_path: Path) -> None:
+def test_extension_keeps_the_averaging_of_a_truncated_round(end: dict[str, Any], tmp_path: Path) -> None:
     """Means after steps 2, 4 and 6, where the run ends each time, are those of a period of 2."""
     scenario = {**SCENARIO, "max_steps": 6, "compute": {"kind": "constant", "time": "1 s"}}
     whole = psgdsim.run({**scenario, "strategy": {"kind": "local_sgd", "period": 2}}, out=tmp_path / "whole")
@@ -187,7 +187,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def test_says_what_is_wrong(run: Path, tmp_path: Path) -> None:
+def test_resume_errors_explain_the_cause(run: Path, tmp_path: Path) -> None:
     with pytest.raises(
         PsgdsimError, match="the run has ended after step 4; to continue, let overrides= set epochs or max_steps"
     ):
@@ -203,7 +203,7 @@ def test_says_what_is_wrong(run: Path, tmp_path: Path) -> None:
         psgdsim.resume(tmp_path / "unsaved")
 
 
-def test_a_run_that_was_killed_before_it_went_on_is_as_it_was(run: Path, tmp_path: Path) -> None:
+def test_resume_recovers_from_a_kill_after_results_were_set_aside(run: Path, tmp_path: Path) -> None:
     shutil.copytree(run, tmp_path / "run")
     (tmp_path / "run" / "notes.txt").write_text("mine")
     backup.back_up_results(tmp_path / "run")

@@ -68,7 +68,7 @@ SCENARIO: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("execution", ["batched", "exact"])
-def test_time_alone_changes(execution: str, tmp_path: Any) -> None:
+def test_chunking_changes_time_but_not_parameters_or_bytes(execution: str, tmp_path: Any) -> None:
     plain, chunked = (
         psgdsim.run({**SCENARIO, "execution": execution}, out=tmp_path / str(i), overrides=overrides).summary
         for i, overrides in enumerate([[], ["strategy.chunk=250 B", "strategy.channels=2"]])
@@ -149,6 +149,6 @@ def test_survivors_of_a_crash_within_a_ring_get_the_sums_of_a_plain_one(tmp_path
         (["strategy.chunk=1 MiB", "network.model=fifo"], "network: expected neither model: fifo nor"),
     ],
 )
-def test_mistakes(overrides: list[str], message: str, tmp_path: Any) -> None:
+def test_invalid_chunk_settings_are_refused(overrides: list[str], message: str, tmp_path: Any) -> None:
     with pytest.raises(PsgdsimError, match=message):
         psgdsim.run(SCENARIO, out=tmp_path / "run", overrides=overrides)

@@ -45,7 +45,7 @@ def final(tmp_path, name, parameters, **changes):
     ],
     ids=str,
 )
-def test_limits_end_with_the_same_bits_at_the_same_time(parameters, limit, tmp_path):
+def test_limit_cases_match_the_simpler_sync_mode_in_bits_and_time(parameters, limit, tmp_path):
     one, other = final(tmp_path, "one", parameters), final(tmp_path, "other", {"sync": limit})
     np.testing.assert_array_equal(one.params["weight"], other.params["weight"])
     assert one.summary["time_s"] == other.summary["time_s"]
@@ -81,7 +81,7 @@ def test_one_worker_is_plain_sgd_bit_for_bit(parameters, optimizer, tmp_path):
     np.testing.assert_array_equal(*(run.params["weight"] for run in runs))
 
 
-def test_up_to_one_update_old_gradients_count_whole(tmp_path):
+def test_gradients_with_staleness_up_to_one_have_full_weight(tmp_path):
     changes = {"world_size": 2, "compute": {"kind": "constant", "time": "10 ms"}}
     aware, plain = (
         final(tmp_path, name, {"sync": name}, **changes).params["weight"] for name in ("staleness_aware", "async")

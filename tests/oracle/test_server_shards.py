@@ -66,7 +66,7 @@ def test_a_codec_that_rounds_each_value_by_itself_does_not_see_the_cuts(tiny, tm
             np.testing.assert_array_equal(run.params[name], values)
 
 
-def test_shards_shorten_their_gradients_by_themselves(run):
+def test_each_shard_clips_its_gradient_separately(run):
     # A bowl without noise: the gradient is w, of norm 2; each of two shards has half of its square.
     model = {"kind": "quadratic", "dim": 4}
     optimizer = {"kind": "sgd", "learning_rate": 0.5, "clip_norm": 1.0}

@@ -205,7 +205,7 @@ def test_layers_of_unequal_size_are_no_straggler(run):
     assert "times the" not in str(explain(run(strategy=all_reduce(3), model=model, compute=compute).folder))
 
 
-def test_a_long_run_has_a_short_timeline_and_says_so(run):
+def test_long_run_truncates_its_timeline_with_a_log_notice(run):
     result = run(strategy=all_reduce(3), max_steps=1000, compute={"kind": "constant", "time": "1 s"})
     assert "the timeline ends after step 12" in (result.folder / "log.txt").read_text(encoding="utf-8")
 

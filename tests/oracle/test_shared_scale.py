@@ -41,7 +41,7 @@ def test_the_sum_is_a_small_integer_times_the_largest_scale():
     assert 0 < np.abs(counts).max() <= NUM
 
 
-def test_it_is_unbiased_with_the_variance_of_the_shared_scale():
+def test_sum_is_unbiased_with_the_variance_of_the_shared_scale():
     parts, draws = updates(), 4000
     totals = np.stack(jax.vmap(lambda seed: _sum_of(parts, seed))(np.arange(draws)))
     scale, exact = max(np.abs(part).max() for part in parts), np.sum(parts, axis=0)
@@ -60,7 +60,7 @@ def _sum_of(parts, seed):
     return codec.reduction.finish(parts[0], state, (largest, jax.tree.map(lambda *each: sum(each), *signs)), NUM)[0]
 
 
-def test_combinators_keep_how_it_is_added():
+def test_error_feedback_keeps_the_reduction_of_its_inner_codec():
     reduction = error_feedback(terngrad()).reduction
     assert (reduction.largest, reduction.max_ranks) == ({0}, 127)
 

@@ -38,7 +38,7 @@ def test_8_bit_floats_are_off_by_half_a_unit_in_the_last_place(dtype, bound):
     assert bound * 0.85 < off.max() <= bound * (1 + 1e-6)
 
 
-def test_random_casts_keep_what_can_be_sent_and_what_is_not_finite():
+def test_stochastic_cast_keeps_representable_and_nonfinite_values():
     vector = vector_of(1.5, -2.0, 0.0, 65504, 2**-24, np.inf, -np.inf, np.nan)
     np.testing.assert_array_equal(decoded(codecs.cast("float16", stochastic=True), vector), vector)
 
@@ -109,7 +109,7 @@ def test_signs_of_zeros_are_positive_and_sums_of_signs_are_votes():
     assert np.sign(sum(decoded(codecs.sign(), ballot) for ballot in ballots)).tolist() == [1, -1, 1]
 
 
-def test_zeros_take_the_positive_side_of_whatever_is_around_them():
+def test_sign_codecs_treat_zeros_as_positive():
     vector = vector_of(2, 0, -4, 0)
     assert decoded(codecs.scaled_sign(), vector).tolist() == [1.5, 1.5, -1.5, 1.5]
     assert decoded(codecs.scaled_sign(), -vector).tolist() == [-1.5, 1.5, 1.5, 1.5]

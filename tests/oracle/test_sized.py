@@ -62,7 +62,7 @@ def test_seconds_and_bytes_are_those_of_a_model_that_is_trained(codec: str, stra
         ({"model": {"kind": "sized", "parameters": 3, "layers": 4}}, "layers: expected at most one per parameter, 3"),
     ],
 )
-def test_refuses_what_needs_values(changes: dict[str, Any], message: str) -> None:
+def test_sized_model_refuses_settings_that_need_values(changes: dict[str, Any], message: str) -> None:
     with pytest.raises(ScenarioError, match=message):
         psgdsim.run({**SCENARIO, "strategy": {"kind": "all_reduce", "algorithm": "broadcast"}, **changes})
     with pytest.raises(ScenarioError, match='has no values that could be trained for real: use mode="sim"'):
@@ -148,7 +148,7 @@ def test_flops_need_one_speed(given: dict[str, Any], message: str) -> None:
         read({**SCENARIO, "compute": {"kind": "flops", **given}}, ())
 
 
-def test_it_needs_no_data_and_no_optimizer_for_any_batch() -> None:
+def test_sized_model_needs_no_data_or_optimizer_at_any_batch_size() -> None:
     short = {key: value for key, value in SCENARIO.items() if key not in ("data", "optimizer")}
     assert read(short) == read(SCENARIO)
     with pytest.raises(ScenarioError, match=r"model\.layers") as caught:

@@ -32,7 +32,7 @@ def test_the_largest_are_found_and_ties_go_to_the_lowest_index(monkeypatch, is_l
         assert places.tolist() == naive_places(vector, count)
 
 
-def test_the_largest_of_a_number_that_is_known_late():
+def test_top_k_selection_accepts_a_traced_count():
     vector = np.random.default_rng(1).integers(-9, 10, 100).astype(np.float32)
     find = jax.jit(selection.dynamic_top_k_indices, static_argnums=2)
     for count in (1, 7, 30):
@@ -57,7 +57,7 @@ def test_random_places_are_different_and_each_as_likely(size):
 
 
 @pytest.mark.parametrize("coding", CODINGS)
-def test_indices_cost_what_is_said_and_the_values_are_the_same(coding):
+def test_index_coding_has_the_expected_size_and_keeps_the_values(coding):
     vector = normals(20_000)
     raw, coded = Ends(top_k(ratio=0.01), vector), Ends(top_k(ratio=0.01, index_coding=coding), vector)
     np.testing.assert_array_equal(raw.send(vector), coded.send(vector))
@@ -126,12 +126,12 @@ def test_threshold_drops_no_more_than_its_value(coding, value):
         assert 8 * wire.tensor_nbytes(ends.payload) <= 32 * kept.sum() + 8 + 1000
 
 
-def test_threshold_sends_what_is_no_number():
+def test_threshold_sends_nan_and_infinity():
     vector = np.asarray([np.nan, 1, np.inf, 0], np.float32)
     np.testing.assert_array_equal(Ends(threshold(2.0), vector).send(vector), [np.nan, 0, np.inf, 0])
 
 
-def test_a_share_is_that_of_the_decimals():
+def test_kept_count_uses_the_exact_decimal_ratio():
     for percent in range(1, 101):
         for size in (1, 7, 100, 12_345, 10**9):
             assert num_kept(percent / 100, size) == max(1, percent * size // 100)

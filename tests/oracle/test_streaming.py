@@ -85,7 +85,7 @@ def plain_loop(period: int, fragments: int, delay: int, mixing: float) -> Any:  
 
 
 @pytest.mark.parametrize("changes", [{}, {"delay": 0}, {"fragments": 3, "delay": 2, "mixing": 0.0}])
-def test_it_is_what_a_plain_loop_computes(changes: dict[str, Any], row: Any) -> None:
+def test_streaming_diloco_matches_a_reference_loop(changes: dict[str, Any], row: Any) -> None:
     settings = {**SETTINGS, **changes}
     off = np.abs(vector(train("streaming_diloco", settings).models[0]) - vector(plain_loop(**settings))).max()
     name = "streaming_diloco, P = {fragments}, tau = {delay}: largest difference".format(**settings)

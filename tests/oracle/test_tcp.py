@@ -92,6 +92,6 @@ def test_only_idle_connections_are_slow(pause: str, times: int, tmp_path: Any) -
         ({"streams": 4}, "streams: expected window or slow_start beside it"),
     ],
 )
-def test_mistakes(tcp: dict[str, Any], message: str) -> None:
+def test_invalid_tcp_settings_are_refused(tcp: dict[str, Any], message: str) -> None:
     with pytest.raises(PsgdsimError, match=message):
         seconds(1.0, **tcp)

@@ -103,6 +103,6 @@ def test_learns_a_text(tmp_path: Path) -> None:
     assert 0.4 < final["test_accuracy"] < 1
 
 
-def test_says_which_data_it_needs(tmp_path: Path) -> None:
+def test_transformer_refuses_data_without_tokens(tmp_path: Path) -> None:
     with pytest.raises(ScenarioError, match="model 'transformer' needs rows of tokens, as data 'text' has"):
         psgdsim.run({**SCENARIO, "data": {"kind": "digits"}}, out=tmp_path / "run")

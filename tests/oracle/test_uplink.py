@@ -57,7 +57,7 @@ def test_a_step_takes_its_closed_form(tiny, tmp_path, strategy, seconds):
         {"strategy": {"kind": "all_reduce"}, "world_size": 70, **SIZED},
     ],
 )
-def test_it_equals_a_change_of_the_workers_uplinks(tiny, tmp_path, settings):
+def test_uplink_setting_equals_a_bandwidth_trace_on_worker_uplinks(tiny, tmp_path, settings):
     tiny |= settings
     rows = [["0 s", f"host{host}.up", SLOW["uplink"]] for host in range(tiny["world_size"])]
     changes = [{"kind": "bandwidth_trace", "rows": rows}]

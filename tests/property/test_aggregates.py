@@ -158,7 +158,7 @@ def test_batches_do_what_their_messages_do(model, seed, num, num_hosts, fewest):
         assert np.array(got) == pytest.approx(np.array(expected), rel=1e-9, abs=1e-3)
 
 
-def test_aggregates_form_and_fall_apart_in_what_is_tested_here(monkeypatch):
+def test_random_cases_cover_forming_and_splitting_aggregates(monkeypatch):
     nums = Counter()
     for name in ("members", "__init__"):
         method = getattr(AggregateFlow, name)

@@ -11,13 +11,13 @@ from psgdsim import codecs
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.label)
-def test_what_the_table_promises(row):
+def test_each_codec_has_the_properties_declared_in_the_table(row):
     checks = list(check_row(row))
     assert checks
     assert [check for check in checks if not check.is_right] == []
 
 
-def test_a_row_of_a_codec_that_packs_says_how_small():
+def test_exactly_the_packing_codecs_declare_packed_bits():
     for row in ROWS:
         assert (row.make().pack is None) == (row.packed_bits is None), row.label
 
@@ -62,6 +62,6 @@ TERNARY = CodecRow("terngrad", lambda: codecs.terngrad(clip=None), lambda d: 32 
         ),
     ],
 )
-def test_a_row_that_promises_too_much_is_found(changes, wrong):
+def test_wrong_codec_property_in_the_table_is_detected(changes, wrong):
     row = dataclasses.replace(TERNARY, **changes)
     assert [check.name for check in check_row(row) if not check.is_right] == wrong

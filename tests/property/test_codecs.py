@@ -18,7 +18,7 @@ def test_every_registered_codec_has_a_row():
 
 
 @pytest.mark.parametrize("row", [row for row in ROWS if row in QUANTIZERS], ids=lambda row: row.label)
-def test_contract(row):
+def test_quantizers_pass_check_codec(row):
     check_codec(row.make(), keeps_zero=row.keeps_zero)
 
 
@@ -109,6 +109,6 @@ def test_check_codec_finds_what_is_broken(broken, law):
 
 
 @pytest.mark.parametrize("given", ["top_k", top_k])
-def test_check_codec_says_what_is_no_codec(given):
+def test_check_codec_refuses_a_name_or_a_factory(given):
     with pytest.raises(TypeError, match="expected a codec, as its factory returns it, such as top_k"):
         check_codec(given)

@@ -115,7 +115,7 @@ def test_a_ring_sends_the_least_for_any_length(num, nbytes):
 
 
 @given(size=st.integers(1, 300))
-def test_the_two_trees_span_all_and_nobody_works_in_both(size):
+def test_both_trees_span_all_ranks_and_only_roots_are_internal_in_both(size):
     pairs = [two_trees(place, size) for place in range(size)]
     for which in (0, 1):
         trees = [pair[which] for pair in pairs]

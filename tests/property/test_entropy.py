@@ -50,7 +50,7 @@ def test_elias_codes_round_trip_at_the_length_of_the_codes_one_by_one(values, ah
 
 @pytest.mark.parametrize("largest", [40, entropy.TABLE_SIZE + 1, 2**48 - 1])
 @pytest.mark.parametrize("count", [CHUNK_SIZE - 1, CHUNK_SIZE, 2 * CHUNK_SIZE + 3])
-def test_many_numbers_are_coded_as_few_are(largest, count):
+def test_chunked_elias_omega_coding_matches_per_number_coding(largest, count):
     """The bits of one number are spread over the planes of all; so compare with all numbers' groups, one by one."""
     values = np.geomspace(1, largest, count).astype(np.int64)
     groups, expected = [omega_groups(value) for value in values.tolist()], []

@@ -21,7 +21,7 @@ REMEMBERING = {"codec": {"kind": "error_feedback", "codec": {"kind": "random_k",
         ("rank 0 alone", "rank 1 has passed no state"),
     ],
 )
-def test_a_flaw_is_found_out(flaw, message):
+def test_check_strategy_detects_broken_state_saving(flaw, message):
     with pytest.raises(AssertionError, match=f"resumes from the state that it saves: .*{message}"):
         check_strategy({"kind": "handing_over", "flaw": flaw}, world_size=2, num_schedules=1)
 
@@ -38,7 +38,7 @@ def test_a_flaw_is_found_out(flaw, message):
     ],
     ids=lambda each: each.get("kind", ""),
 )
-def test_it_goes_on_whatever_is_under_way(strategy, changes):
+def test_strategies_with_in_flight_state_resume_from_any_step(strategy, changes):
     experiment = RandomSchedules.of(strategy, 2, max_steps=7, **changes).experiment
     assert all(node.states for node in _simulate_from(experiment, 1, {}, [1]).values())
     assert find_resume_problem(experiment, range(1, 7)) is None

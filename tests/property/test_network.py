@@ -107,7 +107,7 @@ def test_engine_agrees_with_a_naive_loop(tcp, few, seed, num, num_hosts, spread)
     assert got == pytest.approx(naive(topology, flows, tcp), rel=1e-9, abs=1e-12)
 
 
-def test_queues_form_and_end_in_what_is_tested_here(monkeypatch):
+def test_random_cases_cover_forming_and_dissolving_queues(monkeypatch):
     nums = Counter()
     for name in ("_try_queue", "_dissolve_queue"):
         method = getattr(FluidLinks, name)
@@ -157,7 +157,7 @@ def naive_with_changes(topology, flows, changes):
 
 @settings(max_examples=80)
 @given(seed=st.integers(0, 10**6), num=st.integers(1, 60), few=st.sampled_from([3, 16]))
-def test_links_that_change_and_messages_that_are_given_up(seed, num, few):
+def test_link_changes_and_cancellations_match_a_naive_simulation(seed, num, few):
     rnd = random.Random(seed)
     topology = hosts(5, seed)
     flows = [(src, dst, nbytes, rnd.uniform(0, 0.3)) for src, dst, nbytes, _ in traffic(topology, num, seed, 0)]

@@ -48,7 +48,7 @@ def shapes(tree):
 
 
 @pytest.mark.parametrize("name", PACKED)
-def test_comes_back_as_it_was(packed, name):
+def test_packed_payload_round_trips(packed, name):
     payload, sent = packed[name]
     received = PACKED[name].unpack(sent, LIKE)
     jax.tree.map(np.testing.assert_array_equal, received, payload)
@@ -61,7 +61,7 @@ def vectors_of(sent):
 
 
 @pytest.mark.parametrize("name", PACKED)
-def test_what_is_cut_short_or_too_long_is_refused(packed, name):
+def test_truncated_or_overlong_payload_is_refused(packed, name):
     _, sent = packed[name]
     leaves, structure = jax.tree.flatten(sent)
     for place in vectors_of(sent):
@@ -136,7 +136,7 @@ def test_more_values_than_a_warm_up_sends_are_refused():
     "payload",
     [None, [], {}, 3, np.zeros(3, np.uint8), {"indices": np.zeros(1, np.uint8)}, {"values": 1.0, "indices": None}, "x"],
 )
-def test_anything_else_is_refused(name, payload):
+def test_payload_of_the_wrong_structure_is_refused(name, payload):
     with pytest.raises(CodecError):
         PACKED[name].unpack(payload, LIKE)
 

@@ -45,7 +45,7 @@ def test_bytes_that_are_no_digits_of_base_3_count_as_the_last_that_is():
     np.testing.assert_array_equal(packing.unpack_trits(data, 15), np.full(15, 2))
 
 
-def test_what_is_no_bit_string_is_refused():
+def test_wrong_length_dtype_or_bit_width_is_refused():
     data = np.zeros(4, np.uint8)
     for unpack in (packing.unpack_codes, packing.unpack_on_host):
         with pytest.raises(CodecError, match=r"expected uint8\[5\], 13 codes of 3 bits; got uint8\[4\]"):
@@ -101,7 +101,7 @@ def test_streams_of_near_keys_are_unlike():
     assert largest_correlation(*np.asarray(firsts).T) < 5.5
 
 
-def test_a_number_depends_on_its_place_and_the_key_alone():
+def test_random_bits_depend_only_on_index_and_key():
     key = jax.random.key(3)
     np.testing.assert_array_equal(noise.random_bits(key, 5), np.asarray(DRAW(key))[:5])
     other = jax.random.key(3, impl="rbg")

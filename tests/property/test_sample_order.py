@@ -78,7 +78,7 @@ def test_all_ranks_at_once_get_what_each_gets_alone(sizes, count, steps):
             assert (ids == alone.ids(step, block)).all()
 
 
-def test_who_asks_again_gets_the_same_array_and_nobody_can_change_it():
+def test_sample_ids_are_cached_and_read_only():
     order = SampleOrder([np.arange(6)], rows=[3], seed=1)
     first = order.ids(1, 0)
     assert order.ids(1, 0) is first

@@ -56,7 +56,7 @@ def is_valid_or_one_error(document: dict[str, Any]) -> bool:
 
 
 @given(st.sampled_from(PATHS), VALUES)
-def test_one_value_replaced_by_anything(path: tuple[str | int, ...], value: Any) -> None:
+def test_arbitrary_field_value_is_valid_or_gives_one_error(path: tuple[str | int, ...], value: Any) -> None:
     document = parse(BASE, "base").data
     inner = document
     for part in path[:-1]:
@@ -66,12 +66,12 @@ def test_one_value_replaced_by_anything(path: tuple[str | int, ...], value: Any)
 
 
 @given(st.dictionaries(st.text(max_size=8) | st.sampled_from(sorted(Scenario.model_fields)), VALUES, max_size=6))
-def test_any_mapping(document: dict[str, Any]) -> None:
+def test_arbitrary_mapping_is_valid_or_gives_one_error(document: dict[str, Any]) -> None:
     assert is_valid_or_one_error(document)
 
 
 @given(st.text(max_size=200) | st.text(alphabet="ab:{}[]&*!'\"#-\n |>%,?", max_size=60))
-def test_any_text(text: str) -> None:
+def test_arbitrary_text_parses_or_raises_scenario_error(text: str) -> None:
     try:
         parse(text, "text")
     except ScenarioError as error:
@@ -79,7 +79,7 @@ def test_any_text(text: str) -> None:
 
 
 @given(st.integers(0, len(BASE) - 1), st.text(alphabet="ab1:{}[]&*!'\"#-\n |>%,?\t\x00é", min_size=1, max_size=3))
-def test_a_scenario_with_a_typing_error(position: int, insertion: str) -> None:
+def test_scenario_with_a_typo_loads_or_raises_scenario_error(position: int, insertion: str) -> None:
     try:
         loads(BASE[:position] + insertion + BASE[position:], "typed.yaml")
     except ScenarioError as error:
@@ -87,7 +87,7 @@ def test_a_scenario_with_a_typing_error(position: int, insertion: str) -> None:
 
 
 @given(st.lists(st.text(alphabet="abkin.=[]{}:1 -\n", max_size=20), max_size=3))
-def test_any_override(assignments: list[str]) -> None:
+def test_arbitrary_override_loads_or_raises_scenario_error(assignments: list[str]) -> None:
     try:
         loads(BASE, "base.yaml", assignments)
     except ScenarioError as error:

@@ -211,7 +211,7 @@ def test_batched_execution_sums_the_same_but_for_rounding(dtype):
         assert np.abs(np.asarray(vector, float) - expected).max() <= 1e-6 * np.abs(expected).max()
 
 
-def test_what_is_told_apart_in_time_is_bounded_and_what_is_carried_is_not(monkeypatch):
+def test_span_limit_coarsens_the_link_series_but_keeps_byte_totals(monkeypatch):
     program, topology = sums(9, 2000, 5), star(9, 5)
     exact = run(program, 9, topology)[1]
     monkeypatch.setattr(ring, "MAX_SPANS", 3)
@@ -297,7 +297,7 @@ def test_a_message_beside_a_collective_turns_the_rest_of_it_into_messages(delay)
     assert (quick.time, quick.links) == (slow.time, slow.links)
 
 
-def test_ranks_that_do_not_call_it_together_are_told():
+def test_mismatched_or_concurrent_collective_calls_are_errors():
     async def others(node):
         return await total(node, tag="sum" if node.rank < 2 else "other")
 

@@ -100,7 +100,7 @@ def test_the_strategy_without_a_flaw_keeps_the_laws():
         ("does not let itself be cancelled", "a run that is cancelled leaves nothing behind: .*cannot be cancelled"),
     ],
 )
-def test_a_flaw_is_found_out(flaw, law):
+def test_check_strategy_names_the_law_that_a_flawed_strategy_breaks(flaw, law):
     spec = {"kind": "broken_of_a_test", "flaw": flaw}
     with pytest.raises(AssertionError, match=f"(?s)the strategy breaks the law that .*{law}"):
         check_strategy(spec, **{**KEPT, "alone": spec})
@@ -116,7 +116,7 @@ def test_a_failure_names_the_seed_that_shows_it_again():
     assert str(again.value) == failures[0]
 
 
-def test_a_signal_ends_it_and_is_no_failure(monkeypatch):
+def test_interrupt_stops_the_schedule_search_without_counting_as_failure(monkeypatch):
     def interrupted(simulation):
         return replace(RUN(simulation), error=Interrupted(15))
 
@@ -126,5 +126,5 @@ def test_a_signal_ends_it_and_is_no_failure(monkeypatch):
 
 
 @pytest.mark.real
-def test_the_twin_of_a_strategy_in_lock_step_is_the_same():
+def test_all_reduce_passes_check_strategy_with_its_real_mode_twin():
     check_strategy("all_reduce", world_size=2, num_schedules=1, has_twin=True)

@@ -25,7 +25,7 @@ def test_whole_numbers_scale_exactly(dimension: Dimension, number: int, data: st
 
 
 @given(DIMENSIONS, st.text(max_size=80) | st.none() | st.booleans() | st.floats() | st.lists(st.integers()))
-def test_anything_is_a_value_or_one_line(dimension: Dimension, value: object) -> None:
+def test_any_input_parses_or_gives_a_one_line_error(dimension: Dimension, value: object) -> None:
     said = ""
     try:
         assert 0 <= dimension.parse(value) < math.inf
@@ -52,7 +52,7 @@ def test_every_ambiguous_unit_is_refused_with_readings_that_differ() -> None:
             assert len({dimension.parse(f"3 {reading}") for reading in readings}) == len(readings)
 
 
-def test_what_is_shown_back_is_what_was_read() -> None:
+def test_every_unit_round_trips_through_format_and_parse() -> None:
     for dimension in (TIME, BANDWIDTH, SIZE, FLOP_RATE, THROUGHPUT):
         for unit in (*dimension.symbols, *dimension.words):
             value = dimension.parse(f"3 {unit}")

@@ -150,7 +150,7 @@ def assert_same_models(got: dict[str, Any], expected: dict[str, Any], *, is_exac
 
 
 @grid()
-def test_every_way_gives_the_time_bytes_and_parameters_of_plain_events(strategy, disturbance):
+def test_every_fast_path_matches_event_driven_time_bytes_and_parameters(strategy, disturbance):
     scenario = cell(strategy, disturbance)
     plain = simulated(scenario, only=set())
     for only in ({fast_paths.SHORTCUTS, fast_paths.SIDE_BY_SIDE}, {fast_paths.FUSED_STEPS}, None):
@@ -177,7 +177,7 @@ def test_the_group_clock_has_the_times_of_plain_events_unless_it_says_that_it_es
 
 
 @pytest.mark.parametrize(("way", "strategy"), USED.items(), ids=[way.name for way in USED])
-def test_the_grid_has_each_way_and_the_summary_names_it(way, strategy):
+def test_grid_covers_each_fast_path_and_the_summary_names_it(way, strategy):
     run = engines.run_clock if way is fast_paths.SKIPPING else engines.run_sim
     assert way.name in simulated(cell(strategy, "calm"), only={way, fast_paths.SHORTCUTS}, run=run)["ways"]
 

@@ -78,7 +78,7 @@ def test_on_tcp_a_combination_has_the_bits_of_its_simulation(real_combination, t
 
 
 @pytest.mark.extra
-def test_on_gloo_two_workers_have_them_too(real_combination, twins):
+def test_two_gloo_workers_match_the_simulation_bit_for_bit(real_combination, twins):
     """A sum of two numbers is the same in any order."""
     pytest.importorskip("torch")
     real, simulated = twins(Draw(real_combination, is_for_an_engine, world_size=2).whole(), "gloo")

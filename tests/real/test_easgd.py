@@ -35,13 +35,13 @@ def column(result, name, rank):
     return result.steps[name][result.steps["rank"] == rank]
 
 
-def test_springs_of_all_at_once_keep_the_sum(tmp_path):
+def test_synchronous_exchanges_conserve_the_parameter_sum(tmp_path):
     result = run(tmp_path, "bsp")
     np.testing.assert_allclose(result.params["weight"], (4 * X + 1) / 5, rtol=1e-4)
     assert list(column(result, "version", 4)) == [1 + step // 5 for step in range(200)]
 
 
-def test_exchanges_of_whoever_comes_are_counted(tmp_path):
+def test_asynchronous_exchanges_get_unique_increasing_versions(tmp_path):
     result = run(tmp_path, "async")
     # How often each worker comes depends on the machine; the centre is somewhere between it and them.
     assert np.all((result.params["weight"] > X) & (result.params["weight"] < 1))

@@ -23,7 +23,7 @@ SMALL = {
 }
 
 
-def test_in_user_space_bits_and_bytes_stay_and_time_is_taken(tiny, tmp_path):
+def test_user_space_emulation_adds_delays_but_keeps_bits_and_bytes(tiny, tmp_path):
     slow = ["compute.shift=50 ms", "topology.latency=50 ms", "codec_rate=10 MB/s", "codec={kind: cast}"]
     resolved = scenario.from_dict(tiny | SMALL, [*slow, "strategy.algorithm=broadcast", "execution=exact"])
     (tmp_path / "s.yaml").write_text(scenario.dump(resolved), encoding="utf-8")

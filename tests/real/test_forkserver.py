@@ -124,7 +124,7 @@ def test_a_signal_reaches_the_fork_it_is_sent_to(programs):
             os.kill(child.pid, 0)
 
 
-def test_forks_end_with_their_template(programs):
+def test_forks_die_with_their_fork_server(programs):
     code = """
 import time
 from psgdsim.base.system import lifetime as parent
@@ -151,7 +151,7 @@ time.sleep(3600)
         assert run(programs("next", "print('next')"))[1] == ["[0] next"]
 
 
-def test_a_template_that_is_kept_serves_one_run_after_the_other(programs, monkeypatch, tmp_path):
+def test_kept_fork_server_is_reused_by_consecutive_runs(programs, monkeypatch, tmp_path):
     command = programs("origin", "import os; print(os.getppid())")
 
     async def two_at_once():
@@ -187,7 +187,7 @@ def test_a_run_that_ends_before_its_processes_do_leaves_none(programs):
         assert origin.returncode == -signal.SIGKILL
 
 
-def test_a_system_that_has_no_process_left_says_so(monkeypatch):
+def test_fork_server_reports_a_failed_fork(monkeypatch):
     def no_fork():
         raise BlockingIOError(11, "Resource temporarily unavailable")
 

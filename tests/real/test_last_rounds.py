@@ -27,7 +27,7 @@ def train(tiny, tmp_path, name, mode="sim", **changes):
 
 @pytest.mark.parametrize("execution", ["exact", "batched"])
 @pytest.mark.parametrize("name", STRATEGIES)
-def test_a_run_ends_as_one_of_as_many_steps(name, execution, tiny, tmp_path):
+def test_run_ended_by_max_time_equals_one_with_the_same_max_steps(name, execution, tiny, tmp_path):
     changes = {"compute": ERRATIC, "execution": execution}
     ended = train(tiny, tmp_path, name, max_time="1 s", **changes)
     assert ended.summary["ended_by"] == "max_time"

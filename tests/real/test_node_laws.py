@@ -32,21 +32,21 @@ def loss_scenario(law, plugin, **changes):
 
 
 @pytest.mark.parametrize("law", LAWS)
-def test_the_simulator_obeys(law, tmp_path):
+def test_simulator_obeys_each_node_law(law, tmp_path):
     assert psgdsim.run(scenario(law), mode="sim", out=tmp_path / "run").summary["status"] == "completed"
 
 
 ENDED_BY_TIME = {"max_steps": None, "max_time": "40 ms"}
 
 
-def test_the_simulator_says_when_time_is_over(tmp_path):
+def test_simulator_flags_the_last_step_at_max_time(tmp_path):
     law = "time_ends_a_run_with_the_step_of_which_it_is_said"
     result = psgdsim.run(scenario(law, **ENDED_BY_TIME), mode="sim", out=tmp_path / "run")
     assert result.summary["steps"] == 5  # of 10 ms: in the fourth, all had asked before time was over
 
 
 @pytest.mark.real
-def test_real_mode_says_when_time_is_over(tmp_path):
+def test_real_mode_flags_the_last_step_at_max_time(tmp_path):
     law = "time_ends_a_run_with_the_step_of_which_it_is_said"
     result = psgdsim.run(scenario(law, **ENDED_BY_TIME), mode="real", out=tmp_path / "run")
     assert result.summary["ended_by"] == "max_time"
@@ -54,7 +54,7 @@ def test_real_mode_says_when_time_is_over(tmp_path):
 
 @pytest.mark.real
 @pytest.mark.parametrize("multicast", ["unicast", "native"])
-def test_real_mode_obeys_them_all(multicast, tmp_path):
+def test_real_mode_obeys_all_node_laws(multicast, tmp_path):
     result = psgdsim.run(scenario("all", multicast), mode="real", out=tmp_path / "run")
     assert result.summary["status"] == "completed"
 

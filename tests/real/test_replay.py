@@ -43,7 +43,7 @@ def test_a_crash_and_a_rejoin_are_replayed(crashed):
     assert fates == [(0, 1, "ended"), (1, 1, "record ends"), (1, 2, "ended"), (2, 1, "ended")]
 
 
-def test_it_stops_at_the_models_that_the_run_evaluated(crashed):
+def test_replay_until_a_step_reproduces_its_evaluation(crashed):
     for step, loss in zip(crashed.evals["step"], crashed.evals["train_loss"], strict=True):
         found = psgdsim.replay(crashed.folder, until=step)
         assert (found.step, found.metrics[0]["train_loss"], found.is_complete) == (step, loss, False)
@@ -51,7 +51,7 @@ def test_it_stops_at_the_models_that_the_run_evaluated(crashed):
         assert wait.variables["step"] == step
 
 
-def test_the_command(crashed):
+def test_replay_command_prints_the_hash_and_rank_states(crashed):
     def printed(*options):
         return CliRunner().invoke(app, ["replay", str(crashed.folder), *options], catch_exceptions=False).stdout
 
@@ -71,7 +71,7 @@ def test_a_divergence_names_update_rank_and_array(copy):
         psgdsim.replay(copy)
 
 
-def test_without_hashes_it_names_the_message(copy):
+def test_divergence_without_kernel_hashes_names_the_message(copy):
     for path in record_format.files(copy).values():
         entries = list(record_format.read(path))
         for entry in entries:
@@ -82,7 +82,7 @@ def test_without_hashes_it_names_the_message(copy):
         psgdsim.replay(copy)
 
 
-def test_another_program_is_found_out(copy):
+def test_replay_detects_a_changed_strategy(copy):
     change(copy, "strategy={kind: lag}")
     path = record_format.files(copy)[2, 1]
     path.write_bytes(
@@ -112,7 +112,7 @@ def test_a_damaged_record_is_refused(copy, rank, damage, message):
         psgdsim.replay(copy)
 
 
-def test_what_is_not_recorded_is_refused(copy):
+def test_replay_refuses_an_unrecorded_step_or_run(copy):
     with pytest.raises(ScenarioError, match="until: expected a step from 1 to 20; got 21"):
         psgdsim.replay(copy, until=21)
     shutil.rmtree(copy / "record")
@@ -120,7 +120,7 @@ def test_what_is_not_recorded_is_refused(copy):
         psgdsim.replay(copy)
 
 
-def test_all_that_a_program_may_do_is_replayed_also_when_it_is_resumed_and_fails(tmp_path):
+def test_replay_reproduces_completed_and_resumed_failing_runs(tmp_path):
     scenario = {**BASE, "strategy": {"kind": "unruly", "fails_at": 25}, "checkpoint": {"every": "10 steps"}}
     run = psgdsim.run(scenario, mode="real", out=tmp_path, overrides=["real.record=order", "topology.multicast=relay"])
     found = psgdsim.replay(tmp_path)

@@ -125,7 +125,7 @@ def test_a_run_is_saved_when_it_is_time(tmp_path: Path, bin_folder: Path) -> Non
         process.terminate()
 
 
-def test_the_model_of_an_asynchronous_server_goes_on(tmp_path: Path) -> None:
+def test_asynchronous_server_resumes_from_its_saved_model(tmp_path: Path) -> None:
     strategy = {"kind": "parameter_server", "sync": "async"}
     scenario = {**SCENARIO, "strategy": strategy, "max_steps": 20, "codec": IDENTITY}
     scenario["optimizer"] = {"kind": "sgd", "learning_rate": 0.1}  # with momentum, stale gradients may raise the loss
@@ -147,7 +147,7 @@ def test_a_checkpoint_of_ranks_that_run_freely_has_the_evaluations_before_it(tmp
     assert psgdsim.resume(tmp_path, overrides="max_steps=25").evals["step"].tolist() == [5, 10, 15, 20, 25]
 
 
-def test_a_strategy_that_cannot_be_saved_says_so_at_once(tmp_path: Path) -> None:
+def test_checkpointing_a_strategy_that_provides_no_state_fails(tmp_path: Path) -> None:
     strategy = {"kind": "handing_over", "flaw": "hands over nothing"}
     with pytest.raises(RankFailed, match="the strategy cannot be saved: its program hands no state to"):
         psgdsim.run({**SCENARIO, "strategy": strategy, "plugins": ["handing_over"]}, mode="real", out=tmp_path / "run")

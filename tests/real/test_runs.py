@@ -68,7 +68,7 @@ def _nothing_is_left(template):
 
 
 @pytest.mark.parametrize(("multicast", "way"), [("unicast", "forked"), ("relay", "forked"), ("relay", "alone")])
-def test_a_run_to_its_end(multicast, way):
+def test_completed_run_reports_steps_bytes_evaluations_and_model(multicast, way):
     outcome = start("exchange", 3, multicast, way)
     assert outcome.error is None
     frame, copies = wire.nbytes(PROGRAMS["PAYLOAD"]), 2 if multicast == "unicast" else 1
@@ -146,13 +146,13 @@ def test_a_job_that_still_sleeps_is_no_deadlock(monkeypatch):
     assert [len(report.rows) for report in outcome.reports] == [6, 6]
 
 
-def test_ranks_that_do_not_end_the_same_steps_are_told():
+def test_ranks_ending_at_different_steps_are_an_error():
     outcome = start("leaves")
     assert isinstance(outcome.error, StrategyError)
     assert str(outcome.error) == ("the ranks do not end the same steps: rank 0 at the end of step 2, rank 1 has ended")
 
 
-def test_a_target_that_one_reaches_ends_all_that_run_freely():
+def test_target_reached_by_one_async_worker_stops_all():
     outcome = start("roams", 3)
     assert outcome.error is None
     assert [row["step"] for row in outcome.reports[0].rows] == [1, 2]

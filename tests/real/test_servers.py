@@ -94,7 +94,7 @@ def test_shards_make_every_step_together(tmp_path):
     assert len(set(sent[:3])) == 1
 
 
-def test_models_beyond_what_is_kept_are_evaluated_at_once(tmp_path):
+def test_no_evaluation_is_lost_beyond_the_snapshot_limit(tmp_path):
     steps = barriers.MAX_SNAPSHOTS + 6
     result = run(tmp_path, "async", max_steps=steps, evaluate={"every": "1 step"})
     assert list(result.evals["step"]) == list(range(1, steps + 1))
@@ -166,7 +166,7 @@ def test_steps_go_on_without_the_gradient_of_a_worker_that_is_lost(parameters, t
 
 
 @pytest.mark.parametrize(("sync", "on_peer_loss"), [("bsp", "fail"), ("async", "fail"), ("bsp", "wait")])
-def test_a_run_that_cannot_do_without_ends_with_the_worker(sync, on_peer_loss, tmp_path):
+def test_killed_worker_fails_the_run_in_fail_and_wait_modes(sync, on_peer_loss, tmp_path):
     result = run(tmp_path, sync, on_peer_loss, kind="dying_parameter_server", check=False)
     assert isinstance(result.error, RankFailed)
     assert re.match(r"rank 1: training.*: its process was killed by signal 9 \(SIGKILL\)", str(result.error))

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.real
 
 
 @pytest.mark.parametrize(("level", "num_rows"), [("full", 4), ("steps", 4), ("off", 1)])
-def test_workers_keep_what_the_scenario_says(tiny, tmp_path, level, num_rows):
+def test_workers_follow_the_trace_level(tiny, tmp_path, level, num_rows):
     run = psgdsim.run({**tiny, **PATIENT, "world_size": 2, "trace": level}, mode="real", out=tmp_path / "run")
     assert [(run.steps["rank"] == rank).sum() for rank in range(2)] == [4, num_rows]
     assert run.steps["step"].max() == run.summary["steps"] == 4

@@ -269,7 +269,7 @@ def test_three_flaky_tests_pass_the_gate_and_a_fourth_does_not(outcomes, tmp_pat
     ],
     ids=["fails again", "skips", "interrupted", "not collected", "no test failed"],
 )
-def test_nothing_else_is_forgiven(tests, exit_code, second, outcomes, tmp_path):
+def test_gate_fails_for_failures_that_are_not_flaky_tests(tests, exit_code, second, outcomes, tmp_path):
     outcomes["a.py::a"] = second
     report(tmp_path / "test.json", tests, exit_code)
     assert results.retry(tmp_path, "test") == 1

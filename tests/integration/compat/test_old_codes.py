@@ -10,7 +10,7 @@ import pytest
 import psgdsim
 
 
-def test_it_resumes_twice_with_its_own_placement(tmp_path):
+def test_old_bernoulli_run_resumes_twice_with_its_original_placement(tmp_path):
     folder = shutil.copytree(Path(__file__).with_name("bernoulli_run"), tmp_path / "run")
     remarks = psgdsim.resume(folder, overrides={"max_steps": 4}).summary["remarks"]
     assert any("with the placement of seed 0" in remark for remark in remarks)

@@ -37,28 +37,28 @@ def test_no_correction_has_added_a_key():
     assert {name for name, field in fields if is_legacy_field(field)} == NAMES
 
 
-def test_they_are_accepted_stored_and_valid_in_an_editor(given):
+def test_legacy_keys_are_accepted_stored_and_valid_in_the_json_schema(given):
     stored = parse(dump(from_dict(given, [f"{key}={str(value).lower()}" for key, value in OLD.items()])), "x").data
     assert stored["model"]["outputs_last"] is stored["model"]["legacy_loading"] is True
     assert stored["strategy"]["local_state"] is stored["evaluate"]["metrics"][0]["guess_positive"] is False
     assert list(jsonschema.Draft202012Validator(json_schema()).iter_errors(stored)) == []
 
 
-def test_an_editor_does_not_suggest_them():
+def test_json_schema_marks_legacy_keys_as_do_not_suggest():
     properties = parameters_schema(FAMILIES["models"]["mlp"])["properties"]
     assert {name for name, each in properties.items() if each.get("doNotSuggest")} == {"outputs_last", "legacy_loading"}
 
 
 @pytest.mark.parametrize("path", OLD)
 @pytest.mark.parametrize("typo", ["{}x=true", "{}x.y=true"])
-def test_no_hint_names_them(path, typo, given):
+def test_typo_hints_never_suggest_legacy_keys(path, typo, given):
     with pytest.raises(ScenarioError) as refusal:
         from_dict(given, [typo.format(path)])
     name = path.rpartition(".")[2]
     assert name not in str(refusal.value).replace(f"{name}x", "")
 
 
-def test_the_list_of_parts_leaves_them_out(capsys):
+def test_list_command_omits_legacy_keys(capsys):
     with pytest.raises(SystemExit, match="0"):
         main(["list", "mlp", "fedavg", "f1", "--json"])
     listed = capsys.readouterr().out
@@ -67,6 +67,6 @@ def test_the_list_of_parts_leaves_them_out(capsys):
 
 
 @pytest.mark.parametrize("name", sorted(NAMES))
-def test_one_page_of_the_manual_names_them(name):
+def test_legacy_keys_appear_only_on_the_checkpoint_format_page(name):
     pages = [page for page in DOCS.rglob("*.md") if page.parent.name != "internals"]
     assert [page for page in pages if name in page.read_text(encoding="utf-8")] == [DOCS / "formats/checkpoints.md"]

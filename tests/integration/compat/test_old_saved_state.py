@@ -23,7 +23,7 @@ def old_bytes(name):
     return np.fromfile(FOLDER / name, np.uint8)
 
 
-def test_a_checkpoint_has_the_same_bytes():
+def test_old_checkpoint_round_trips_byte_for_byte():
     saved = old_bytes("tree.safetensors").tobytes()
     assert repr(run_checkpoints.loads("", saved)) == repr(TREE)
     assert run_checkpoints.dumps(TREE) == saved

@@ -98,14 +98,14 @@ def _mixed(old):
 
 
 @pytest.mark.usefixtures("old")
-def test_a_sweep_reuses_an_outdated_run_and_says_so_once(capsys):
+def test_sweep_reuses_an_outdated_run_and_warns_once(capsys):
     done, said = sweep({"seed": [0, 1]})
     assert done.table["time_s"].tolist() == [WRONG, RIGHT]
     assert said.count("0.1.0 (1 run)") == said.count("recompute_old=True") == 1
     assert not capsys.readouterr().err
 
 
-def test_recomputing_keeps_the_old_run_where_it_does_not_count(old, capsys):
+def test_recompute_old_archives_the_old_run_and_compare_ignores_it(old, capsys):
     before = files(old)
     Path("upgrade.yaml").write_text(json.dumps(SCENARIO))
     command(capsys, "sweep", "upgrade.yaml", "--set", "seed=0,1", "--out", "runs", "--recompute-old")

@@ -156,7 +156,7 @@ def test_a_link_goes_down_again_and_again():
     assert [(moment.time, moment.effect.factor) for moment in moments] == [(1, 0), (1.5, 1), (3, 0), (3.5, 1)]
 
 
-def test_where_changes_meet_the_last_value_counts_times_all_factors():
+def test_overlapping_changes_use_the_last_bandwidth_times_all_factors():
     changes = [
         {"kind": "bandwidth_trace", "rows": [["0 s", "*", "1 Mbit/s"]]},
         {"kind": "bandwidth_trace", "rows": [["0 s", "host0.*", "4 Mbit/s"], ["0 s", "host1.*", "4 Mbit/s"]]},
@@ -166,7 +166,7 @@ def test_where_changes_meet_the_last_value_counts_times_all_factors():
 
 
 @pytest.mark.parametrize("do_overlap", [False, True])
-def test_outages_cost_as_much_as_there_are(do_overlap):
+def test_outage_bookkeeping_is_linear_in_the_number_of_outages(do_overlap):
     class Outage(LinkEffect):
         @property
         def factor(self):
@@ -195,7 +195,7 @@ def test_outages_cost_as_much_as_there_are(do_overlap):
     assert work(1000) < 11 * work(100)
 
 
-def test_a_link_without_bandwidth_for_too_long_parts_ranks():
+def test_zero_bandwidth_beyond_the_heartbeat_timeout_raises_peer_lost():
     rows = [["0 s", "host1.down", "0 bit/s"]]
     with pytest.raises(PeerLost, match=r"no heartbeat for 20 s \(link host1\.down has no bandwidth\)"):
         arrival(changes=[{"kind": "bandwidth_trace", "rows": rows}])
@@ -229,7 +229,7 @@ def test_a_run_that_fails_has_lasted_until_then(program, changes, seconds):
     assert outcome.time == pytest.approx(seconds)
 
 
-def test_an_outage_that_ends_a_run_names_the_setting_that_says_when():
+def test_fatal_outage_error_names_the_heartbeat_timeout_setting():
     error = simulate(wait_for_a_message, changes=[OUTAGE]).error
     assert "real.heartbeat_timeout" in "".join(error.__notes__)
     assert simulate(wait_for_a_message, changes=[OUTAGE], real={"heartbeat_timeout": "22 s"}).error is None
@@ -246,7 +246,7 @@ def test_changes_without_end_do_not_keep_a_stuck_run_alive():
     assert isinstance(simulate(program, changes=changes).error, Deadlock)
 
 
-def test_what_changes_about_the_network_is_in_the_trace():
+def test_network_changes_are_recorded_in_the_trace():
     changes = [
         {"kind": "bandwidth_trace", "rows": [["500 ms", "host0.*", "4 Mbit/s"], ["1 s", "host0.*", "8 Mbit/s"]]},
         {"kind": "link_down", "links": ["host1.up", "host1.down"], "at": "700 ms", "for": "100 ms"},
@@ -348,7 +348,7 @@ def test_messages_take_longer_the_larger_they_are_and_the_more_is_lost(latency):
     assert times[0, 0] == pytest.approx(latency, abs=0.001)
 
 
-def test_what_leaves_at_once_is_not_limited_by_what_tcp_reaches_over_time():
+def test_rare_packet_loss_does_not_slow_a_single_burst():
     change = {"kind": "loss", "probability": 1e-6}
     topology = {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 ms"}
     assert arrival(MEGABYTE, changes=[change], topology=topology) == pytest.approx(0.05 + 8e6 / 1e9, rel=1e-3)
@@ -378,7 +378,7 @@ def test_background_shares_the_links():
     assert arrival(changes=[change]) == pytest.approx(1.5, abs=1e-3)
 
 
-def test_background_begins_and_ends_when_it_is_told_and_a_rate_sets_the_interval():
+def test_background_traffic_follows_its_start_end_and_rate():
     async def program(node):
         await node.sleep(20)
 
@@ -391,7 +391,7 @@ def test_background_begins_and_ends_when_it_is_told_and_a_rate_sets_the_interval
         }
 
 
-def test_what_background_would_pile_up_is_left_out():
+def test_excess_background_traffic_is_capped_at_link_capacity():
     async def program(node):
         await node.sleep(1)
 
@@ -454,14 +454,14 @@ def test_loss_among_too_many_hosts_is_refused_before_the_run():
     from_dict({**scenario, "hosts": {"ranks_per_host": 2}})
 
 
-def test_factories_refuse_what_does_not_fit_together():
+def test_change_factories_refuse_conflicting_arguments():
     with pytest.raises(ValueError, match="interval: expected either interval or rate; got both"):
         background("a", "b", 1.0, interval=1.0, rate=1.0)
     with pytest.raises(ValueError, match="rows: expected either rows or path; got both"):
         bandwidth_trace("file", ((0.0, "*", 1.0),))
 
 
-def test_an_effect_says_what_it_does():
+def test_link_effect_has_a_readable_string():
     assert str(LinkEffect(bandwidth=1e7)) == "10 Mbit/s"
     assert str(LinkEffect(latency=0.01, factor=0.5)) == "latency 10 ms, x 0.5"
     assert str(LinkEffect(factor=0)) == "down"

@@ -84,7 +84,7 @@ def test_the_copy_takes_time_and_bytes_and_may_outlast_the_timeout():
     assert (views(found), len(digests(got))) == ([(0, [0, 1, 2]), (4, [0, 1, 2, 3])], 1)
 
 
-def test_error_feedback_adds_nothing_to_the_copy():
+def test_error_feedback_does_not_enlarge_the_state_transfer():
     runs = (run(codec=codec)[0] for codec in (FEEDBACK, FEEDBACK["codec"]))
     got, plain = ([event.nbytes for event in each.reports[1].events if "state." in event.name] for each in runs)
     assert got == plain != []

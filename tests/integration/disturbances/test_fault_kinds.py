@@ -52,7 +52,7 @@ OVERLOAD = {"kind": Overload.kind, "ranks": [1, 2], "at": 0.05, "seconds": 0.5}
 SWAPPING = {"kind": Swapping.kind, "ranks": [1, 2], "at_step": 2, "seconds": 0.5}
 
 
-def test_it_acts_as_its_effects_do_together():
+def test_composite_fault_equals_its_separate_effects():
     times = {"at": "50 ms", "for": "500 ms"}
     slow = [{"kind": "slow", "rank": rank, "factor": 3, **times} for rank in (1, 2)]
     one, three = simulate(faults=[OVERLOAD]), simulate(faults=[{"kind": "cut", "ranks": [1, 2], **times}, *slow])
@@ -60,14 +60,14 @@ def test_it_acts_as_its_effects_do_together():
     assert faults_of(one) == faults_of(three)
 
 
-def test_each_of_its_ranks_meets_it_at_its_step():
+def test_composite_fault_affects_each_of_its_ranks():
     events = faults_of(simulate(faults=[SWAPPING]))
     assert {rank: {name for name, _, _ in own} for rank, own in events.items()} == {
         rank: {"2x slower", "freeze"} for rank in (1, 2)
     }
 
 
-def test_an_emulated_rank_is_told_of_it():
+def test_composite_fault_sends_freeze_and_thaw_to_an_emulated_rank():
     cluster, told = SimulatedCluster(build(from_dict({**BASE, "faults": [SWAPPING]}))), []
     cluster.start(lambda rank, notice, due: told.append((due, rank, notice)))
     cluster.receive(2, emulation.FaultStepStarted(2), 1.0)
@@ -83,6 +83,6 @@ def test_an_emulated_rank_is_told_of_it():
         ([1], "real", "faults: real mode cannot carry these out"),
     ],
 )
-def test_it_is_checked(ranks, mode, message, tmp_path):
+def test_invalid_composite_fault_is_refused(ranks, mode, message, tmp_path):
     with pytest.raises(ScenarioError, match=message):
         psgdsim.run({**BASE, "faults": [{**OVERLOAD, "ranks": ranks}]}, mode=mode, out=tmp_path / "run")

@@ -31,7 +31,7 @@ from psgdsim.scenario.disturbances.fault_kinds import crash, cut, slow
         (lambda: cut(links="*", ranks=(1,), at=1.0), "got both"),
     ],
 )
-def test_what_does_not_fit_together_is_refused(make, message):
+def test_inconsistent_fault_arguments_are_refused(make, message):
     with pytest.raises(ValueError, match=message):
         make()
 

@@ -44,7 +44,7 @@ def test_a_receive_from_another_rank_does_not_mind_a_crash():
     assert simulate(only(receive, sleep, send), faults=[{"kind": "crash", "rank": 1, "at": "2 s"}]).error is None
 
 
-def test_what_has_arrived_before_a_crash_may_still_be_received():
+def test_message_delivered_before_its_sender_crashes_can_be_received():
     async def receive(node):
         await node.sleep(3)
         assert (await node.recv(1, tag="early")).payload == 7
@@ -113,7 +113,7 @@ def test_a_send_to_a_crashed_rank_fails_also_when_it_is_under_way():
 
 
 @pytest.mark.parametrize("multicast", ["native", "relay"])
-def test_a_copied_multicast_reaches_those_that_are_left(multicast):
+def test_multicast_reaches_the_surviving_ranks(multicast):
     received = []
 
     async def send(node):
@@ -218,7 +218,7 @@ def test_a_program_starts_again_from_the_beginning_as_a_new_incarnation():
     assert faults_of(outcome) == {1: [("crash", 2.0, 3.0)]}
 
 
-def test_steps_after_a_restart_say_so():
+def test_step_rows_after_a_restart_record_the_incarnation():
     async def worker(node, task):
         for step in (1, 2):
             await node.sleep(1)
@@ -252,7 +252,7 @@ def test_a_rank_that_has_ended_cannot_crash():
     assert (outcome.error, faults_of(outcome)) == (None, {})
 
 
-def test_those_that_are_left_meet_at_the_barrier():
+def test_surviving_ranks_pass_the_barrier_after_a_crash():
     async def worker(node, task):
         for step in task.steps():
             await node.sleep(1)

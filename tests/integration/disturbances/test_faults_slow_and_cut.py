@@ -106,7 +106,7 @@ def test_messages_pass_on_either_side_of_a_partition():
     assert len(times) == 4
 
 
-def test_a_cut_longer_than_the_heartbeat_timeout_parts_ranks_for_good():
+def test_cut_beyond_the_heartbeat_timeout_disconnects_ranks_permanently():
     seen = []
 
     async def worker(node, task):
@@ -165,7 +165,7 @@ def test_a_multicast_goes_on_without_those_that_were_cut_off(multicast):
     assert (received, lost) == ([1], [2])
 
 
-def test_a_rank_that_cannot_reach_the_relay_loses_everybody():
+def test_multicast_raises_peer_lost_when_the_relay_is_unreachable():
     seen = []
 
     async def send(node):
@@ -182,7 +182,7 @@ def test_a_rank_that_cannot_reach_the_relay_loses_everybody():
     assert seen[0][1].startswith("the relay is gone: no heartbeat for 2 s")
 
 
-def test_a_restarted_rank_reaches_those_that_it_had_lost():
+def test_restarted_rank_reconnects_to_lost_peers():
     got = []
 
     async def receive(node):
@@ -214,7 +214,7 @@ def test_a_restarted_rank_reaches_those_that_it_had_lost():
         (ring(1e9, 0.0), "host0->host*", "01 02 03 04 14"),
     ],
 )
-def test_an_outage_parts_whom_it_separates_after_one_look_at_each_pair(topology, links, pairs):
+def test_outage_disconnects_separated_pairs_checking_each_route_once(topology, links, pairs):
     env, network, parted, asked = simpy.Environment(), topology.build(5), [], []
     post = SimpleNamespace(
         route=lambda src, dst: asked.append((src, dst)) or network.route(src, dst),

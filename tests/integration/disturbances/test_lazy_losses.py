@@ -46,7 +46,7 @@ def rows_of(result, rank):
 
 
 @pytest.mark.parametrize("kind", ["lag", "laq"])
-def test_nobody_is_waited_for(kind):
+def test_on_peer_loss_wait_is_refused(kind):
     with pytest.raises(ScenarioError, match=r"strategy\.on_peer_loss: expected one of fail, drop; got 'wait'"):
         from_dict({**BASE, "strategy": {"kind": kind, "on_peer_loss": "wait"}})
 
@@ -55,7 +55,7 @@ def test_nobody_is_waited_for(kind):
 
 
 @pytest.mark.parametrize("strategy", WAYS, ids=str)
-def test_where_nobody_is_lost_only_the_beginning_and_the_end_are_other_messages(strategy, run):
+def test_fault_free_drop_mode_adds_only_begin_and_end_messages(strategy, run):
     drop = run(strategy, max_steps=12)
     fail = run({**strategy, "on_peer_loss": "fail"}, max_steps=12)
     assert drop.summary["params_sha256"] == fail.summary["params_sha256"]
@@ -71,7 +71,7 @@ def test_where_nobody_is_lost_only_the_beginning_and_the_end_are_other_messages(
 
 
 @pytest.mark.parametrize("at", ["0 s", "150 ms", "250 ms"])
-def test_without_laziness_it_is_the_parameter_server_that_goes_on(at, run):
+def test_eager_lag_matches_the_bsp_server_after_a_crash(at, run):
     changes = {
         "faults": [{"kind": "crash", "rank": 1, "at": at}],
         "batch_size": None,
@@ -84,7 +84,7 @@ def test_without_laziness_it_is_the_parameter_server_that_goes_on(at, run):
 
 
 @pytest.mark.parametrize("strategy", WAYS, ids=str)
-def test_a_worker_that_is_lost_before_it_begins_was_never_there(strategy, run):
+def test_crash_at_time_zero_equals_a_run_with_one_worker_fewer(strategy, run):
     # Without noise all have the same gradient, of which each contributes 1 / N; and the rule divides by N^2.
     bowl = {"model": {"kind": "quadratic", "dim": 4, "curvature": [0.5, 1.0, 1.5, 2.0]}, "max_steps": 20}
     lost = run(strategy, faults=[{"kind": "crash", "rank": 3, "at": "0 s"}], **bowl)
@@ -95,7 +95,7 @@ def test_a_worker_that_is_lost_before_it_begins_was_never_there(strategy, run):
     np.testing.assert_allclose(lost.params["weight"], never.params["weight"], rtol=1e-4, atol=1e-6)
 
 
-def test_one_that_has_come_back_is_called_in_the_next_step_and_begins_with_its_whole_gradient(run):
+def test_restarted_worker_rejoins_next_step_with_a_fresh_gradient(run):
     result = run({"kind": "laq"}, faults=[BACK], model={"kind": "quadratic", "dim": 4}, max_steps=30)
     server, back = rows_of(result, 4), rows_of(result, 1)
     np.testing.assert_allclose(server["time"], np.arange(1, 31) / 10, rtol=1e-12)
@@ -106,7 +106,7 @@ def test_one_that_has_come_back_is_called_in_the_next_step_and_begins_with_its_w
     assert server["uploads"].sum() == (result.steps["staleness"][result.steps["rank"] < 4] == 0).sum() < 60
 
 
-def test_a_server_that_asks_knows_nothing_of_one_that_has_come_back(run):
+def test_server_trigger_requests_a_gradient_from_a_restarted_worker(run):
     # Rank 1 changes so little that it is asked once in each of its lives; it is back in the third step.
     asking = {"kind": "lag", "trigger": "server", "smoothness": [1.0, 1e-6, 1.0, 1.0], "xi": 0.02}
     bowl = {"kind": "quadratic", "dim": 4}
@@ -115,7 +115,7 @@ def test_a_server_that_asks_knows_nothing_of_one_that_has_come_back(run):
         assert list(rows["step"][rows["staleness"] == 0]) == steps
 
 
-def test_both_ends_begin_anew_with_the_memory_of_a_codec(run):
+def test_training_with_a_codec_converges_after_a_worker_restart(run):
     # The places follow from how many payloads there were: an end that had counted more would mistake them.
     changes = {"codec": {"kind": "random_k", "ratio": 0.25}, "model": {"kind": "quadratic", "dim": 8}, "max_steps": 80}
     result = run(EAGER, faults=[{**BACK, "at": "550 ms"}], evaluate={"every": "1 step"}, **changes)
@@ -123,7 +123,7 @@ def test_both_ends_begin_anew_with_the_memory_of_a_codec(run):
     assert result.summary["final"]["train_loss"] < 1e-3 * result.evals["train_loss"][0]
 
 
-def test_what_was_sent_before_the_loss_counts_no_more(run):
+def test_gradient_uploaded_by_a_lost_worker_is_discarded(run):
     # Rank 0 answers at once and is lost while the others compute: the step is the mean of the others.
     compute = {"kind": "fixed_slow_set", "time": "10 ms", "delay": "90 ms", "ranks": [1, 2, 3]}
     changes = {"compute": compute, "max_steps": 1, "seed": 7}
@@ -152,7 +152,7 @@ def test_a_step_without_any_gradient_changes_nothing(run):
 
 @pytest.mark.parametrize("strategy", WAYS, ids=str)
 @pytest.mark.parametrize("at", [f"{at} ms" for at in (480, 597, 599, 600, 601, 603)])
-def test_one_that_comes_back_as_the_run_ends_ends_with_it(strategy, at):
+def test_restart_near_the_end_leaves_no_unreceived_messages(strategy, at):
     # The sixth and last step ends at 0.6 s and a few latencies.
     topology = {"kind": "star", "bandwidth": None, "latency": "1 ms"}
     faults = [{"kind": "crash", "rank": 1, "at": "450 ms", "restart_after": f"{int(at[:-3]) - 450} ms"}]
@@ -174,7 +174,7 @@ def test_workers_that_crash_again_and_again_do_not_stop_the_others(strategy, see
     assert result.summary["final"]["train_loss"] < 1e-3 * result.evals["train_loss"][0]
 
 
-def test_a_call_is_not_for_one_that_has_come_back_since_it_was_lost(run):
+def test_restarted_worker_skips_the_request_meant_for_its_old_process(run):
     # Rank 1 crashes and comes back while the server decodes the last answer: it is called before that is known.
     codec = {"codec": {"kind": "cast", "dtype": "bfloat16"}, "codec_rate": "2 kB/s"}
     topology = {"kind": "star", "bandwidth": None, "latency": "1 ms"}
@@ -184,6 +184,6 @@ def test_a_call_is_not_for_one_that_has_come_back_since_it_was_lost(run):
     assert list(rows_of(result, 1)["step"]) == [3, 4, 5, 6]
 
 
-def test_real_mode_goes_on_too():
+def test_lag_survives_worker_loss_only_in_drop_mode():
     for kept in ("fail", "drop"):
         assert lag(on_peer_loss=kept).survives_loss == (kept == "drop")

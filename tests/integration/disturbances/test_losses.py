@@ -24,7 +24,7 @@ async def sleep(node):
     await node.sleep(20)
 
 
-def test_a_loss_is_told_once_and_the_others_are_heard():
+def test_peer_loss_is_raised_once_and_later_messages_still_arrive():
     seen = []
 
     async def receive(node):
@@ -39,7 +39,7 @@ def test_a_loss_is_told_once_and_the_others_are_heard():
     assert seen == [(2.0, 1), (2, True)]
 
 
-def test_a_loss_comes_after_what_came_before_it_and_before_what_came_later():
+def test_peer_loss_and_messages_are_delivered_in_arrival_order():
     seen = []
 
     async def receive(node):
@@ -72,7 +72,7 @@ def test_a_message_with_another_tag_does_not_hide_a_loss():
     assert seen == [1, 2]
 
 
-def test_a_rank_that_comes_back_and_is_lost_again_is_told_again():
+def test_second_crash_of_a_restarted_rank_is_reported_again():
     seen = []
 
     async def receive(node):
@@ -92,7 +92,7 @@ def test_a_rank_that_comes_back_and_is_lost_again_is_told_again():
     assert seen[2] == 6.5
 
 
-def test_where_all_others_are_lost_every_receive_says_so():
+def test_every_receive_raises_when_all_peers_are_lost():
     seen = []
 
     async def receive(node):
@@ -104,7 +104,7 @@ def test_where_all_others_are_lost_every_receive_says_so():
     assert [peer for _, peer in seen[:3]] == [1, 2, 3]
 
 
-def test_one_of_several_receives_is_told():
+def test_peer_loss_fails_only_one_of_several_any_source_receives():
     seen = []
 
     async def receive(node):
@@ -124,7 +124,7 @@ def test_one_of_several_receives_is_told():
     assert seen == [("first", 1), "second"]
 
 
-def test_a_receive_that_is_cancelled_at_the_moment_of_a_loss_leaves_it_to_the_next():
+def test_cancelled_receive_leaves_the_peer_loss_to_the_next_receive():
     seen = []
 
     async def receive(node):
@@ -143,7 +143,7 @@ def test_a_receive_that_is_cancelled_at_the_moment_of_a_loss_leaves_it_to_the_ne
     assert seen == [1]
 
 
-def test_a_rank_that_begins_again_is_told_who_is_gone():
+def test_restarted_rank_is_notified_of_peers_lost_meanwhile():
     seen = []
 
     async def receive(node):
@@ -168,7 +168,7 @@ def test_a_mailbox_keeps_losses_in_the_order_of_arrival():
     assert mailbox.take_loss("b") == PeerLoss(2, "second")
 
 
-def test_a_loss_fails_all_that_name_the_rank_and_the_oldest_that_names_none():
+def test_peer_loss_fails_its_receives_and_the_oldest_any_source_receive():
     mailbox = Mailbox()
     waiters = [PendingReceive(src, "t", lambda _: None) for src in (1, None, 2, 1, None)]
     for waiter in waiters:

@@ -29,13 +29,13 @@ DROP = "on_peer_loss is 'fail'; with 'drop', sync '{}' continues with the remain
     ],
     ids=str,
 )
-def test_the_error_says_why_nobody_goes_on(strategy, why, tmp_path):
+def test_error_explains_why_the_strategy_cannot_lose_a_rank(strategy, why, tmp_path):
     note = f"strategy '{strategy['kind']}' cannot continue without a rank: {why}"
     with pytest.raises((PeerLost, RankFailed), match=rf"lost rank 1: it crashed.*\n{note}"):
         psgdsim.run({**BASE, "strategy": strategy, "faults": CRASH}, out=tmp_path / "run")
 
 
-def test_what_goes_on_without_a_worker_says_nothing_of_that(tmp_path):
+def test_error_in_drop_mode_has_no_cannot_continue_note(tmp_path):
     faults = [{"kind": "crash", "rank": rank, "at": "150 ms"} for rank in range(4)]
     strategy = {"kind": "parameter_server", "on_peer_loss": "drop"}
     result = psgdsim.run({**BASE, "strategy": strategy, "faults": faults}, out=tmp_path / "run", check=False)

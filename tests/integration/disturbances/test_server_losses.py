@@ -49,7 +49,7 @@ def rows_of(result, rank):
 
 
 @pytest.mark.parametrize("parameters", NEEDING_ALL, ids=str)
-def test_what_needs_all_workers_waits_until_a_lost_one_is_back(parameters, run):
+def test_modes_needing_all_workers_wait_for_a_lost_worker_to_restart(parameters, run):
     result = run(parameters, faults=[BACK])
     times = [0.1, 0.2, 0.45, 0.55, 0.65, 0.75, 0.85, 0.95]
     np.testing.assert_allclose(rows_of(result, 4)["time"], times, rtol=1e-12)
@@ -58,7 +58,7 @@ def test_what_needs_all_workers_waits_until_a_lost_one_is_back(parameters, run):
     assert (list(versions), list(counts)) == (list(range(1, 9)), [4] * 8)
 
 
-def test_an_update_that_others_suffice_for_waits_for_nobody(run):
+def test_k_sync_does_not_wait_for_a_lost_worker_if_k_remain(run):
     result = run({"sync": "k_sync", "k": 3}, faults=[{**BACK, "restart_after": "400 ms"}], max_steps=6)
     np.testing.assert_allclose(rows_of(result, 4)["version"], np.ceil(np.arange(1, 7) * 4 / 3))
     np.testing.assert_allclose(rows_of(result, 0)["time"], np.arange(1, 9) / 10, rtol=1e-12)
@@ -105,7 +105,7 @@ def test_the_loss_of_all_workers_at_once_ends_the_run(run):
         run({"sync": "bsp"}, faults=[{**BACK, "rank": rank} for rank in range(4)])
 
 
-def test_nobody_is_waited_for_when_the_run_is_over(run):
+def test_crash_after_the_last_step_does_not_delay_the_end(run):
     compute = {"kind": "fixed_slow_set", "time": "100 ms", "delay": "50 ms", "ranks": [1]}
     for more in ({}, {"restart_after": "1000 s"}):
         faults = [{"kind": "crash", "rank": 1, "at": "220 ms", **more}]
@@ -130,13 +130,13 @@ def test_workers_that_crash_again_and_again_are_waited_for(parameters, seed, run
 @pytest.mark.parametrize(
     "parameters", [{"sync": "async"}, {"sync": "k_batch_sync", "k": 2}, {"sync": "staleness_aware"}]
 )
-def test_modes_in_which_nobody_waits_for_a_certain_worker_cannot_wait(parameters):
+def test_on_peer_loss_wait_is_refused_where_no_specific_worker_is_needed(parameters):
     message = rf"strategy\.on_peer_loss: 'wait' only with sync 'bsp', .* or 'ssp', because '{parameters['sync']}'"
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": {"kind": "parameter_server", "on_peer_loss": "wait", **parameters}})
 
 
-def test_real_mode_ends_with_a_worker_that_would_be_waited_for():
+def test_wait_mode_declares_awaits_lost_but_not_survives_loss():
     strategy = parameter_server("bsp", "wait")
     assert (strategy.survives_loss, strategy.awaits_lost, list(strategy.counting_ranks(3))) == (False, True, [3])
 
@@ -145,7 +145,7 @@ def test_real_mode_ends_with_a_worker_that_would_be_waited_for():
 
 
 @pytest.mark.parametrize("on_peer_loss", ["drop", "wait"])
-def test_a_worker_that_is_back_gets_no_answer_to_what_it_pushed_before(on_peer_loss, run):
+def test_restarted_worker_gets_no_reply_to_its_pre_crash_push(on_peer_loss, run):
     # Rank 0 pushes at 0.1 s, crashes, is back at 0.15 s at the same version, and pushes again at 0.25 s. Rank 1 makes
     # an update with the first of these at 0.2 s: the answer to that is nobody's.
     compute = {"kind": "fixed_slow_set", "time": "100 ms", "delay": "100 ms", "ranks": [1]}
@@ -157,7 +157,7 @@ def test_a_worker_that_is_back_gets_no_answer_to_what_it_pushed_before(on_peer_l
     np.testing.assert_allclose(rows["time"], [0.4, 0.6], rtol=1e-12)
 
 
-def test_an_answer_says_to_which_term_it_belongs():
+def test_server_reply_tag_identifies_the_push_it_answers():
     # As if rank 0 had crashed with a push under way, and the server had come to know of it after the next question.
     came = []
 

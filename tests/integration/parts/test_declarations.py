@@ -131,7 +131,7 @@ def test_built_in_codecs_declare_only_what_they_add_themselves():
         ({"kind": "ef21", "codec": {"kind": "declared_fixed_rank"}}, "ef21", "declared_fixed_rank"),
     ],
 )
-def test_a_users_feedback_that_acts_twice_is_said(codec, outer, inner, tiny):
+def test_double_error_feedback_in_a_custom_codec_gets_a_warning(codec, outer, inner, tiny):
     assert f"acts twice, by codec.kind ({outer}) and by codec.codec.kind ({inner})" in said({**tiny, "codec": codec})
 
 
@@ -166,7 +166,7 @@ def test_a_rank_that_is_no_parameter_stays():
     assert scale_ranks(spec, 10) == spec
 
 
-def test_a_users_codec_may_carry_shared_state_if_it_says_so(tiny):
+def test_custom_codec_must_declare_suits_state_to_send_shared_state(tiny):
     shared = {**tiny, "model": {"kind": "resnet", "norm": "batch", "state": "shared"}}
     assert from_dict({**shared, "codec": wrapper({"kind": "cast"}, "suits_state")}).model.build().has_shared_state
     with pytest.raises(ScenarioError, match="codec 'declared_wrapper' would distort it"):
@@ -201,7 +201,7 @@ def test_a_users_federated_strategy_is_planned_against_federated_methods(tiny):
     assert shortlist_entries(own) == shortlist_entries(built_in)
 
 
-def test_a_users_unequal_blocks_with_equal_weights_are_said(tiny):
+def test_custom_unequal_partition_with_equal_weights_gets_a_warning(tiny):
     def with_partition(**keys):
         return said({**tiny, "data": {**tiny["data"], "partition": {"kind": "declared_unequal", **keys}}})
 
@@ -214,7 +214,7 @@ def test_a_users_measured_time_is_refused_with_timed_as(tiny):
         from_dict({**tiny, "compute": {"kind": "declared_stopwatch"}, "timed_as": {"parameters": 100_000}})
 
 
-def test_similar_names_in_a_users_network_are_said(tiny):
+def test_similar_names_in_a_custom_topology_get_a_warning(tiny):
     assert "'Paris' and 'paris' are two places" in said({**tiny, "topology": {"kind": "declared_names"}})
     assert "two places" not in said({**tiny, "topology": {"kind": "declared_names", "has_written_names": False}})
 

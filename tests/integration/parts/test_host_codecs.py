@@ -111,6 +111,6 @@ def test_a_resumed_run_equals_the_whole_one(base, changes):
         ({"strategy": {"kind": "asgd", "downlink": {"kind": "frozen_noise"}}}, "'frozen_noise': it draws"),
     ],
 )
-def test_what_cannot_work_is_refused_before_the_run(base, changes, message):
+def test_unsupported_host_codec_settings_are_refused(base, changes, message):
     with pytest.raises(ScenarioError, match=message):
         psgdsim.run(base | changes)

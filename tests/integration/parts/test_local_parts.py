@@ -162,7 +162,7 @@ def test_an_extension_is_not_reused_for_a_changed_cell():
         psgdsim.resume("a", overrides="max_steps=3")
 
 
-def test_a_codec_in_numpy_is_told_what_to_use():
+def test_numpy_in_a_compiled_codec_gets_an_error_advising_jax_numpy():
     cell("""
 import numpy, psgdsim
 from psgdsim.codecs import leafwise, stateless

@@ -35,7 +35,7 @@ def test_any_class_that_jax_knows_holds_parameters(form, tiny, tmp_path):
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES, ids=lambda strategy: strategy["kind"])
-def test_whatever_the_strategy_sends(strategy, tiny, tmp_path):
+def test_module_parameters_train_like_plain_ones_in_each_strategy(strategy, tiny, tmp_path):
     plain = trained(tiny, tmp_path / "plain", model={"kind": "softmax_regression"}, strategy=strategy)
     found = trained(tiny, tmp_path / "found", model={"kind": "module_for_test"}, strategy=strategy)
     for ours, theirs in zip(found, plain, strict=True):
@@ -43,7 +43,7 @@ def test_whatever_the_strategy_sends(strategy, tiny, tmp_path):
 
 
 @pytest.mark.real
-def test_real_runs_send_them_too(tiny, tmp_path):
+def test_module_parameters_give_the_same_bits_and_bytes_in_real_mode(tiny, tmp_path):
     changes = {
         "model": {"kind": "module_for_test"},
         "strategy": {"kind": "parameter_server"},
@@ -69,7 +69,7 @@ class Unknown:
         ({"width": 3}, "it has no parameters"),
     ],
 )
-def test_what_cannot_be_trained_is_refused_before_the_run(params, message, tiny, tmp_path):
+def test_untrainable_parameters_are_refused(params, message, tiny, tmp_path):
     @register_model(f"odd_{len(message)}_for_test")
     def odd() -> Model:
         """Have parameters that nobody can train."""

@@ -134,7 +134,7 @@ def test_a_sweep_reuses_only_the_runs_of_an_equal_object(bare):
     assert changed[0] == bits(psgdsim.run(bare, model=space["model"], data=points()))
 
 
-def test_what_a_run_leaves_in_an_object_is_no_change(bare):
+def test_object_state_mutated_by_a_run_does_not_prevent_reuse(bare):
     space = notebook()
     exec(
         "calls = []\ndef apply(params, inputs, plain=apply):\n    calls.append(1)\n    return plain(params, inputs)",

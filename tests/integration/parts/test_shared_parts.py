@@ -55,7 +55,7 @@ def test_a_second_run_compiles_nothing_and_ends_the_same(changes, tiny, tmp_path
     assert results[0].summary["params_sha256"] == results[1].summary["params_sha256"]
 
 
-def test_parts_that_say_the_same_are_one_object():
+def test_equal_built_in_specs_share_one_instance():
     assert built(models, kind="mlp", hidden=[8]) is built(models, kind="mlp", hidden=[8])
     assert built(optimizers, kind="sgd", learning_rate=0.1) is built(optimizers, kind="sgd", learning_rate=0.1)
     inner = {"kind": "top_k", "ratio": 0.25}
@@ -69,7 +69,7 @@ def test_parts_that_differ_in_the_last_digit_are_two(value):
     assert (one.learning_rate, other.learning_rate) == (0.1, value)
 
 
-def test_a_part_of_ones_own_is_built_anew_also_inside_of_others():
+def test_custom_parts_are_not_cached_even_when_nested():
     own = {"kind": "scaled_of_a_test"}
     assert built(codecs, **own) is not built(codecs, **own)
     assert built(codecs, kind="error_feedback", codec=own) is not built(codecs, kind="error_feedback", codec=own)
@@ -77,7 +77,7 @@ def test_a_part_of_ones_own_is_built_anew_also_inside_of_others():
 
 
 @pytest.mark.parametrize("wrap", [lambda own: own, lambda own: {"kind": "leafwise", "codec": own}])
-def test_a_part_of_ones_own_does_what_it_says_now(wrap, tiny, tmp_path, monkeypatch):
+def test_custom_codec_sees_a_changed_global_in_the_next_run(wrap, tiny, tmp_path, monkeypatch):
     tiny["strategy"] = {"kind": "parameter_server"}
     tiny["codec"] = wrap({"kind": "scaled_of_a_test"})
     first = psgdsim.run(tiny, mode="sim", out=tmp_path / "first")
@@ -114,7 +114,7 @@ def test_a_codec_of_ones_own_may_consist_of_callables(tiny, tmp_path):
     assert psgdsim.run(tiny, mode="sim", out=tmp_path / "run").summary["status"] == "completed"
 
 
-def test_a_part_that_wraps_a_built_in_one_is_ones_own():
+def test_wrapper_of_a_built_in_factory_is_not_cached():
     def wrapping(number):
         @register_codec("wrapping_of_a_test")
         @functools.wraps(top_k)
@@ -148,7 +148,7 @@ def test_a_function_is_jitted_once_for_its_owner_and_facts():
     assert make(object(), 1) is not make(object(), 1)
 
 
-def test_what_is_jitted_goes_with_its_owner():
+def test_jitted_function_is_freed_with_its_owner():
     class Big:
         """Something that a function holds."""
 

@@ -32,7 +32,7 @@ def test_streaming_does_not_change_a_run(execution, tiny, tmp_path):
     assert streamed.summary["final"] == pytest.approx(loaded.summary["final"], rel=1e-6)
 
 
-def test_of_a_terabyte_only_what_is_asked_for_is_read():
+def test_terabyte_dataset_reads_only_the_requested_samples():
     rows = data.some_rows(lambda places: np.repeat(places[:, None], 2**20, axis=1), 2 * np.arange(2**17))
     assert (rows.nbytes, rows[np.array([[3, 5]])][..., 0].tolist()) == (2**40, [[6, 10]])
 
@@ -55,7 +55,7 @@ def test_a_large_text_is_read_in_pieces(tmp_path, monkeypatch):
         data.text(str(tmp_path)).load(0)
 
 
-def test_pictures_of_hugging_face_upright_and_in_sixteen_bits(tmp_path):
+def test_hugging_face_images_honour_exif_rotation_and_16_bit_depth(tmp_path):
     file, exif = io.BytesIO(), Image.Exif()
     exif[0x0112] = 3  # upside down
     Image.fromarray(np.uint16([[0, 51 * 257]])).save(file, "png", exif=exif)
@@ -82,7 +82,7 @@ def split(partition, targets, num_blocks):
     return [block.tolist() for block in partition.split(np.array(targets), num_blocks, np.random.default_rng(0))]
 
 
-def test_stretches_groups_and_ranges_of_numbers():
+def test_contiguous_group_and_label_shard_partitions_split_as_expected():
     assert split(data.contiguous(), [0.0] * 5, 2) == [[0, 1, 2], [3, 4]]
     assert split(data.by_group(), [7, 3, 3, 9, 3, 7], 2) == [[1, 2, 4], [0, 3, 5]]
     assert sorted(split(data.label_shards(1), [0.1, 5.5, 0.2, 7.5], 2)) == [[0, 2], [1, 3]]

@@ -51,7 +51,7 @@ def test_other_models_and_forms_are_refused(talks):
         build(from_dict(talks | {"data": talks["data"] | {"text_to_text": True}}))
 
 
-def test_it_learns_the_character_after_a_padded_text(tiny, tmp_path):
+def test_transformer_learns_the_next_character_of_padded_text(tiny, tmp_path):
     rows = [{"x": ("xyz" * 4)[i % 3 : 4 + i % 5], "y": "xyz"[(4 + i % 5) % 3]} for i in range(60)]
     (tmp_path / "a.json").write_text(json.dumps(rows), encoding="utf-8")
     data = {"kind": "table", "path": str(tmp_path / "a.json"), "text": "x", "length": 10}

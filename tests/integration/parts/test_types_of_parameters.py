@@ -57,7 +57,7 @@ def test_every_codec_returns_the_types_it_was_given(row):
 
 
 @pytest.mark.real
-def test_real_runs_send_the_same(tiny, tmp_path):
+def test_mixed_dtypes_give_the_same_bits_and_bytes_in_real_mode(tiny, tmp_path):
     scenario = {**tiny, "model": {"kind": "typed_for_test", "bias": "float32"}, "plugins": ["plugin_models"]}
     simulated = psgdsim.run({**scenario, "execution": "exact"}, out=tmp_path / "sim").summary
     real = psgdsim.run(scenario, out=tmp_path / "real", mode="real").summary

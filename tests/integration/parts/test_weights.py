@@ -304,7 +304,7 @@ def test_the_best_model_is_saved_on_request(tiny, tmp_path):
         save_model(result.folder, tmp_path / "other", best=True)
 
 
-def test_a_run_brings_its_weights_and_its_frozen_a(tiny, arrays, file, tmp_path):
+def test_weights_from_a_run_restore_its_base_weights_and_frozen_lora_a(tiny, arrays, file, tmp_path):
     lora, first = LORA | {"freeze_a": True}, tmp_path / "first"
     result = psgdsim.run(changed(tiny, weights=file, lora=lora), out=first)
     assert list(result.params) == ["layers/0/weight/lora_b"]

@@ -156,7 +156,7 @@ def test_runs_differ_in_their_data_and_device(tmp_path):
     assert settings(*folders) == [{"device": "cpu"}, {"device": "gpu"}]
 
 
-def test_a_key_of_a_later_version_tells_nothing_apart(tmp_path):
+def test_keys_added_by_a_later_version_do_not_distinguish_runs(tmp_path):
     old, new = made(tmp_path / "old"), made(tmp_path / "new", "seed=1")
     (old / "fingerprint.json").unlink()
     text = (new / "scenario.yaml").read_text()
@@ -164,7 +164,7 @@ def test_a_key_of_a_later_version_tells_nothing_apart(tmp_path):
     assert settings(old, new) == [{}]
 
 
-def test_repeated_and_failed_seeds_are_said(tmp_path):
+def test_compare_warns_of_duplicate_and_failed_seeds(tmp_path):
     folders = [made(tmp_path / name, f"seed={seed}") for name, seed in zip("abc", (0, 1, 0), strict=True)]
     folders.append(made(tmp_path / "d", "seed=2", status="failed", error={"message": "rank 1 crashed"}))
     found = psgdsim.compare(*folders, folders[0])

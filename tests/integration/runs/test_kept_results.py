@@ -95,7 +95,7 @@ def test_a_resume_that_is_stopped_or_crashes_keeps_the_completed_run(run, monkey
     assert files(run / backup.LAST_COMPLETED) == before
 
 
-def test_a_folder_of_the_user_is_not_taken_for_ours(run):
+def test_resume_refuses_to_overwrite_a_user_folder_named_like_the_backup(run):
     (run / backup.BACKUP_FOLDER).mkdir()
     shutil.copy(run / "summary.json", run / backup.BACKUP_FOLDER)
     with pytest.raises(PsgdsimError, match="rename it"):

@@ -78,7 +78,7 @@ def resumed_with_kill_points(folder: Path, overrides: Sequence[str] = ()) -> lis
 
 
 def distinct(killed: Iterable[Path]) -> Iterator[Path]:
-    """Recover all folders, and yield those that then differ in more than results; `test_a_new_run` tries these."""
+    """Recover all folders, and yield those that then differ in more than results; `test_new_run_killed_at_any_point_finishes_with_the_same_results` tries these."""
     seen = set()
     for folder in killed:
         recovery.reopen(folder)
@@ -97,7 +97,7 @@ def killed_at_the_end(scenario: dict[str, Any], folder: Path) -> Path:
 
 
 @pytest.mark.parametrize("half", [0, 1])
-def test_a_new_run(half: int, tmp_path: Path) -> None:
+def test_new_run_killed_at_any_point_finishes_with_the_same_results(half: int, tmp_path: Path) -> None:
     with kill_points(tmp_path / "run", tmp_path / "copies") as killed:
         psgdsim.run(SCENARIO, out=tmp_path / "run")
     assert len(killed) > 30
@@ -111,7 +111,9 @@ def test_a_new_run(half: int, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("end", ENDS)
 @pytest.mark.parametrize("engine", ENGINES)
-def test_after_the_last_checkpoint(engine: str, end: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_run_killed_after_the_last_checkpoint_resumes_to_the_same_results(
+    engine: str, end: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if engine != "event-driven":
         monkeypatch.setattr("psgdsim.sim.run.FEW_RANKS", 0)
     parts = {"strategy": ENGINES[engine], "model": {"kind": "softmax_regression"}, "data": {"kind": "digits"}}
@@ -124,7 +126,7 @@ def test_after_the_last_checkpoint(engine: str, end: str, tmp_path: Path, monkey
 
 
 @pytest.mark.parametrize("num_kills", [1, 2])
-def test_a_resumed_run(num_kills: int, tmp_path: Path) -> None:
+def test_run_killed_during_a_resume_finishes_with_the_same_results(num_kills: int, tmp_path: Path) -> None:
     folder = killed_at_the_end(SCENARIO, tmp_path / "run")
     if num_kills == 2:
         folder = next(each for each in resumed_with_kill_points(folder) if (each / "steps.csv").exists())
@@ -134,7 +136,9 @@ def test_a_resumed_run(num_kills: int, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [None, Interrupted(2), PsgdsimError("bad luck")], ids=["completes", "stops", "fails"])
-def test_an_extended_run(error: Exception | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_run_killed_during_an_extension_finishes_with_the_same_results(
+    error: Exception | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     psgdsim.run(SCENARIO, out=tmp_path / "run", overrides="max_steps=2")
     with monkeypatch.context() as patch:
         patch.setattr(

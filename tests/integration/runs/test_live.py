@@ -136,7 +136,7 @@ def test_a_killed_run_can_be_opened(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("_write_always")
-def test_without_room_a_run_goes_on_and_says_so_once(
+def test_run_continues_and_warns_once_without_disk_space_for_live_results(
     tiny: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     usage = append.shutil.disk_usage(tmp_path)
@@ -197,7 +197,7 @@ def test_writing_takes_a_hundredth_of_the_time(tmp_path: Path, monkeypatch: pyte
 # --- files that grow ------------------------------------------------------------------------------------------
 
 
-def test_a_note_is_replaced_in_place_and_tells_of_its_writer(tmp_path: Path) -> None:
+def test_status_file_is_rewritten_in_place_and_shows_if_its_writer_lives(tmp_path: Path) -> None:
     note = StatusFile(tmp_path / "note", "a long text\n")
     note.write("short\n")
     assert (tmp_path / "note").read_text(encoding="utf-8").rstrip() == "short"
@@ -207,7 +207,7 @@ def test_a_note_is_replaced_in_place_and_tells_of_its_writer(tmp_path: Path) -> 
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows cannot rename an open file")
-def test_a_status_is_not_there_before_its_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_file_appears_only_after_its_content_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write, was_there = StatusFile.write, []
 
     def look_and_write(note: StatusFile, text: str) -> None:
@@ -233,7 +233,9 @@ def test_a_restarted_run_replaces_the_checkpoints_of_its_first_attempt(tmp_path:
     journal.end()
 
 
-def test_a_line_that_found_no_room_comes_later_and_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partly_written_row_is_rolled_back_and_retried_at_the_next_flush(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     table = AppendOnlyTable(tmp_path / "a.csv", ["step", "loss"])
     write, lengths = os.write, itertools.chain([3], itertools.repeat(None))
     monkeypatch.setattr(append.os, "write", lambda handle, data: write(handle, data[: next(lengths)]))

@@ -64,7 +64,7 @@ def test_a_value_with_a_name_of_psgdsim_gets_another_column(name, tmp_path):
 
 
 @pytest.mark.real
-def test_likewise_in_real_mode(tmp_path):
+def test_reserved_name_gets_another_column_in_real_mode(tmp_path):
     assert_moved(run(tmp_path, PATIENT | {"plugins": [__name__]}, "real", name="samples"), "samples")
 
 

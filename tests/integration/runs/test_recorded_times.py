@@ -28,7 +28,7 @@ def run(folder, **changes):
 
 
 @pytest.mark.parametrize("kind", LINKS)
-def test_link_traces_of_a_clock(kind, tmp_path):
+def test_link_trace_with_unix_timestamps_needs_from_first_row(kind, tmp_path):
     for name, begin in (("clock", CLOCK), ("run", 0)):
         (tmp_path / f"{name}.csv").write_text(LINKS[kind].format(begin))
     change = {"kind": kind, "path": str(tmp_path / "clock.csv")}
@@ -43,7 +43,7 @@ def test_link_traces_of_a_clock(kind, tmp_path):
     assert moved == run(tmp_path / "d", changes=[expected])[0] > ignored
 
 
-def test_factors_of_a_clock(tmp_path):
+def test_compute_trace_with_unix_timestamps_needs_from_first_row(tmp_path):
     (tmp_path / "factors.csv").write_text(FACTORS.format(CLOCK))
     compute = {"kind": "trace_file", "path": str(tmp_path / "factors.csv"), "time": "100 ms"}
     changes = {"world_size": 1, "max_steps": 4, "topology": STILL}
@@ -56,7 +56,7 @@ def test_factors_of_a_clock(tmp_path):
     assert said == []
 
 
-def test_factors_for_other_ranks_than_there_are(tmp_path):
+def test_compute_trace_for_nonexistent_ranks_gets_a_warning(tmp_path):
     (tmp_path / "factors.csv").write_text("t,worker,factor\n0,7,2\n")
     compute = {"kind": "trace_file", "path": str(tmp_path / "factors.csv"), "time": "100 ms"}
     assert "has no row that holds" in run(tmp_path / "run", compute=compute)[1][0]
@@ -99,7 +99,7 @@ def test_a_repetition_that_begins_too_early_is_refused(tmp_path):
         trace_file(str(tmp_path / "factors.csv"), 1.0, repeat=3.0).start(0, None)
 
 
-def test_faults_and_changes_that_the_run_does_not_live_to_see(tmp_path):
+def test_faults_and_changes_scheduled_after_the_end_get_a_warning(tmp_path):
     changes = [
         {"kind": "link_down", "links": "*", "at": "1 h", "for": "1 s"},
         {"kind": "background", "from": "host0", "to": "host1", "size": "1 MB", "interval": "1 s", "at": "2 h"},

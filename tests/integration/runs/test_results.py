@@ -83,7 +83,7 @@ def _names(folder: Path) -> list[str]:
 # --- files ----------------------------------------------------------------------------------------------------
 
 
-def test_a_file_is_written(tmp_path: Path) -> None:
+def test_write_text_writes_utf8_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     path = tmp_path / "a.txt"
     results.write_text(path, "größer\n")
     assert path.read_bytes() == "größer\n".encode()
@@ -188,7 +188,7 @@ def test_a_run_never_overwrites(tiny: dict[str, Any], tmp_path: Path) -> None:
     assert _names(tmp_path / "run") == ["precious.txt"]
 
 
-def test_loading_what_is_no_run_names_the_folder(tmp_path: Path) -> None:
+def test_loading_a_folder_without_a_run_names_the_folder(tmp_path: Path) -> None:
     with pytest.raises(PsgdsimError, match=r"nothing: no run here: expected a folder with summary\.json"):
         psgdsim.load_run(tmp_path / "nothing")
     with pytest.raises(PsgdsimError, match="no run here"):
@@ -204,7 +204,7 @@ def test_loading_a_damaged_summary_names_the_file(tmp_path: Path) -> None:
 # --- runs that fail -------------------------------------------------------------------------------------------
 
 
-def test_a_failed_run_leaves_what_it_had(tiny: dict[str, Any], tmp_path: Path) -> None:
+def test_failed_run_keeps_its_partial_results(tiny: dict[str, Any], tmp_path: Path) -> None:
     broken = {**tiny, "world_size": 2, "strategy": {"kind": "results_test_breaks", "last_good_step": 2}}
     with pytest.raises(StrategyError, match="rank 1 gives up") as caught:
         psgdsim.run(broken, out=tmp_path / "run")

@@ -45,7 +45,7 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
     ],
 )
 @needs_unix("scripts")
-def test_what_a_script_cannot_follow_is_refused_before_its_folder_is_made(change, message, tmp_path, monkeypatch):
+def test_unsupported_script_settings_are_refused_before_creating_a_folder(change, message, tmp_path, monkeypatch):
     monkeypatch.setattr(script_files, "check", lambda _: None)  # it asks for PyTorch
     with pytest.raises(ScenarioError, match=message):
         psgdsim.run(CASE, mode="real", overrides=[change], out=tmp_path / "run")

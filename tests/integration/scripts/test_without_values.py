@@ -46,7 +46,7 @@ def all_ways(tmp_path_factory):
     return run(tmp_path_factory.mktemp("all_ways"), SCRIPTS / "all_ways.py", 2)
 
 
-def test_every_parallel_way_runs(all_ways):
+def test_script_without_values_records_collectives_sends_and_receives(all_ways):
     ops = {call.op for calls, _ in work_of(all_ways)[0] for call in calls}
     assert ops >= {"all_reduce", "all_gather", "reduce_scatter", "send", "recv"}
     assert all_ways.summary["final"]["train_loss"] is None

@@ -149,7 +149,7 @@ def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     ],
     ids=lambda changes: next(iter(changes)),
 )
-def test_what_a_message_may_decide_is_not_supported(changes: dict[str, Any]) -> None:
+def test_engine_does_not_apply_to_unsupported_scenarios(changes: dict[str, Any]) -> None:
     assert not fast_paths.ARRIVALS_FIRST.applies(experiment_of(**changes))
 
 
@@ -161,7 +161,7 @@ def test_what_a_message_may_decide_is_not_supported(changes: dict[str, Any]) -> 
     ],
     ids=str,
 )
-def test_networks_with_other_ways_to_meet_take_the_event_driven_engine(changes: dict[str, Any]) -> None:
+def test_other_link_contention_falls_back_to_the_event_driven_engine(changes: dict[str, Any]) -> None:
     experiment = experiment_of(**changes)
     assert fast_paths.ARRIVALS_FIRST.applies(experiment)
     with pytest.raises(EngineNotApplicable):
@@ -169,14 +169,14 @@ def test_networks_with_other_ways_to_meet_take_the_event_driven_engine(changes: 
     assert run_sim(experiment).error is None
 
 
-def test_a_run_of_many_workers_takes_the_short_way(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_arrivals_first_is_chosen_only_for_many_workers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(driver, "Simulation", None)
     assert run_sim(experiment_of()).error is None
     with pytest.raises(TypeError):  # few ranks with few gradients do not: compiling for them would take longer
         run_sim(experiment_of(world_size=4))
 
 
-def test_rows_are_let_go_of_where_only_the_last_ones_are_wanted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trace_off_keeps_only_the_last_row_of_a_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     experiment = experiment_of(trace="off", max_steps=20)
     whole = run_engine(experiment)
     monkeypatch.setattr(arrivals_first, "MAX_PENDING_STEPS", 50)
@@ -190,7 +190,7 @@ def test_rows_are_let_go_of_where_only_the_last_ones_are_wanted(monkeypatch: pyt
     assert len(parts.reports[-1].rows) == 20
 
 
-def test_progress_is_told_of_each_step_of_the_server() -> None:
+def test_progress_callback_is_called_for_each_server_step() -> None:
     calls: list[tuple[Any, ...]] = []
     experiment = experiment_of()
     outcome = arrivals_first.run(experiment, lambda *call: calls.append(call))
@@ -220,7 +220,7 @@ def test_a_signal_ends_a_run_with_what_it_has() -> None:
         assert sum(report.seconds.values()) == pytest.approx(outcome.time)
 
 
-def test_a_signal_counts_though_an_update_must_not_be_used() -> None:
+def test_interrupt_takes_precedence_over_a_nonfinite_update() -> None:
     codec = codec_of(lambda update, state, _key: (jax.tree.map(lambda leaf: leaf / 0, update), state))
 
     def interrupt(*_: Any) -> None:
@@ -250,7 +250,7 @@ def codec_of(encode: Any) -> Codec:
     return Codec(init=lambda _like: (), encode=encode, decode=lambda payload, state, _like: (payload, state))
 
 
-def test_an_update_that_must_not_be_used_is_told_with_its_rank_and_step() -> None:
+def test_nonfinite_update_falls_back_and_the_error_names_its_step() -> None:
     experiment = with_codec(codec_of(lambda update, state, _key: (jax.tree.map(lambda leaf: leaf / 0, update), state)))
     with pytest.raises(EngineNotApplicable):
         arrivals_first.run(experiment)
@@ -327,7 +327,7 @@ def wires_of(topology: Topology) -> ServerLinks | None:
     return ServerLinks.for_experiment(experiment_of(world_size=4), topology)
 
 
-def test_ways_that_meet_on_more_than_the_servers_link_are_none_of_these() -> None:
+def test_routes_sharing_more_than_the_server_link_are_unsupported() -> None:
     star = star_part(bandwidth=1e9, latency=1e-3).build(5)
     ring = ring_part(bandwidth=1e9, latency=1e-3).build(5)
     assert wires_of(star) is not None
@@ -359,7 +359,7 @@ def test_workers_links_may_differ_only_where_that_changes_nothing(
 @pytest.mark.parametrize(
     "changes", [{}, {"codec": {"kind": "top_k", "ratio": 0.25}}, {"network": {"message_overhead": {"nbytes": "40 B"}}}]
 )
-def test_the_timeline_is_that_of_the_programs_but_for_what_takes_no_time(changes: dict[str, Any]) -> None:
+def test_timeline_matches_the_event_driven_one_except_zero_length_events(changes: dict[str, Any]) -> None:
     experiment = experiment_of(world_size=5, trace="full", **changes)
     outcomes = Simulation(experiment).run(), run_engine(experiment)
     for one, other in zip(*(outcome.reports for outcome in outcomes), strict=True):

@@ -53,7 +53,7 @@ def test_every_kind_of_compute_time_is_tried_here():
 
 
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: model["kind"])
-def test_twice_the_rows_are_half_the_time(model, tmp_path, monkeypatch):
+def test_doubling_compute_rows_halves_the_compute_time(model, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "factors.csv").write_text("t,worker,factor\n0,0,3\n")
     as_it_is, scaled = (run(name, compute={**model, "rows": rows})[0] for name, rows in (("a", 4), ("b", 8)))
@@ -83,7 +83,7 @@ def test_the_same_rows_on_more_workers_take_less_time(strategy, engine, tmp_path
         assert said == []
 
 
-def test_a_time_without_rows_is_that_of_any_share_and_the_user_is_told(tmp_path):
+def test_global_batch_without_compute_rows_keeps_the_time_and_warns(tmp_path):
     shared = {"batch_size": None, "global_batch_size": 120}
     for num in (2, 4):
         summary, said = run(tmp_path / str(num), **shared, world_size=num, compute=CONSTANT)
@@ -107,7 +107,7 @@ def test_a_time_without_rows_is_that_of_any_share_and_the_user_is_told(tmp_path)
         },
     ],
 )
-def test_nothing_is_said_where_it_does_not_matter(changes, tmp_path):
+def test_no_compute_rows_warning_when_the_setting_is_irrelevant(changes, tmp_path):
     assert run(tmp_path / "run", **changes)[1] == []
 
 
@@ -118,7 +118,7 @@ def test_a_measured_time_keeps_the_rows_that_it_was_measured_for():
     assert resolved.compute.document() == {"kind": "constant", "time": "1 s", "rows": 3, "device": None}
 
 
-def test_compute_times_of_ones_own_have_rows_too():
+def test_custom_compute_time_models_accept_the_rows_key():
     @register_compute_time("test_own_rows")
     def own(rows: int = 7) -> ComputeTime:
         return ComputeTime(lambda _rank, _rng: lambda _now, load: load, float(rows))

@@ -110,9 +110,9 @@ def test_long_runs_and_those_of_many_ranks_are_compiled_as_a_whole(num_ranks: in
 
 
 @pytest.mark.parametrize(("num_ranks", "num_gradients"), [(8, 1000), (32, 32)])
-def test_short_runs_of_few_ranks_are_not(num_ranks: int, num_gradients: float) -> None:
+def test_vectorizing_does_not_pay_off_for_short_runs_of_few_ranks(num_ranks: int, num_gradients: float) -> None:
     assert not pays_off(num_ranks, num_gradients)
 
 
-def test_it_pays_for_few_steps_if_the_copies_of_a_model_would_be_large():
+def test_vectorizing_pays_off_for_short_runs_with_many_large_replicas():
     assert [pays_off(num_ranks, 10, 10**7) for num_ranks in (2, 16)] == [False, True]

@@ -83,7 +83,7 @@ def test_messages_that_share_a_link_or_wait_for_it(
     assert links["queue_mean"] / links["utilisation"] == pytest.approx([*up, *down], rel=1e-9)
 
 
-def test_nothing_queues_where_messages_do_not_feel_each_other(tmp_path: Path) -> None:
+def test_ideal_network_has_no_queue_statistics(tmp_path: Path) -> None:
     links = run(tmp_path / "run", "ideal").links
     assert np.isnan(links["queue_mean"]).all()
     assert np.isnan(links["queue_max"]).all()

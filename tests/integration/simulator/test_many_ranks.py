@@ -67,7 +67,7 @@ def test_ordinary_keys_keep_the_group_clock(changes):
 
 
 @pytest.mark.parametrize("algorithm", get_args(AllReduceAlgorithm))
-def test_every_algorithm_has_the_time_of_its_messages_with_or_without_a_price(algorithm):
+def test_every_all_reduce_algorithm_matches_its_per_message_time(algorithm):
     settings = {"hierarchical": {"group_size": 4}, "leaders": {"group_size": 4}, "pipelined_tree": {"segments": 1}}
     strategy = {"kind": "all_reduce", "algorithm": algorithm, **settings.get(algorithm, {})}
     scenario = JOB | {"world_size": 20, "max_steps": 1, "strategy": strategy}
@@ -95,7 +95,7 @@ def test_a_fault_that_never_happens_changes_nothing_for_chunks_behind_a_straggle
 
 
 @pytest.mark.parametrize("world_size", [3, 40])
-def test_the_timeline_has_the_first_rounds_and_the_run_says_so(world_size):
+def test_timeline_is_truncated_after_the_first_steps_with_a_log_notice(world_size):
     result = run(world_size=world_size, max_steps=30)
     events, is_cut = read_timeline(result.folder)
     assert (max(event.step for event in events[0]), is_cut) == (12, True)
@@ -167,7 +167,7 @@ def test_the_forecast_comes_before_the_first_step_and_only_in_slow_runs(monkeypa
     assert said[said.index("a step") - 1].startswith("because of strategy")
 
 
-def test_a_long_run_of_random_steps_says_so_once(monkeypatch):
+def test_long_run_with_random_step_times_logs_its_forecast_once(monkeypatch):
     monkeypatch.setattr("psgdsim.sim.group_clock.run.NOTICE_DELAY", 0.0)
     monkeypatch.setattr("psgdsim.sim.group_clock.run.LONG_RUN_MINUTES", 0)
     log = (run(max_steps=None, max_time="5 s").folder / "log.txt").read_text(encoding="utf-8")

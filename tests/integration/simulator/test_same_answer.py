@@ -250,7 +250,7 @@ def test_a_bfloat16_sum_of_many_workers_is_named_as_the_cause(tiny, tmp_path, mo
 
 
 @pytest.mark.parametrize("stop_rule", [{}, {"max_time": "1 s"}])
-def test_a_run_whose_ranks_have_all_crashed_says_so(tiny, tmp_path, stop_rule):
+def test_run_fails_with_no_rank_left_when_all_ranks_crash(tiny, tmp_path, stop_rule):
     crashes = [{"kind": "crash", "rank": rank, "at": "1 ms"} for rank in range(3)]
     with pytest.raises(psgdsim.errors.RankFailed, match="no rank is left"):
         psgdsim.run(tiny | BOWL | stop_rule | {"faults": crashes}, out=tmp_path / "run")

@@ -275,7 +275,7 @@ def test_the_laws_of_nodes_hold_however_the_network_multicasts(multicast):
     assert Simulation(build(from_dict({**QUADRATIC, **changes}))).run().error is None
 
 
-def test_ranks_that_meet_at_different_steps_are_an_error():
+def test_barrier_at_different_steps_is_an_error():
     async def worker(node, task):
         await node.sleep(0.1 * node.rank)
         await node.checkpoint(6 + (node.rank == 2), [])
@@ -287,7 +287,7 @@ def test_ranks_that_meet_at_different_steps_are_an_error():
 
 
 @pytest.mark.parametrize("late", [0.0, 1.0])
-def test_a_rank_that_ends_while_others_meet_is_an_error(late):
+def test_rank_exiting_while_others_wait_at_a_barrier_is_an_error(late):
     async def worker(node, task):
         if node.rank == 3:
             await node.sleep(late)
@@ -358,7 +358,7 @@ def test_an_error_in_finally_of_a_cancelled_job_ends_the_run():
     assert "at 0.1 s of virtual time: LookupError: while it was cancelled" in str(simulate(worker).error)
 
 
-def test_an_error_is_not_lost_with_one_who_waited_for_it():
+def test_job_error_is_reported_after_its_waiter_is_cancelled():
     async def fail(node):
         await node.sleep(1)
         raise LookupError("on purpose")
@@ -374,7 +374,7 @@ def test_an_error_is_not_lost_with_one_who_waited_for_it():
     assert "rank 0 at 1 s of virtual time: LookupError: on purpose" in str(simulate(worker).error)
 
 
-def test_a_message_put_back_keeps_its_place():
+def test_requeued_messages_keep_their_order():
     mailbox, got = Mailbox(), []
     waiters = [PendingReceive(0, "t", got.append) for _ in range(2)]
     for waiter in waiters:
@@ -389,7 +389,7 @@ def test_a_message_put_back_keeps_its_place():
     assert [mailbox.take(0, "t").payload for _ in range(4)] == [0, 1, 2, 3]
 
 
-def test_a_message_put_back_goes_to_one_who_waits():
+def test_requeued_message_goes_to_a_pending_receive():
     mailbox, got = Mailbox(), []
     first, second = PendingReceive(0, "t", lambda _: None), PendingReceive(None, "t", got.append)
     mailbox.wait(first)

@@ -41,14 +41,14 @@ def outcome(**changes):
         ({"world_size": 40, "trace": "steps", "topology": QUICK, "strategy": ASYNC}, "arrivals first"),
     ],
 )
-def test_no_time_passes(changes, engine):
+def test_standstill_is_detected_when_steps_take_no_time(changes, engine):
     ended = outcome(**changes)
     assert isinstance(ended.error, Standstill)
     assert "max_time never comes" in str(ended.error)
     assert (ended.engine, ended.time) == (engine, pytest.approx(0.0, abs=1e-9))
 
 
-def test_time_stops_passing():
+def test_standstill_is_detected_when_the_clock_stops_mid_run():
     """A rank that has nothing to say any more is silent for ever."""
 
     async def program(node, task):

@@ -100,7 +100,7 @@ async def late_in_the_round(node, vector, gradient, step):
         (late_in_the_round, "the end of step 2 on rank 0, but a sleep"),
     ],
 )
-def test_a_broken_promise_is_named_and_every_rank_runs_its_program(extra, reason):
+def test_program_wrongly_marked_symmetric_falls_back_to_per_rank_execution(extra, reason):
     worker = program(extra)
     marked, unmarked = (experiment_of(Strategy(each, steps=Steps(period=2))) for each in (Symmetric(worker), worker))
     with pytest.raises(EngineNotApplicable, match=reason):
@@ -131,7 +131,7 @@ async def ticks_in_the_background(node, vector, gradient, step):
 
 
 @pytest.mark.parametrize("extra", [sums_in_a_grid, ticks_in_the_background])
-def test_a_kept_promise_keeps_the_group_clock(extra):
+def test_symmetric_program_uses_the_group_clock(extra):
     uneven = {"batch_size": None, "global_batch_size": 100}
     assert "group clock" in run_sim(experiment_of(Strategy(Symmetric(program(extra))), **uneven)).ways
 

@@ -132,7 +132,7 @@ def test_crashes_and_timeouts_reach_the_values(tiny: dict[str, Any], changes: li
     assert (clock_of(paired), values_of(paired)) == (clock_of(plain), values_of(plain))
 
 
-def test_the_own_size_changes_nothing(tiny: dict[str, Any]) -> None:
+def test_timed_as_with_the_actual_model_size_changes_nothing(tiny: dict[str, Any]) -> None:
     plain, timed = simulate(tiny, ASYNC), simulate(tiny, ASYNC, f"timed_as.parameters={65 * 8 + 9 * 10}")
     assert (clock_of(timed), values_of(timed)) == (clock_of(plain), values_of(plain))
 
@@ -211,7 +211,7 @@ def test_real_mode_trains_the_small_model(tiny: dict[str, Any], tmp_path: Path) 
         (["timed_as.parameters=100"], "timed_as.parameters: expected at least layers x width, 384; got 100"),
     ],
 )
-def test_refuses_what_a_model_without_values_cannot_do(tiny: dict[str, Any], changes: list[str], message: str) -> None:
+def test_timed_as_refuses_settings_that_need_values(tiny: dict[str, Any], changes: list[str], message: str) -> None:
     with pytest.raises(ScenarioError, match=message):
         read(tiny, [TIMED, *changes])
 

@@ -39,7 +39,7 @@ def nearly(tree):
 
 
 @pytest.mark.parametrize("strategy", sorted(STRATEGIES))
-def test_the_summary_does_not_depend_on_what_is_kept(tiny, strategy, tmp_path):
+def test_summary_does_not_depend_on_the_trace_level(tiny, strategy, tmp_path):
     tiny |= {"world_size": 4, "strategy": STRATEGIES[strategy], "execution": "exact"}
     runs = [psgdsim.run({**tiny, "trace": level}, out=tmp_path / level) for level in ("full", "steps", "off")]
     timed = ("wall_s", "compile_s", "ways")
@@ -52,7 +52,7 @@ def test_the_summary_does_not_depend_on_what_is_kept(tiny, strategy, tmp_path):
 
 
 @pytest.mark.parametrize("strategy", sorted(STRATEGIES))
-def test_what_each_level_keeps(tiny, strategy):
+def test_trace_level_selects_the_recorded_events_and_rows(tiny, strategy):
     tiny |= {"world_size": 4, "strategy": STRATEGIES[strategy], "changes": CHANGES}
     full, steps, off = (outcome(tiny, trace=level) for level in ("full", "steps", "off"))
     assert min(len(report.events) for report in full.reports) > 4
@@ -84,7 +84,7 @@ def test_all_ranks_together_keep_no_more_events_than_there_is_room_for(tiny, mon
     assert [report.dropped_events for report in found.reports] == [num - 50 // 3 for num in every]
 
 
-def test_a_rank_that_begins_anew_keeps_the_last_row_of_each_life():
+def test_rank_log_keeps_the_last_row_of_each_incarnation():
     log = RankLog(0, lambda: 0.0, keeps_rows=False)
     for step in (1, 2, 3, 1, 2):
         log.record({"staleness": step - 1})

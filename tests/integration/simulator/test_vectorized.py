@@ -130,7 +130,7 @@ def assert_same_events(events: list[TraceEvent], others: list[TraceEvent]) -> No
         assert (event.start, event.end) == pytest.approx((same.start, same.end), rel=1e-9)
 
 
-def test_rounds_restore_what_the_rounds_before_them_have_left() -> None:
+def test_local_sgd_with_momentum_and_schedule_matches_across_engines() -> None:
     """Copies of each rank, buffers of its own, and a step that its learning rate depends on."""
     optimizer = {"kind": "momentum", "learning_rate": 0.1, "schedule": {"kind": "step_decay", "every_steps": 5}}
     one, other = run_both_ways(experiment_of(strategy={**LOCAL, "period": 9}, optimizer=optimizer, max_steps=24))
@@ -187,7 +187,7 @@ async def by_loss(node: Node, task: Task) -> None:
 
 
 @pytest.mark.parametrize("program", [by_rank, to_a_neighbour, at_once, by_loss])
-def test_ranks_that_part_take_the_event_driven_engine(
+def test_rank_dependent_programs_fall_back_to_the_event_driven_engine(
     program: Callable[[Node, Task], Coroutine[Any, Any, None]],
 ) -> None:
     experiment = dataclasses.replace(
@@ -229,7 +229,7 @@ async def before_the_first_block(node: Node, task: Task) -> None:
 
 
 @pytest.mark.parametrize(("program", "what"), [(backwards, "delay"), (before_the_first_block, "block")])
-def test_what_is_wrong_for_one_rank_is_wrong_for_all(
+def test_invalid_delay_or_block_in_an_spmd_program_is_an_error(
     program: Callable[[Node, Task], Coroutine[Any, Any, None]], what: str
 ) -> None:
     error = run_sim(dataclasses.replace(experiment_of(), strategy=Strategy(program, is_spmd=True))).error
@@ -312,7 +312,7 @@ def test_a_run_of_many_ranks_takes_few_events(monkeypatch: pytest.MonkeyPatch) -
 # --- numbers of each rank ---------------------------------------------------------------------------------------------
 
 
-def test_numbers_of_each_rank_give_one_answer_where_they_have_one() -> None:
+def test_per_rank_values_act_as_scalars_when_all_ranks_agree() -> None:
     rank = PerRank(range(4))
     assert rank >= 0
     assert not rank > 5
@@ -339,14 +339,14 @@ def test_numbers_of_each_rank_give_one_answer_where_they_have_one() -> None:
         lambda rank: Each(1, 4)[0],
     ],
 )
-def test_numbers_of_each_rank_part_where_one_answer_is_asked_for(ask: Callable[[Any], Any]) -> None:
+def test_differing_per_rank_values_raise_when_used_as_a_scalar(ask: Callable[[Any], Any]) -> None:
     with pytest.raises(EngineNotApplicable):
         ask(PerRank(range(4)))
 
 
 @pytest.mark.parametrize("rows", [[3] * 4, [3, 3, 2, 2]])
 @pytest.mark.parametrize("lengths", [[7] * 4, [7, 6, 6, 5], [7, 6, 6, 1]])
-def test_sample_ids_of_all_ranks_are_those_of_each(lengths: list[int], rows: list[int]) -> None:
+def test_vectorized_sample_ids_match_per_rank_ids(lengths: list[int], rows: list[int]) -> None:
     shards = [np.arange(7 * block, 7 * block + length) for block, length in enumerate(lengths)]
     for step in (1, 2, 3, 9):
         together = SampleOrder(shards, rows, seed=3).ids(step, PerRank(range(4)))

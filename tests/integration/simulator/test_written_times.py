@@ -46,7 +46,7 @@ def test_max_time_is_a_multiple_of_a_step(engine, tmp_path):
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_a_factor_holds_from_its_time_on(engine, tmp_path):
+def test_slowdown_factor_applies_exactly_from_its_timestamp(engine, tmp_path):
     (tmp_path / "slow.csv").write_text(SLOW)
     compute = {"kind": "trace_file", "path": str(tmp_path / "slow.csv"), "time": "100 ms"}
     scenario = {
@@ -86,7 +86,7 @@ def arrivals(starts, **changes):
 
 
 @pytest.mark.parametrize("model", ["fluid", "fifo", "ideal"])
-def test_what_changes_about_a_link_holds_for_what_starts_then(model):
+def test_latency_change_applies_to_a_message_sent_at_the_same_time(model):
     network, changes = {"model": model}, [{"kind": "latency_trace", "rows": [["0.8 s", "*", "250 ms"]]}]
     took = 1.5 if model != "fifo" else 2.5  # one link after the other
     assert arrivals([0.8], network=network, changes=changes) == pytest.approx([0.8 + took], abs=1e-9)
@@ -105,7 +105,7 @@ def test_a_slow_rank_is_slow_from_its_time_on():
     assert outcome.time == pytest.approx(0.8 + 1.0 + 0.2)
 
 
-def test_a_written_time_comes_before_a_sum_that_stands_for_it():
+def test_configured_time_fires_before_a_float_sum_rounded_just_below_it():
     clock, order = VirtualClock(), []
     time = 0.1 + 0.7
     clock.timeout(time).callbacks.append(lambda _: order.append(("sum", clock.now)))

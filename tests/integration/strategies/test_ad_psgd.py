@@ -51,7 +51,7 @@ def column(result, name, rank):
         ),
     ],
 )
-def test_what_cannot_be_is_refused(strategy, changes, message):
+def test_invalid_strategy_settings_are_refused(strategy, changes, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, **changes, "strategy": {"kind": "ad_psgd", **strategy}})
 
@@ -102,7 +102,7 @@ def test_nobody_waits_for_a_rank_that_computes(slow, run):
         np.testing.assert_allclose(column(result, "time", rank), step * np.arange(1, 7), rtol=1e-9)
 
 
-def test_whoever_has_made_its_steps_is_still_averaged_with(run):
+def test_finished_rank_still_serves_averaging_requests(run):
     compute = {"kind": "fixed_slow_set", "time": "100 ms", "delay": "900 ms", "ranks": [0]}
     result = run(world_size=2, compute=compute, max_steps=8)
     assert column(result, "time", 1)[-1] == pytest.approx(0.8)
@@ -119,7 +119,7 @@ def test_staleness_is_how_often_a_model_was_averaged_meanwhile(run):
     assert list(column(result, "staleness", 1)) == [5, 3, 0, 0, 0, 0, 0, 0]
 
 
-def test_time_ends_a_run_and_leaves_nothing_under_way(run):
+def test_max_time_ends_the_run_without_unread_messages(run):
     compute = {"kind": "exponential", "mean": "50 ms"}
     result = run({"graph": "complete"}, world_size=6, compute=compute, max_steps=10**6, max_time="2 s")
     assert result.summary["status"] == "completed"

@@ -63,7 +63,7 @@ def rounds_of(result, world_size):
         ({"timeout": "1 s", "quorum": 1.0}, "quorum: expected less than 1 with timeout"),
     ],
 )
-def test_what_cannot_be_is_refused(parameters, message):
+def test_invalid_strategy_settings_are_refused(parameters, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": {"kind": "fedavg", **parameters}})
 
@@ -109,7 +109,7 @@ def assert_is(result, params):
 
 @pytest.mark.parametrize("optimizer", ["sgd", "momentum"])
 @pytest.mark.parametrize(("fraction", "epochs", "full_batch"), [(0.4, 2, False), (1.0, 1, True), (0.6, 3, True)])
-def test_it_is_what_a_plain_loop_computes(optimizer, fraction, epochs, full_batch, run):
+def test_fedavg_matches_a_reference_loop(optimizer, fraction, epochs, full_batch, run):
     changes = {**NETWORK, "optimizer": {"kind": optimizer, "learning_rate": 0.1}}
     result = run({"client_fraction": fraction, "local_epochs": epochs, "full_batch": full_batch}, **changes)
     assert_is(result, plain_loop(changes, fraction, epochs, None if full_batch else 8))
@@ -137,7 +137,7 @@ def test_schedules_count_rounds(run):
 
 
 @pytest.mark.parametrize(("fraction", "num"), [(0.01, 1), (0.3, 3), (0.25, 2), (1.0, 10)])
-def test_so_many_clients_are_drawn_in_each_round(fraction, num, run):
+def test_client_fraction_sets_the_number_of_clients_per_round(fraction, num, run):
     result = run({"client_fraction": fraction}, world_size=10, max_steps=12, data={"kind": "none", "num_samples": 20})
     rounds = rounds_of(result, 10)
     assert [len(clients) for clients in rounds] == [num] * 12
@@ -158,7 +158,7 @@ def test_bytes_are_those_of_the_formula(on_peer_loss, run):
     assert result.summary["bytes"]["sent"][4] == down
 
 
-def test_a_codec_with_memory_has_its_ends_on_client_and_server(run):
+def test_top_k_with_error_feedback_saves_bytes_and_converges(run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
     bowl = {**BOWL, "model": {"kind": "quadratic", "dim": 4}, "max_steps": 60}
     plain, coded = (run({"client_fraction": 0.5}, **bowl, **more) for more in ({}, {"codec": codec}))
@@ -204,7 +204,7 @@ def test_an_update_that_comes_too_late_is_dropped(run):
 # --- clients that are lost ------------------------------------------------------------------------------------
 
 
-def test_a_lost_client_ends_a_run_that_cannot_do_without(run):
+def test_lost_client_fails_the_run_by_default(run):
     with pytest.raises(PeerLost, match=r"rank 4: lost rank 1: it crashed at 0\.25 s \(.* at 0\.25 s\)"):
         run({"client_fraction": 1.0}, **BOWL, faults=[{"kind": "crash", "rank": 1, "at": "250 ms"}])
 
@@ -218,7 +218,7 @@ def test_nobody_waits_for_a_client_that_is_lost(run):
     assert list(rows_of(result, 1)["incarnation"][1:]) == [2, 2, 2]
 
 
-def test_a_round_that_has_lost_too_many_changes_nothing(run):
+def test_round_below_quorum_leaves_the_model_unchanged(run):
     faults = [{"kind": "crash", "rank": rank, "at": "250 ms"} for rank in range(3)]
     lost = run({**DROP, "quorum": 0.5}, **BOWL, faults=faults, max_steps=2, evaluate={"every": "1 step"})
     assert list(rows_of(lost, 4)["clients"]) == [4, 0]

@@ -52,7 +52,7 @@ def attack(kind, **settings):
         ({"kind": "all_reduce"}, {**FAULTY, "codec": {"kind": "power_sgd"}}, "need strategy.algorithm 'broadcast'"),
     ],
 )
-def test_what_cannot_be_is_refused(strategy, changes, message):
+def test_invalid_strategy_settings_are_refused(strategy, changes, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": strategy, **changes})
 
@@ -65,7 +65,7 @@ def test_error_feedback_is_remarked_on_only_where_it_acts_twice():
 
 
 @pytest.mark.parametrize("strategy", [{"kind": "fedbuff", "buffer_size": 3}, {**RINGMASTER, "delay_threshold": 5}])
-def test_workers_come_and_go(strategy):
+def test_run_survives_crashes_and_restarts_unless_all_workers_are_lost(strategy):
     scenario = {**BASE, "data": {"kind": "none", "num_samples": 8}, "strategy": {**strategy, "on_peer_loss": "drop"}}
     crashes = [{"kind": "crash", "rank": rank, "at": "150 ms"} for rank in range(4)]
     outcome = run_scenario({**scenario, "faults": [{**crashes[0], "restart_after": "100 ms"}, *crashes[2:]]})
@@ -75,7 +75,7 @@ def test_workers_come_and_go(strategy):
         run_scenario({**scenario, "faults": crashes})
 
 
-def test_marina_goes_on_beyond_its_end(tmp_path):
+def test_extended_marina_run_equals_an_uninterrupted_one(tmp_path):
     scenario = {**SCENARIO, "world_size": 2, "strategy": {"kind": "marina"}, "codec": {"kind": "ef21", "codec": TOP_K}}
     half = psgdsim.run({**scenario, "max_steps": 4, "checkpoint": {"every": "4 steps"}}, out=tmp_path / "half")
     runs = psgdsim.resume(half.folder, overrides="max_steps=8"), psgdsim.run(scenario, out=tmp_path / "whole")

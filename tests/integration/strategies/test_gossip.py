@@ -58,7 +58,7 @@ def run(tmp_path):
         ({"kind": "sgp", "edges": [[0, 1]]}, "strategy.edges: only graph 'custom' has edges"),
     ],
 )
-def test_what_cannot_be_is_refused(strategy, message):
+def test_invalid_strategy_settings_are_refused(strategy, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": strategy})
 
@@ -141,7 +141,7 @@ def test_late_shares_cost_no_time(tau, run):
     np.testing.assert_allclose(ends_of(result), step * np.arange(1, 7), rtol=1e-9)
 
 
-def test_tau_hides_a_network_that_is_not_slower_than_so_many_steps(run):
+def test_sgp_hides_latency_of_up_to_tau_steps(run):
     slow = {**SLOW, "topology": {"kind": "star", "bandwidth": None, "latency": "250 ms"}}
     times = [ends_of(run({"kind": "sgp", "tau": tau}, **slow, max_steps=12))[-1] for tau in (0, 1, 2, 3)]
     np.testing.assert_allclose(times[0], 12 * 0.35)
@@ -149,7 +149,7 @@ def test_tau_hides_a_network_that_is_not_slower_than_so_many_steps(run):
     assert times[0] > times[1] > times[2] > times[3]
 
 
-def test_nothing_is_left_under_way(run):
+def test_delayed_sgp_leaves_no_unread_messages(run):
     result = run({"kind": "sgp", "tau": 3})
     sent = result.summary["bytes"]["sent"]
     assert len(set(sent)) == 1

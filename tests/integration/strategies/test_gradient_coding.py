@@ -50,7 +50,7 @@ def run(tmp_path):
         ),
     ],
 )
-def test_what_cannot_be_is_refused(parameters, message):
+def test_invalid_strategy_settings_are_refused(parameters, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": {"kind": "gradient_coding", **parameters}})
 
@@ -81,7 +81,7 @@ def test_bytes_are_those_of_the_formula(stragglers, num_slow, run):
 
 
 @pytest.mark.parametrize("stragglers", [0, 1])
-def test_a_codec_with_memory_has_its_ends_on_worker_and_server(stragglers, run):
+def test_top_k_with_error_feedback_saves_bytes_and_converges(stragglers, run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
     plain, sparse = (run(stragglers, max_steps=60, **more) for more in ({}, {"codec": codec}))
     assert sparse.summary["bytes"]["payload_total"] < plain.summary["bytes"]["payload_total"]
@@ -99,7 +99,7 @@ def test_a_late_worker_begins_anew_with_each_step(run):
     assert result.summary["time_s"] == pytest.approx(1.2)
 
 
-def test_a_sum_on_its_way_is_not_called_back(run):
+def test_late_upload_is_unused_but_still_costs_bytes(run):
     # The uplink of rank 0 is slow: its sums come when the step is over, and it begins late.
     topology = {
         "kind": "custom",

@@ -50,7 +50,7 @@ def rows_of(result, rank):
         ({"kind": "laq"}, "top_k", "codec: laq rounds gradients by itself, .* expected codec 'identity'"),
     ],
 )
-def test_what_cannot_be_is_refused(strategy, codec, message):
+def test_invalid_strategy_settings_are_refused(strategy, codec, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": strategy, "codec": {"kind": codec}})
 
@@ -76,7 +76,7 @@ def test_a_change_is_rounded_to_the_nearest_point(bits, num):
     assert rounded[np.abs(change).argmax()] == pytest.approx(change[np.abs(change).argmax()], rel=1e-6)
 
 
-def test_no_change_is_no_change():
+def test_zero_gradient_difference_quantizes_to_zero():
     same = {"a": np.ones(5, np.float32)}
     payload = to_grid_kernel(4).function(same, same)
     np.testing.assert_array_equal(from_grid_kernel(4).function(payload, same)["a"], np.zeros(5))
@@ -107,13 +107,13 @@ def test_workers_that_are_not_called_have_rows_for_the_steps_that_went_by(run):
     assert result.summary["bytes"]["payload_total"] == 2 * 16 * rows_of(result, 4)["uploads"].sum()
 
 
-def test_no_gradient_is_older_than_it_may_be(run):
+def test_staleness_never_exceeds_max_staleness(run):
     result = run("laq", {"bits": 1, "max_staleness": 3}, model=BOWL, max_steps=30)
     assert result.summary["staleness"]["max"] == 3
 
 
 @pytest.mark.parametrize("trigger", ["worker", "server"])
-def test_both_ends_know_what_a_codec_leaves_out(trigger, run):
+def test_top_k_uploads_still_converge_to_the_optimum(trigger, run):
     codec = {"kind": "top_k", "ratio": 0.5}
     model = {"kind": "quadratic", "dim": 4, "curvature": [0.5, 1.0, 1.5, 2.0]}
     result = run(parameters={"trigger": trigger, "xi": 0.0}, model=model, codec=codec, max_steps=150)

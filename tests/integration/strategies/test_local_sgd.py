@@ -41,7 +41,7 @@ def run(tmp_path):
         *[(kind, {"algorithm": "hierarchical"}, r"strategy: required with algorithm 'hierarchical'") for kind in ALL],
     ],
 )
-def test_what_does_not_exist_is_refused(kind, parameters, message):
+def test_invalid_strategy_settings_are_refused(kind, parameters, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": {"kind": kind, **parameters}})
 
@@ -70,7 +70,7 @@ def test_a_run_that_time_ends_within_a_round_averages_once_more(run):
 
 
 @pytest.mark.parametrize("kind", ALL)
-def test_a_codec_with_memory_codes_changes(kind, run):
+def test_compressed_model_deltas_converge_with_error_feedback(kind, run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
     momentum = {"slow_mo": "slow_momentum", "bmuf": "block_momentum", "diloco": "outer_momentum"}
     parameters = {momentum[kind]: 0.3} if kind in momentum else {}

@@ -34,7 +34,7 @@ from psgdsim.strategies.local.chunked_top_k import ChunkedTopK, pack_elias_fano,
         *((kind, {}, "codec: expected identity") for kind in ("demo", "sparse_loco", "sparta", "no_loco")),
     ],
 )
-def test_what_does_not_fit_is_refused(kind, settings, message):
+def test_invalid_strategy_settings_are_refused(kind, settings, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**SCENARIO, "strategy": {"kind": kind, **settings}, "codec": {"kind": "cast"}})
 
@@ -69,14 +69,14 @@ def test_bytes_by_hand(kind, settings, nbytes):
 
 
 @pytest.mark.parametrize(("size", "count"), [(7, 7), (1000, 31), (2**20, 2)])
-def test_places_come_back(size, count):
+def test_packed_indices_round_trip(size, count):
     there_and_back = jax.jit(lambda places: unpack_elias_fano(pack_elias_fano(places, size), size, count))
     drawn = np.sort(np.random.default_rng(0).choice(size, count, replace=False))
     for places in (np.arange(count), np.arange(size - count, size), drawn):
         np.testing.assert_array_equal(there_and_back(places), places)
 
 
-def test_what_is_sent_and_what_is_left_is_all_for_any_shape():
+def test_sent_values_plus_residual_conserve_the_update_for_any_shape():
     top, generator = ChunkedTopK(4, k=3, has_dct=True, bits=2), np.random.default_rng(0)
     update = [generator.standard_normal(shape, np.float32) for shape in ((), (0, 3), (2, 3, 5))]
     message, left = jax.jit(top.extract)(update, update, 0.5, 1.0)
@@ -99,7 +99,7 @@ def test_workers_may_be_lost_and_come_back(kind, settings):
 
 
 @pytest.mark.parametrize(("grace", "merged"), [("0 s", 2), (None, 4)])
-def test_the_grace_takes_in_slower_workers_and_nobody_waits(grace, merged):
+def test_grace_period_includes_slow_workers_without_blocking(grace, merged):
     reports = run("decoupled_diloco", {"period": 6, "fragments": 1, "quorum": 2, "grace": grace}).reports
     assert {row["merged"] for row in reports[WORKERS].rows} == {merged}
     np.testing.assert_allclose(np.diff([row["time"] for row in reports[0].rows]), 8 / 7.5)

@@ -51,7 +51,7 @@ def test_updates_that_are_skipped_are_counted(execution, tmp_path):
         ({"kind": "laq"}, {"kind": "identity"}),
     ],
 )
-def test_sums_in_rounds_and_lazy_gradients_look_too(strategy, codec, tmp_path):
+def test_multi_round_codecs_and_lazy_strategies_detect_nonfinite_updates(strategy, codec, tmp_path):
     result = run(tmp_path, strategy=strategy, codec=codec, on_nonfinite="skip")
     assert result.summary["skipped_updates"] == 2
     with pytest.raises(CodecError, match="the update of wild has NaN or infinity in it"):
@@ -59,7 +59,7 @@ def test_sums_in_rounds_and_lazy_gradients_look_too(strategy, codec, tmp_path):
 
 
 @pytest.mark.parametrize("execution", ["exact", "batched"])
-def test_what_is_too_large_for_a_codec_is_found_and_leaves_its_memory_whole(execution, tmp_path):
+def test_codec_overflow_fails_the_run_or_is_skipped(execution, tmp_path):
     changes = {
         "model": {"kind": "quadratic", "dim": 4, "noise": 1e6},
         "codec": {"kind": "error_feedback", "codec": {"kind": "cast", "dtype": "float16"}},
@@ -85,7 +85,7 @@ def test_what_is_too_large_for_a_codec_is_found_and_leaves_its_memory_whole(exec
     ],
     ids=lambda strategy: " ".join(map(str, strategy.values())),
 )
-def test_they_are_skipped_without_a_codec_too(strategy, tmp_path):
+def test_nonfinite_updates_are_skipped_without_a_codec(strategy, tmp_path):
     result = run(tmp_path, strategy=strategy, codec={"kind": "identity"}, on_nonfinite="skip")
     assert result.summary["skipped_updates"] == 2
     assert all(np.isfinite(array).all() for array in result.params.values())
@@ -113,7 +113,7 @@ def test_a_rank_that_steps_alone_leaves_out_its_own_updates(name, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["all_reduce", "coded_shuffle", *STEPPING_ALONE])
-def test_whoever_writes_fail_has_the_run_fail(name, tmp_path):
+def test_on_nonfinite_fail_ends_the_run_without_a_codec(name, tmp_path):
     settings = {"redundancy": 1} if name == "coded_shuffle" else STEPPING_ALONE.get(name, {})
     strategy = {"kind": name.split()[0], **settings}
     expected = r"rank [01], step \d+: the update of wild has NaN|has NaN or infinity, since step \d+ of rank"

@@ -71,7 +71,7 @@ def test_gathered_payloads_are_copies_even_of_the_own_one(gather, num_ranks):
     assert results(program, num_ranks) == [(1, 2 * num_ranks)] * num_ranks
 
 
-def test_what_is_read_can_be_changed_without_changing_the_value():
+def test_node_read_returns_a_writable_copy():
     ones = Kernel("ones", jax.jit(lambda: jax.numpy.ones(2)))
 
     async def program(node):
@@ -273,6 +273,6 @@ def mistaken(how: str) -> Strategy:
 
 
 @pytest.mark.parametrize("how", MISTAKES)
-def test_a_usual_mistake_is_told_what_to_write(how, tiny, tmp_path):
+def test_common_program_mistakes_get_errors_that_show_the_fix(how, tiny, tmp_path):
     with pytest.raises(ProgramError, match=MISTAKES[how][2]):
         psgdsim.run(tiny | {"strategy": {"kind": "mistaken", "how": how}}, out=tmp_path / "run")

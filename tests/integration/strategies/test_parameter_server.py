@@ -42,7 +42,7 @@ def rows_of(result, rank):
         ({"on_peer_loss": "ignore"}, "strategy.on_peer_loss: expected one of fail, drop, wait; got 'ignore'"),
     ],
 )
-def test_what_does_not_exist_is_refused(parameters, message):
+def test_invalid_strategy_settings_are_refused(parameters, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": {"kind": "parameter_server", **parameters}})
 
@@ -138,7 +138,7 @@ def test_a_schedule_counts_steps_not_updates(run):
 
 
 @pytest.mark.parametrize(("sync", "on_peer_loss"), MODES)
-def test_a_codec_with_memory_has_its_ends_on_worker_and_server(sync, on_peer_loss, run):
+def test_top_k_with_error_feedback_saves_bytes_and_converges(sync, on_peer_loss, run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
     plain, coded = (run(sync, on_peer_loss, max_steps=60, **more) for more in ({}, {"codec": codec}))
     assert coded.summary["bytes"]["payload_total"] < plain.summary["bytes"]["payload_total"]
@@ -149,7 +149,7 @@ def test_a_codec_with_memory_has_its_ends_on_worker_and_server(sync, on_peer_los
 
 
 @pytest.mark.parametrize("sync", ["bsp", "async"])
-def test_a_lost_worker_ends_a_run_that_cannot_do_without(sync, run):
+def test_lost_worker_fails_the_run_by_default(sync, run):
     with pytest.raises(PeerLost, match=r"rank 4: lost rank 1: it crashed at 0\.25 s"):
         run(sync, faults=[{"kind": "crash", "rank": 1, "at": "250 ms"}])
 

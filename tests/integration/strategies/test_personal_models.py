@@ -42,7 +42,7 @@ def test_per_worker_scores_the_models_that_are_saved(whole):
     assert sorted(np.argmax(biases(whole), axis=1)) == list(range(CLASSES))
 
 
-def test_they_survive_a_resume_and_another_clock(whole, tmp_path):
+def test_personal_models_survive_resuming_and_retiming(whole, tmp_path):
     psgdsim.run(PERSONAL | {"max_steps": 6, "checkpoint": {"every": "4 steps"}}, out=tmp_path / "resumed")
     runs = [
         psgdsim.resume(tmp_path / "resumed", overrides="max_steps=8"),

@@ -61,7 +61,7 @@ def run(tmp_path):
         ({"kind": "asgd", "downlink": {"kind": "sgq", "bits": 1}}, r"strategy\.downlink\.bits: expected at least 2"),
     ],
 )
-def test_what_cannot_be_is_refused(strategy, message):
+def test_invalid_downlink_settings_are_refused(strategy, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": strategy})
 
@@ -94,7 +94,7 @@ def test_other_names_take_the_same_downlink(run):
     ],
     ids=["qsgd", "sgq", "top_k", "random_k", "ef21"],
 )
-def test_a_worker_has_what_the_server_thinks_it_has(codec):
+def test_server_tracks_the_decoded_model_of_each_worker_exactly(codec):
     generator = np.random.default_rng(7)
     models = [{"weight": generator.standard_normal((5, 8)).astype(np.float32)} for _ in range(8)]
     turns = {1: range(1, 8), 2: [3, 4, 7], 3: [2, 2, 7]}  # the versions at which each worker is answered
@@ -127,14 +127,14 @@ def test_a_worker_has_what_the_server_thinks_it_has(codec):
 
 @pytest.mark.parametrize("servers", [1, 2])
 @pytest.mark.parametrize("downlink", [QSGD, SGQ, TOP_K], ids=["qsgd", "sgq", "top_k"])
-def test_all_replicas_end_with_what_workers_have(downlink, servers):
+def test_compressed_downlink_leaves_all_replicas_identical(downlink, servers):
     params, outcome = run_ranks(scenario(server(downlink), **DIGITS, max_steps=4))
     assert {report.digest for report in outcome.reports} == {outcome.reports[0].digest}  # the server's among them
     dense, _ = run_ranks(scenario(server(), **DIGITS, max_steps=4))
     assert 0 < np.abs(params[0] - dense[0]).max() < 0.1
 
 
-def test_what_is_dropped_comes_later(run):
+def test_coordinates_dropped_by_top_k_are_sent_in_later_steps(run):
     # Nothing changes after the first step, and each answer has one of the four values that it changed.
     decay = {"kind": "step_decay", "every_steps": 1, "factor": 1e-12}
     settings = {"optimizer": {"kind": "sgd", "learning_rate": 0.1, "schedule": decay}, "max_steps": 4}
@@ -183,14 +183,14 @@ FAST = {**DIGITS, "optimizer": {"kind": "sgd", "learning_rate": 0.5}, "max_steps
     ],
     ids=["bsp", "drop", "shards", "async", "k_batch_async"],
 )
-def test_training_comes_about_as_far_as_without(downlink, settings, run):
+def test_compressed_downlink_reaches_nearly_the_uncompressed_loss(downlink, settings, run):
     dense, coded = (run(server(codec, **settings), **FAST).summary["final"]["train_loss"] for codec in (None, downlink))
     assert dense < 0.8
     assert coded == pytest.approx(dense, rel=0.05)
 
 
 @pytest.mark.parametrize(("sync", "on_peer_loss"), [("bsp", "drop"), ("bsp", "wait"), ("async", "drop")])
-def test_a_worker_that_has_come_back_has_what_the_server_thinks_it_has(sync, on_peer_loss, run):
+def test_compressed_downlink_converges_despite_worker_restarts(sync, on_peer_loss, run):
     # They crash before they push, meanwhile, and while the answer is coded or under way. Without noise the model comes
     # to rest at the optimum, unless a worker has another one than the server thinks.
     faults = [

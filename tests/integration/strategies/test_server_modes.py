@@ -77,7 +77,7 @@ def test_settings_that_do_not_fit_are_refused(parameters, message):
 
 
 @pytest.mark.parametrize("parameters", [MODES[0], MODES[1]], ids=str)
-def test_bytes_of_updates_from_which_all_begin_anew(parameters, run):
+def test_bytes_of_partially_synchronous_updates_match_the_formula(parameters, run):
     # 8 updates of 3 gradients in 6 steps of 4; a computation that is given up sends nothing.
     result = run(parameters)
     assert rows_of(result, 4)["version"][-1] == 8
@@ -169,7 +169,7 @@ def test_all_modes_learn_with_a_codec_with_memory_over_a_slow_network(parameters
 
 
 @pytest.mark.parametrize("parameters", MODES, ids=str)
-def test_a_lost_worker_ends_a_run_that_cannot_do_without(parameters, run):
+def test_lost_worker_fails_the_run_by_default(parameters, run):
     with pytest.raises(PeerLost, match=r"rank 4: lost rank 1: it crashed at 0\.25 s"):
         run(parameters, faults=[{"kind": "crash", "rank": 1, "at": "250 ms"}], max_steps=20)
 

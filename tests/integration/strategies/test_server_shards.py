@@ -59,7 +59,7 @@ def test_workers_alone_have_the_whole_model():
     assert list(parameter_server().replicas(3)) == [0, 1, 2, 3]
 
 
-def test_a_model_is_cut_where_its_parameters_lie_in_a_row():
+def test_shards_are_contiguous_slices_of_the_flattened_model():
     tree = {"bias": np.arange(2, dtype=np.float32), "weight": np.arange(2, 8, dtype=np.float32).reshape(2, 3)}
     seen = {}
 

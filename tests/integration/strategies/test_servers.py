@@ -209,7 +209,7 @@ def test_a_run_without_its_server_has_failed():
     assert str(outcome.error).startswith("rank 3 (server): step 3: it crashed at 5 s (faults.0: ")
 
 
-def test_nobody_is_waited_for_who_comes_back_after_the_end():
+def test_run_does_not_wait_for_a_restart_scheduled_after_its_end():
     faults = [{"kind": "crash", "rank": 1, "at": "1500 ms", "restart_after": "1000 s"}]
 
     async def server(node, task):
@@ -223,7 +223,7 @@ def test_nobody_is_waited_for_who_comes_back_after_the_end():
     assert (outcome.time, max(row["time"] for row in outcome.rows)) == (2.0, 3.0)
 
 
-def test_one_who_comes_back_too_late_to_be_told_does_not_keep_the_run():
+def test_restarted_worker_that_missed_the_stop_does_not_block_the_end():
     faults = [{"kind": "crash", "rank": 1, "at": "1500 ms", "restart_after": "1 s"}]
 
     async def server(node, task):
@@ -294,7 +294,7 @@ def test_free_workers_end_by_their_own_time():
     assert [(row["time"], row["step"]) for row in outcome.evals] == [(3.0, 3)]
 
 
-def test_a_target_that_one_reaches_ends_all_free_workers(tiny):
+def test_target_reached_by_one_async_worker_stops_all(tiny):
     seen = []
 
     async def worker(node, task):
@@ -314,7 +314,7 @@ def test_a_target_that_one_reaches_ends_all_free_workers(tiny):
     assert [(row["time"], row["step"]) for row in outcome.evals] == [(3.0, 3)]
 
 
-def test_the_first_that_is_up_is_evaluated():
+def test_first_live_rank_is_evaluated():
     faults = [{"kind": "crash", "rank": 0, "at": "1500 ms"}]
     outcome = simulate_free(stepping(lambda rank: 1), faults=faults, max_steps=3, evaluate={"every": "1 step"})
     assert outcome.error is None

@@ -121,13 +121,13 @@ def test_a_step_does_not_depend_on_the_strategy(strategy, codec, tmp_path):
         ),
     ],
 )
-def test_nor_does_it_where_payloads_are_added_on_the_way(settings, codec, rows, tmp_path):
+def test_step_size_is_unchanged_when_all_reduce_sums_encoded_payloads(settings, codec, rows, tmp_path):
     steps = 2 if "double_buffer" in settings else 1  # its first step has nothing to apply yet
     found = one_step(tmp_path, {"kind": "all_reduce", **settings}, {"kind": codec}, 4, rows, max_steps=steps)
     assert found == pytest.approx(RATE / 2, rel=1e-3)
 
 
 @pytest.mark.parametrize("world_size", [1, 2, 7])
-def test_nor_on_the_number_of_workers(world_size, tmp_path):
+def test_step_size_does_not_depend_on_the_number_of_workers(world_size, tmp_path):
     strategy = {"kind": "all_reduce", "algorithm": "broadcast"}
     assert one_step(tmp_path, strategy, {"kind": "sign"}, world_size, 14) == pytest.approx(RATE, rel=1e-5)

@@ -70,7 +70,7 @@ def test_federated_clients_keep_their_strategy(tiny, strategy):
     assert "more local work" in advice
 
 
-def test_a_stale_synchronous_server_is_told_to_drop_its_bound(tiny):
+def test_advice_to_switch_from_ssp_to_async_clears_the_staleness_bound(tiny):
     tiny["strategy"] = {"kind": "parameter_server", "sync": "ssp", "staleness_bound": 2}
     assert ["strategy.sync=async", "strategy.staleness_bound=null"] in remedies(all_advice(tiny))
     with pytest.raises(ScenarioError, match=r"also set strategy\.staleness_bound=null"):
@@ -96,7 +96,7 @@ def test_a_federated_run_gets_its_advice_in_explain_and_in_the_report(tiny, tmp_
 
 
 @pytest.mark.parametrize("trace", ["full", "steps"])
-def test_two_sites_are_told_to_sum_within_each_and_that_helps(tiny, tmp_path, trace):
+def test_hierarchical_all_reduce_is_advised_for_two_sites_and_is_faster(tiny, tmp_path, trace):
     tiny |= {"world_size": 8, "topology": TWO_SITES, "trace": trace}
     tiny |= {"model": {"kind": "sized", "parameters": 100_000}, "data": {"kind": "none"}}
     first = remedies(main_bottleneck(psgdsim.run(tiny, out=tmp_path / "run")).advice)[0]

@@ -52,7 +52,7 @@ def links(text):
     return re.findall(r"href='(/runs/[^']*)'", text)
 
 
-def test_only_the_token_opens_it_and_only_under_its_own_name(served):
+def test_dashboard_requires_its_token_and_a_local_host_header(served):
     assert served.server.server_address[0] == "127.0.0.1"
     for path in ("/", "/?token=", "/?token=%FC", "/page.js"):
         assert served(path)[0].status == 403
@@ -67,7 +67,7 @@ def test_only_the_token_opens_it_and_only_under_its_own_name(served):
     assert served("/", Cookie=cookie, Host=f"localhost:{served.server.port}")[0].status == 200
 
 
-def test_it_shows_what_it_has_listed_and_nothing_else(served):
+def test_dashboard_escapes_names_and_serves_only_listed_runs(served):
     cookie = {"Cookie": served.server.cookie}
     answer, text = served("/", **cookie)
     assert "<b>" not in text
@@ -172,7 +172,7 @@ def test_a_folder_that_is_not_there_is_one_clear_error(tmp_path, capsys):
     )
 
 
-def test_a_sweep_of_which_no_run_has_ended_says_so(tmp_path):
+def test_killed_sweep_without_finished_runs_shows_zero_progress(tmp_path):
     SweepTableWriter(tmp_path, ["one", "two"], ["seed"]).write()
     (tmp_path / PLAN_FILE).write_text('{"runs": 2}')
     assert index.read_progress(tmp_path)[:3] == (

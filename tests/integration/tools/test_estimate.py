@@ -37,7 +37,7 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def test_two_rows_by_hand() -> None:
+def test_hsdp_and_diloco_estimates_match_hand_calculations() -> None:
     found = psgdsim.estimate("8B", sites=4, gpus=16, tokens="1T", methods=["hsdp", "diloco"])
     compute = (6 * 8e9 + 12 * 40 * 4096 * 4096) * 16_384 / (0.4 * 989e12)
     exchange = 2 * 3 / 4 * 16 * 8e9 / (10e9 * 1448 / 1514)
@@ -61,7 +61,7 @@ def test_a_row_is_the_steady_step_of_its_scenario(method: str) -> None:
 
 
 @pytest.mark.parametrize("delay", [0, 1, 3])
-def test_the_shortest_period_of_streaming_tells_a_long_one(delay: int) -> None:
+def test_streaming_diloco_estimate_matches_the_simulated_step_time(delay: int) -> None:
     strategy = {"kind": "streaming_diloco", "period": 20, "fragments": 3, "delay": delay}
     [row] = psgdsim.estimate(
         "1B", sites=2, gpus=1, methods="your scenario", overrides=FEW_LAYERS | {"strategy": strategy}

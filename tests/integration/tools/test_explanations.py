@@ -108,7 +108,7 @@ def test_a_command_names_the_slow_rank_and_marks_it_once(tmp_path, capsys):
 
 
 @pytest.mark.parametrize("change", ["topology.bandwidth=8 Mbit/s", "target_accuracy=0.99"])
-def test_what_if_says_what_a_run_would(tiny, tmp_path, change):
+def test_what_if_matches_an_actual_run_with_the_override(tiny, tmp_path, change):
     psgdsim.run(tiny, out=tmp_path / "run")
     then = psgdsim.run(tiny, out=tmp_path / "then", overrides=[change]).summary
     found = what_if(tmp_path / "run", change)

@@ -115,7 +115,7 @@ def test_a_sweep_takes_the_scenario_of_a_run_with_its_model(tiny, tmp_path):
     assert again.summary["params_sha256"] == run.summary["params_sha256"]
 
 
-def test_a_sweep_whose_runs_all_fail_says_so(tmp_path, capsys):
+def test_sweep_reports_when_all_its_runs_fail(tmp_path, capsys):
     crashing = SIZED | {"faults": [{"kind": "crash", "rank": 1, "at_step": 2}]}
     runs = psgdsim.sweep(crashing, {"world_size": [2, 3]}, out=tmp_path, jobs=1)
     line = f"all 2 runs failed; the first, world_size=2: {runs.table['error'][0].splitlines()[0]}"

@@ -44,7 +44,7 @@ def test_a_what_if_has_its_own_redundancy(run_with):
     assert (largest.what, largest.part) == (REDUNDANCY, pytest.approx(0.75, abs=1e-3))
 
 
-def test_the_report_names_it(run_with):
+def test_report_shows_the_share_of_redundant_computation(run_with):
     assert "67 % of its time for redundant computation" in page_text([run_with(strategy=CCDC)])
 
 

@@ -89,7 +89,7 @@ def test_a_sweep_with_a_straggler_and_a_time_limit_has_a_short_baseline_without_
     assert psgdsim.load_sweep(tmp_path / "baseline").table["steps"].tolist() == [3]
 
 
-def test_a_sweep_without_a_compute_time_is_first_told_to_give_one(tmp_path):
+def test_speedup_plot_requires_a_compute_time(tmp_path):
     untimed = {key: value for key, value in SIZED.items() if key != "compute"}
     with pytest.raises(PsgdsimError, match="give the scenario a `compute`"):
         psgdsim.sweep(untimed, {"world_size": [2, 3]}, out=tmp_path, jobs=1).plot("speedup")

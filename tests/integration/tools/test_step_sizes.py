@@ -52,12 +52,12 @@ def test_scaled_tuned_and_separately_ranked_strategies_get_no_warning(runs):
         ({"sync": "backup", "backup": 3}, 8 / 5),
     ],
 )
-def test_a_server_declares_its_updates_and_an_earlier_scenario_tells_them(settings, expected):
+def test_declared_updates_per_step_match_those_inferred_for_old_runs(settings, expected):
     scenario = {"world_size": 8, "strategy": {"kind": "parameter_server", **settings}}
     assert parameter_server(**settings).steps.num_updates(8) == updates_per_step({}, scenario) == expected
 
 
-def test_an_earlier_summary_tells_the_weights_by_its_staleness():
+def test_updates_per_step_of_old_runs_use_the_staleness_histogram():
     scenario = {"world_size": 8, "strategy": {"kind": "parameter_server", "sync": "staleness_aware"}}
     summary = {"staleness": {"histogram": {"0": 10, "4": 10}}}
     assert updates_per_step(summary, scenario) == 8 * (1 + 1 / 4) / 2

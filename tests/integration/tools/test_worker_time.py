@@ -33,7 +33,7 @@ def test_dismissed_workers_do_not_wait_for_a_stragglers_last_gradient(tiny, tmp_
 
 
 @pytest.mark.parametrize(("strategy", "trace"), [("ssgd", "steps"), (SHARDED, "off")])
-def test_the_steps_tell_the_workers_time_if_a_summary_lacks_it(strategy, trace, tiny, tmp_path):
+def test_worker_seconds_are_recomputed_if_missing_from_the_summary(strategy, trace, tiny, tmp_path):
     run = psgdsim.run(tiny | COMPUTING | {"strategy": strategy, "trace": trace}, out=tmp_path / "run")
     recorded = run.summary.pop("worker_seconds")
     assert worker_seconds(run) == pytest.approx(recorded, abs=1e-6)

@@ -44,7 +44,7 @@ def test_every_dtype_comes_back_bit_for_bit(file, dtype, shape):
 
 
 @pytest.mark.parametrize("dtype", ["bool", "int32", "float32", "bfloat16", "float8_e4m3fn"])
-def test_jax_arrays_come_back_as_such(file, dtype):
+def test_jax_arrays_round_trip_as_jax_arrays(file, dtype):
     array = jnp.asarray(bits(np.dtype(dtype)))
     save(file, {"x": array})
     back = load(file, {"x": jnp.zeros_like(array)}).tree["x"]
@@ -53,14 +53,14 @@ def test_jax_arrays_come_back_as_such(file, dtype):
 
 
 @pytest.mark.parametrize("value", [True, 3, -(2**63), 0.1, float("inf"), np.float32(0.1), np.int8(-3)])
-def test_numbers_come_back_as_such(file, value):
+def test_scalars_round_trip_with_their_types(file, value):
     save(file, value)
     back = load(file, type(value)(0)).tree
     assert (type(back), back) == (type(value), value)
 
 
 @pytest.mark.parametrize("tree", [(), [], {}, None, [None, ()], {"a": None, "b": 3}])
-def test_what_is_empty_comes_back(file, tree):
+def test_empty_containers_and_none_round_trip(file, tree):
     save(file, tree)
     assert load(file, tree).tree == tree
 
@@ -74,7 +74,7 @@ def test_random_keys_come_back(file, impl):
     np.testing.assert_array_equal(jax.random.bits(back[2], (4,)), jax.random.bits(keys[2], (4,)))
 
 
-def test_what_is_not_contiguous_comes_back(file):
+def test_noncontiguous_and_big_endian_arrays_round_trip(file):
     array = np.arange(12, dtype=np.float32).reshape(3, 4)
     save(file, [array.T, array[:, ::2], array.astype(">f4")])
     back = load(file, [array.T, array[:, ::2], array]).tree
@@ -86,7 +86,7 @@ BUILT_IN_OPTIMIZERS = [part for part in optimizers if part.module.startswith("ps
 
 
 @pytest.mark.parametrize("part", BUILT_IN_OPTIMIZERS, ids=lambda part: part.name)
-def test_an_optimizer_goes_on_as_if_nothing_had_been(file, part):
+def test_restored_optimizer_state_gives_the_same_update(file, part):
     transform = part.factory(learning_rate=0.1).transform()
     params = {"weight": jnp.ones((3, 2)), "bias": jnp.zeros(2)}
     gradients = jax.tree.map(lambda leaf: leaf - 0.3, params)
@@ -133,7 +133,7 @@ def test_the_same_tree_gives_the_same_file(file):
         ({"__metadata__": 1}, "__metadata__: expected another name; this one is taken"),
     ],
 )
-def test_what_cannot_be_saved_is_refused_and_nothing_is_written(file, tree, why):
+def test_unsupported_tree_is_refused_and_the_file_is_unchanged(file, tree, why):
     file.write_bytes(b"before")
     with pytest.raises(CheckpointError, match=f"{file.name}: {why}"):
         save(file, tree)
@@ -145,7 +145,7 @@ def test_metadata_is_text(file):
         save(file, {}, {"step": 7})
 
 
-def test_a_folder_that_is_not_there_is_said(tmp_path):
+def test_missing_folder_raises_checkpoint_error(tmp_path):
     with pytest.raises(CheckpointError, match="cannot be written: No such file or directory"):
         save(tmp_path / "nowhere" / "a", {})
     with pytest.raises(CheckpointError, match="cannot be read: No such file or directory"):
@@ -224,7 +224,7 @@ ABOUT = {"about": {"format": 1, "keys": {}, "metadata": {}}, "sha256": ""}
         (forged({"__metadata__": {"psgdsim": json.dumps(ABOUT).replace("1", "2", 1)}}), "expected format 1; got 2"),
     ],
 )
-def test_what_is_forged_is_refused(file, data, why):
+def test_malformed_checkpoint_is_refused(file, data, why):
     file.write_bytes(data)
     with pytest.raises(CheckpointError, match=f"{file.name}: .*{why}"):
         load(file, {"weight": np.zeros(2**10, np.float32)})

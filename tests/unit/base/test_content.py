@@ -89,7 +89,7 @@ def test_the_names_in_a_users_module_count(monkeypatch):
     assert content_digest(root) != before
 
 
-def test_of_a_huge_array_only_some_rows_are_read(monkeypatch):
+def test_huge_array_is_hashed_from_a_sample_of_rows(monkeypatch):
     monkeypatch.setattr(content_hash, "MAX_NBYTES", 1000)
     zeros, ones = (np.broadcast_to(np.float32(each), (10**12, 2)) for each in (0, 1))
     assert content_digest(zeros) != content_digest(ones)

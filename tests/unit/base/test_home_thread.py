@@ -10,7 +10,7 @@ import pytest
 from psgdsim.base.user_code.home_thread import call_in_home_thread, run_serving_calls
 
 
-def test_calls_go_home_only_while_that_thread_serves():
+def test_calls_are_forwarded_to_the_home_thread_while_it_serves():
     home, variable = threading.get_ident(), contextvars.ContextVar("variable")
     variable.set(3)
     away, called, value = run_serving_calls(
@@ -26,7 +26,7 @@ def test_calls_go_home_only_while_that_thread_serves():
     )
 
 
-def test_an_error_at_home_reaches_the_caller_of_the_run():
+def test_error_on_the_home_thread_propagates_to_the_caller():
     with pytest.raises(ZeroDivisionError):
         run_serving_calls(lambda: call_in_home_thread(lambda: 1 / 0))
     assert run_serving_calls(lambda: call_in_home_thread(threading.get_ident)) == threading.get_ident()

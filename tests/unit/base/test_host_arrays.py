@@ -19,7 +19,7 @@ def test_memory_is_aligned(nbytes):
     assert (memory.size, memory.ctypes.data % host_arrays.ALIGNMENT) == (nbytes, 0)
 
 
-def test_an_array_that_lies_right_is_not_copied():
+def test_aligned_array_is_not_copied():
     array = host_arrays.empty(64).view(np.float32)
     assert host_arrays.aligned(array) is array
     array[:] = range(16)

@@ -112,7 +112,7 @@ def test_a_mark_within_a_name_begins_no_comment(tmp_path):
         ),
     ],
 )
-def test_what_is_refused(text, message, tmp_path):
+def test_malformed_table_is_refused(text, message, tmp_path):
     with pytest.raises(ValueError, match=rf"table\.csv:.*{message}"):
         read(tmp_path, text)
 

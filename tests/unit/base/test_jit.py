@@ -50,7 +50,7 @@ def test_the_cache_is_where_the_user_says(settings, expected, tmp_path, monkeypa
         ({"JAX_COMPILATION_CACHE_DIR": "{}/jax", "PSGDSIM_CACHE_DIR": "{}/mine"}, "{}/jax"),
     ],
 )
-def test_jax_uses_it_unless_it_has_one(settings, expected, tmp_path):
+def test_jax_uses_the_psgdsim_cache_unless_it_has_its_own(settings, expected, tmp_path):
     (tmp_path / "file").touch()
     kept = {name: value for name, value in os.environ.items() if name not in CHOICES}
     chosen = {name: value.format(tmp_path) for name, value in settings.items()}

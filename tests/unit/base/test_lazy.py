@@ -50,7 +50,7 @@ def test_a_patch_of_the_module_is_seen_and_undone(proxy):
     assert proxy.VALUE == 1
 
 
-def test_no_function_imports_what_is_lazy():
+def test_local_imports_of_lazy_modules_need_a_comment():
     found = []
     for file in Path(lazy.__file__).parents[1].rglob("*.py"):
         text = file.read_text(encoding="utf-8")

@@ -80,13 +80,13 @@ def test_second_part_of_one_name_names_both(things: PartRegistry) -> None:
 
 
 @pytest.mark.parametrize(("made", "got"), [(None, "nothing"), (3, "3")])
-def test_a_factory_that_returns_something_else_is_told(made: object, got: str, things: PartRegistry) -> None:
+def test_factory_returning_the_wrong_type_is_an_error(made: object, got: str, things: PartRegistry) -> None:
     things.register("odd")(lambda: made)
     with pytest.raises(PsgdsimError, match=rf"thing 'odd' \(.*<lambda>\) returns {got}; expected a Thing"):
         things["odd"].build()
 
 
-def test_a_factory_that_fails_is_told_with_the_line(things: PartRegistry) -> None:
+def test_factory_error_names_its_source_line(things: PartRegistry) -> None:
     def failing() -> Thing:
         raise KeyError("x")
 
@@ -114,7 +114,7 @@ def test_annotation_that_is_only_there_for_type_checkers(things: PartRegistry) -
         _ = things["late"].parameters
 
 
-def test_a_plugin_takes_the_name_of_a_part_that_gives_way_but_only_once():
+def test_plugin_can_replace_an_overridable_part_only_once():
     family = PartRegistry("optimizer", product=str)
     family.register("late", gives_way=True)(lambda: "built in")
     family.register("late")(format_value)

@@ -21,7 +21,7 @@ from psgdsim.base.output.wrapping import wrap
         "/home/me/My Big Project/first.yaml",
     ],
 )
-def test_it_stays_whole_at_every_width(whole):
+def test_quantities_and_commands_are_never_split_across_lines(whole):
     text = f"here are some words and {whole} and then some more"
     for width in range(5, len(text)):
         lines = wrap(text, width)

@@ -93,7 +93,7 @@ def test_version(call: Any) -> None:
     assert call("--version") == (0, f"psgdsim {__version__}\n", "")
 
 
-def test_check(call: Any, good: Path) -> None:
+def test_check_prints_ok_for_each_valid_file(call: Any, good: Path) -> None:
     assert call("check", good, good) == (0, f"{good}: ok: good, 2 ranks, all_reduce\n" * 2, "")
 
 
@@ -403,7 +403,7 @@ def test_server_with_wrong_names(call: Any, runs: list[Any], flags: str, message
         ("relay", ["--connect", "localhost:4000"], ("localhost", 4000)),
     ],
 )
-def test_joining(
+def test_worker_and_relay_commands_pass_on_the_parsed_address(
     call: Any, monkeypatch: pytest.MonkeyPatch, command: str, arguments: list[str], address: tuple[str, int]
 ) -> None:
     from psgdsim.real.worker import main as worker
@@ -437,7 +437,7 @@ def test_no_progress_in_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr() == ("", "")
 
 
-def test_a_file_says_what_a_run_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_is_logged_when_stderr_is_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("FIRST_INTERVAL", "MAX_INTERVAL", "REFRESH_SECONDS"):
         monkeypatch.setattr(progress_module, name, 0.001)
     path = tmp_path / "log"
@@ -488,7 +488,9 @@ def test_progress_on_a_terminal(capsys: pytest.CaptureFixture[str], monkeypatch:
 # --- to begin with --------------------------------------------------------------------------------------------------
 
 
-def test_scenarios_that_come_along(call: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bundled_scenarios_can_be_listed_checked_and_copied(
+    call: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     code, out, _ = call("list", "scenarios")
     assert code == 0

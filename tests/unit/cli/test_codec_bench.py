@@ -37,7 +37,7 @@ def test_codecs_that_look_at_shapes_get_a_matrix():
     assert 32 * 2 * 64 / 4096 < row.bits < 32 * 2 * 64 / 4096 + 0.5
 
 
-def test_when_a_codec_pays():
+def test_break_even_bandwidth_and_speedup_match_their_formulas():
     row = CodecMeasurement(
         "one", 1000, bits=8.0, error=0.1, bias=0.0, encode_time=3e-6, decode_time=1e-6, copy_time=1e-6
     )
@@ -48,7 +48,7 @@ def test_when_a_codec_pays():
     assert row.document(1e9)["encode_bytes_per_second"] == pytest.approx(4000 / 3e-6)
 
 
-def test_all_with_defaults_are_measured():
+def test_default_codec_list_omits_codecs_with_required_arguments():
     assert {"qsgd", "sign", "top_k"} <= set(default_specs())
     assert "error_feedback" not in default_specs()
 
@@ -61,12 +61,12 @@ def test_all_with_defaults_are_measured():
         ("{kind: qsgd", "^not valid YAML: .* got .{kind: qsgd.$"),
     ],
 )
-def test_what_is_no_codec_is_refused(spec, message):
+def test_invalid_codec_spec_is_refused(spec, message):
     with pytest.raises(ScenarioError, match=message):
         read_codec(spec)
 
 
-def test_the_command(tmp_path, capsys):
+def test_bench_command_writes_tables_json_and_a_plot(tmp_path, capsys):
     table, picture = tmp_path / "codecs.json", tmp_path / "codecs.png"
     specs = "{kind: qsgd, levels: 50, bucket_size: null, norm: l2, coding: elias}", "top_k"
     chosen = [part for spec in specs for part in ("--codec", spec)]
@@ -94,7 +94,7 @@ def test_the_command(tmp_path, capsys):
         (("--dim", "9", "--codec", "sign", "--picture", "p.xyz"), "p.xyz: cannot save the plot: "),
     ],
 )
-def test_what_the_command_refuses(arguments, message, capsys, monkeypatch, tmp_path):
+def test_bench_command_refuses_invalid_arguments(arguments, message, capsys, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     with pytest.raises(SystemExit) as ended:
         main(["codecs", "bench", *arguments])
@@ -103,7 +103,7 @@ def test_what_the_command_refuses(arguments, message, capsys, monkeypatch, tmp_p
     plt.close("all")
 
 
-def test_what_loses_nothing_stands_on_the_lower_edge():
+def test_lossless_codec_is_plotted_at_the_lower_edge():
     axes = plot_codecs({"sign": (1, 0.6), "identity": (32, 0.0)})
     assert [(line.get_xdata()[0], line.get_ydata()[0]) for line in axes.lines] == [(1, 0.6), (32, pytest.approx(0.2))]
     assert [line.get_label() for line in axes.lines] == ["sign", "uncompressed"]

@@ -73,7 +73,7 @@ def scenario_of(monkeypatch):
     return read
 
 
-def test_nobody_is_called_before_the_scenario_is_known_to_be_valid(capsys, tmp_path, monkeypatch):
+def test_server_validates_the_scenario_before_inviting_clients(capsys, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with pytest.raises(SystemExit) as ended:
         main(["server", "--node_count", "4", "--batch_size", "8", "--data", "digist"])

@@ -72,7 +72,7 @@ def test_a_job_that_is_refused_leaves_nothing(options, error):
     assert list(Path().glob("my run*")) == []
 
 
-def test_without_slurm_it_says_what_to_do(monkeypatch, tmp_path):
+def test_missing_sbatch_error_suggests_write_only(monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path / "nothing"))
     with pytest.raises(PsgdsimError, match=r"sbatch cannot be started here.*--write-only"):
         submit(CASE)

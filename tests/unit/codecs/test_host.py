@@ -83,7 +83,7 @@ def test_receivers_of_one_message_draw_the_same_numbers():
 
 
 @pytest.mark.parametrize("around", [flat, lambda codec: codecs.error_feedback(leafwise(codec))])
-def test_it_keeps_the_laws_of_codecs(around):
+def test_host_codec_passes_check_codec(around):
     check_codec(around(on_host(Sparse)), [{"a": UPDATE, "b": UPDATE.reshape(3, 4)}])
 
 
@@ -136,6 +136,6 @@ def keeping(**attributes):
         (lambda: Codec(*list(vars(on_host(Plain)).values())[:3]), "is_on_host=inner.is_on_host"),
     ],
 )
-def test_what_cannot_work_is_refused(make, message):
+def test_invalid_host_codec_is_refused(make, message):
     with pytest.raises(CodecError, match=message):
         check_functions(make(), UPDATE)

@@ -122,5 +122,5 @@ def test_a_codec_on_the_host_must_not_share_state(body, fault):
         "self.shape = x.shape; return x.reshape(self.shape)",
     ],
 )
-def test_caches_fixed_draws_and_unread_counts_pass(make, body):
+def test_purity_check_allows_caches_seeded_draws_and_unread_counters(make, body):
     assert check_purity(make(body), UPDATE) is None

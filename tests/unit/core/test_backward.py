@@ -50,12 +50,12 @@ def assert_same(one, other):
 
 
 @pytest.mark.parametrize("model", MODELS.values(), ids=MODELS)
-def test_stage_by_stage_it_is_the_same_gradient(model, tiny):
+def test_staged_backward_pass_equals_the_full_gradient(model, tiny):
     task = task_of(model, tiny)
     assert_same(stage_by_stage(task), whole(task))
 
 
-def test_a_model_without_stages_is_one(tiny):
+def test_model_without_stages_is_a_single_stage(tiny):
     tiny["data"] = {"kind": "none"}
     task = task_of({"kind": "quadratic", "dim": 3, "noise": 0.5}, tiny)
     assert len(task.backward.stages) == 1
@@ -63,7 +63,7 @@ def test_a_model_without_stages_is_one(tiny):
 
 
 @pytest.mark.parametrize("sizes", [(24,), (8, 16), (23, 1), (9, 8, 7)])
-def test_rows_after_rows_it_is_the_same_gradient(sizes, tiny):
+def test_accumulated_micro_batches_equal_the_full_gradient(sizes, tiny):
     task = task_of(MODELS["mlp"], tiny)
     params, ids = start(task)
     first, *others = np.split(ids, np.cumsum(sizes)[:-1])
@@ -99,7 +99,7 @@ def test_micro_batches_share_the_time_by_rows(tiny):
 
 
 @pytest.mark.parametrize("name", ["mlp", "cnn"])
-def test_going_back_computes_no_product_again(name, tiny):
+def test_staged_backward_pass_adds_under_ten_percent_flops(name, tiny):
     """Together the kernels make as many operations as the whole gradient, as XLA counts them once it has optimized."""
     task = task_of(MODELS[name], tiny)
     backward, (params, ids) = task.backward, start(task)

@@ -38,7 +38,7 @@ def test_bytes_may_carry_their_unit():
     assert TcpModel(gamma="4 MiB", weight_s="8775 B") == TcpModel(gamma=4194304, weight_s=8775)
 
 
-def test_what_is_written_reads_back():
+def test_network_model_round_trips_through_json():
     model = NetworkModel(
         tcp={"gamma": "1 MiB", "cross_traffic": True}, message_overhead={"nbytes": "66 B", "cpu": "5 us"}
     )
@@ -59,7 +59,7 @@ def test_what_is_written_reads_back():
         ({"message_overhead": {"cpu": 3}}, ("message_overhead", "cpu"), "a time with its unit"),
     ],
 )
-def test_mistakes(settings, place, message):
+def test_invalid_network_settings_are_refused(settings, place, message):
     with pytest.raises(ValidationError) as error:
         NetworkModel(**settings)
     (problem,) = error.value.errors()

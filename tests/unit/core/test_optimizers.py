@@ -91,7 +91,9 @@ def test_clip_shortens_long_gradients_only() -> None:
         (opt.inverse_time(half_life=1, power=0.5), {1: 1.0, 4: 0.5}),
     ],
 )
-def test_schedule(schedule: LearningRateSchedule, expected: dict[int, float]) -> None:
+def test_schedules_give_the_expected_factors_with_and_without_jit(
+    schedule: LearningRateSchedule, expected: dict[int, float]
+) -> None:
     factor = jax.jit(schedule.factor)
     for step, value in expected.items():
         assert float(factor(jnp.int32(step))) == pytest.approx(value, abs=1e-6)

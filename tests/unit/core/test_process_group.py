@@ -35,7 +35,7 @@ def test_a_wait_for_a_member_times_out(state, now, is_timed_out):
     ],
     ids=["complete", "dropped", "no limit"],
 )
-def test_nothing_else_times_out(state):
+def test_join_timeout_needs_an_awaited_member_and_a_limit(state):
     found = group_status(state, 1e9)
     assert (found.deadline, found.is_timed_out) == (None, False)
 

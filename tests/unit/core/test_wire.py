@@ -17,7 +17,7 @@ class Pair(NamedTuple):
     second: int
 
 
-def test_a_frame_lies_as_written_down():
+def test_frame_has_the_documented_byte_layout():
     frame = wire.pack(np.array([1, 2], np.int16), src=7, tag="grad/3", group=5, phase=0)
     assert frame[:12] == b"PSGD\x02\x01\x00\x00" + struct.pack("<I", 7)
     assert struct.unpack("<IIQ", frame[12:28]) == (5, 16, 4)
@@ -89,7 +89,7 @@ def test_received_arrays_look_into_the_buffer_and_cannot_be_written():
         ({"a": {1, 2}}, r"payload\['a'\]: .*builtins.set"),
     ],
 )
-def test_what_no_frame_carries_is_named(payload, message):
+def test_unsupported_payload_is_refused_with_its_path(payload, message):
     with pytest.raises(CodecError, match=message):
         wire.pack(payload)
     with pytest.raises(CodecError, match=message):

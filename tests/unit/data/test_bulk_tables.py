@@ -151,7 +151,7 @@ def test_statistics_are_computed_once_per_table_and_rows(cache, tmp_path):
     assert len(calls) == 3
 
 
-def test_notes_are_replaced_if_damaged_and_make_room(cache, monkeypatch):
+def test_cached_notes_are_recomputed_if_damaged_and_evicted_at_the_limit(cache, monkeypatch):
     table_cache.get_or_compute("one", lambda: [1])
     [note] = cache.with_name("table_notes").iterdir()
     note.write_text("[1")

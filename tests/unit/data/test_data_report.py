@@ -15,7 +15,7 @@ def _here(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def test_built_in_data_says_nothing():
+def test_built_in_data_has_no_report_lines_or_warnings():
     dataset = data.text(context=8).load(0)
     assert (summary_lines(dataset), dataset_warnings(dataset), list(describe_dataset(dataset))) == ([], [], ["samples"])
 

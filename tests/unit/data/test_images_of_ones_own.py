@@ -81,7 +81,7 @@ def test_files_of_cifar(tmp_path, num_labels):
     assert data.train_inputs[4, 1, 2, 1] == np.float32(rows[4, num_labels + 1024 + 32 + 2]) / np.float32(255)
 
 
-def test_what_is_no_image_gets_one_error(tmp_path):
+def test_invalid_image_data_raises_dataset_error(tmp_path):
     save(tmp_path / "sizes" / "a", "1.png", PIXELS[0])
     save(tmp_path / "sizes" / "a", "2.png", PIXELS[0][:2])
     (tmp_path / "empty").mkdir()
@@ -125,7 +125,7 @@ def test_no_folder_for_training_is_passed_over(tmp_path):
         images(str(tmp_path)).load(0)
 
 
-def test_what_is_transparent_is_white(tmp_path):
+def test_transparent_pixels_become_white(tmp_path):
     save(tmp_path / "a", "1.png", np.array([[[0, 0, 0, 0], [0, 0, 0, 255]]], np.uint8))
     assert images(str(tmp_path), grey=True).load(0).train_inputs.tolist() == [[[1, 0]]]
 
@@ -137,7 +137,7 @@ def test_arrays_are_converted_as_pictures_are(tmp_path):
     assert one.train_inputs.tolist() == other.train_inputs.tolist()
 
 
-def test_a_whole_word_says_what_a_set_is_for(tmp_path):
+def test_split_names_are_matched_as_whole_words(tmp_path):
     sets = {"train": 4, "test_strains": 2}
     arrays = {f"x_{name}": np.zeros((num, 2, 2), "uint8") for name, num in sets.items()}
     np.savez(tmp_path / "a.npz", **arrays, **{f"y_{name}": np.arange(num) % 2 for name, num in sets.items()})

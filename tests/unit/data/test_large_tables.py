@@ -96,7 +96,7 @@ def test_the_last_lines_may_tell_the_encoding_and_the_decimal_mark(tmp_path):
     assert load(tmp_path / "a.csv", text.encode("cp1252")).train_targets.tolist() == [1000] * 40 + [2.5]
 
 
-def test_keys_of_json_may_come_late_and_lists_be_left_out(tmp_path):
+def test_json_keys_may_appear_late_and_list_columns_can_be_excluded(tmp_path):
     text = '{"y": 0, "tags": [1]}\n' * 40 + '\n{"x": 1, "y": 1, "tags": [1, 2]}\n{"x": 3, "y": 1}\n'
     data = load(tmp_path / "a.jsonl", text, target="y", leave_out=["tags"])
     assert data.train_inputs[:].tolist() == [[0]] * 40 + [[-1], [1]]

@@ -42,7 +42,7 @@ def test_femnist_has_images_and_writers(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("x", [[[0.5] * 5], ["a.jpg"], [[0.5] * 4, [0.5] * 9]])
-def test_other_data_is_no_images(tmp_path, x):
+def test_image_loader_refuses_leaf_data_that_is_not_square_images(tmp_path, x):
     write(tmp_path, "train", 0, {"u": (x, [0] * len(x))})
     with pytest.raises(DatasetError, match=r"train_9\.json: user 'u': expected each x to be .* a square image"):
         data.images(str(tmp_path / "train")).load(0)

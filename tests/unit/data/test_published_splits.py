@@ -107,7 +107,7 @@ def test_leaf_has_its_users_as_groups():
     assert (dataset.train_groups.tolist(), dataset.test_inputs.tolist()) == ([0, 0, 1, 1], [[-1, 0], [1, 0]])
 
 
-def test_arrays_and_sheets():
+def test_splits_are_read_from_npz_array_names_and_excel_sheet_names():
     np.savez("a.npz", X_train=[[1], [3]], y_train=np.eye(2), X_test=[[5]], y_test=[[0, 1]])
     book = openpyxl.Workbook()
     for name, rows in {"Test": [[5, 1]], "Train": [[1, 0], [3, 1]]}.items():
@@ -148,7 +148,7 @@ def test_images_in_folders(folders, settings):
     assert (dataset.train_targets.tolist(), dataset.test_targets.tolist(), dataset.num_outputs) == ([0, 1], [1], 2)
 
 
-def test_splits_are_no_classes():
+def test_split_folders_are_not_mistaken_for_classes():
     for folder in ("train", "test"):
         put(f"{folder}/cat.1.png", png(0))
     with pytest.raises(DatasetError, match="expected a folder for each class inside test, train"):

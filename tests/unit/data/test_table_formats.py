@@ -53,7 +53,7 @@ def test_the_same_table_in_many_formats(content, read):
     assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[-1, 1], [1, -1]], [0, 1])
 
 
-def test_a_workbook(read, tmp_path, monkeypatch):
+def test_excel_workbook_loads_and_requires_openpyxl(read, tmp_path, monkeypatch):
     book = openpyxl.Workbook()
     for row in [
         ["Sales"],
@@ -113,7 +113,7 @@ def test_other_formats_are_named(content, error, read):
         ("0,1,2", "{i},0,{odd}", False, False),
     ],
 )
-def test_headers(top, row, header, has_header, read):
+def test_header_row_is_detected_or_set_explicitly(top, row, header, has_header, read):
     text = "\n".join([top, *(row.format(i=i, odd=i % 2) for i in range(8))])
     assert len(read(text, header=header).train_targets) == 9 - has_header
 
@@ -148,7 +148,7 @@ def test_a_series_runs_forward(days, leave_out, read):
     ("labels", "as_text", "classes"),
     [("- 0 +", [], ["+", "-", "0"]), ("a - b", [], ["a", "b"]), ("NA DE ?", ["y"], ["?", "DE", "NA"])],
 )
-def test_marks_may_be_classes(labels, as_text, classes, read):
+def test_missing_value_markers_can_be_class_labels(labels, as_text, classes, read):
     data = read("x,y\n" + "".join(f"1,{label}\n" for label in labels.split()), as_text=as_text)
     assert [data.source.classes[each] for each in data.train_targets] == [x for x in labels.split() if x in classes]
 

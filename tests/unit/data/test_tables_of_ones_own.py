@@ -132,7 +132,7 @@ def test_parquet_is_read_too(tmp_path):
         (b"x,y\n\x81,1\n", {}, "table.csv:2:1: expected text in UTF-8"),
     ],
 )
-def test_what_is_no_table_gets_one_error(tmp_path, text, settings, error):
+def test_invalid_table_raises_dataset_error(tmp_path, text, settings, error):
     with pytest.raises(DatasetError) as raised:
         read(tmp_path, text, **settings)
     assert error in str(raised.value)
@@ -148,7 +148,7 @@ def test_arrays_of_numpy_are_columns(tmp_path):
         table(str(file)).load(0)
 
 
-def test_numbers_may_be_names_and_targets_scaled(tmp_path):
+def test_numeric_columns_can_be_categorical_and_targets_scaled(tmp_path):
     data = read(tmp_path, "zip,y\n10,100.5\n20,300.5\n", as_text=["zip"], scale_target=True)
     assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[1, 0], [0, 1]], [-1, 1])
 
@@ -174,7 +174,7 @@ def test_a_time_series_may_be_one_column(text, leave_out, tmp_path):
     assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[[-2]], [[-1]]], [1.5, 3.5])
 
 
-def test_none_is_a_word_among_words(tmp_path):
+def test_none_is_a_category_in_text_columns_and_missing_elsewhere(tmp_path):
     data = read(tmp_path, "x,day,pain\n1,2024-01-01,None\nNone,None,mild\n3,2024-01-03,severe\n")
     assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[-1, -1], [0, 0], [1, 1]], [0, 1, 2])
 
@@ -193,6 +193,6 @@ def test_a_file_of_excel_for_windows_in_the_home_folder(tiny, tmp_path, monkeypa
     assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[-1], [1]], [1, 0])
 
 
-def test_a_file_of_an_unknown_compression_is_called_so(tmp_path):
+def test_unsupported_compression_error_advises_unpacking(tmp_path):
     with pytest.raises(DatasetError, match="it is compressed: unpack it"):
         read(tmp_path, b"\x28\xb5\x2f\xfd")

@@ -51,7 +51,7 @@ def decide(ends, step, now=0.0):
     return asyncio.run(ends.should_continue(node, step)), node.was
 
 
-def test_in_lock_step_ranks_meet_where_the_schedule_says_so():
+def test_sync_barrier_synchronizes_only_at_scheduled_steps():
     met = []
 
     async def meet(step):
@@ -80,7 +80,7 @@ def test_models_are_kept_up_to_a_limit_and_evaluated_in_order(monkeypatch, limit
 
 
 @pytest.mark.parametrize(("step", "goes_on", "kept"), [(1, True, []), (2, True, [2]), (6, False, [6])])
-def test_a_rank_that_leads_alone_keeps_what_is_evaluated(step, goes_on, kept):
+def test_async_stop_snapshots_the_model_at_evaluation_steps(step, goes_on, kept):
     pictures, told = deferred()
     ends = AsyncStop(schedule(evaluate_every=2), pictures, None)
     assert decide(ends, step)[0] == goes_on
@@ -100,14 +100,14 @@ def test_a_step_that_ended_just_before_the_time_limit_is_not_the_last():
 
 
 @pytest.mark.parametrize(("accuracy", "goes_on"), [(0.5, True), (0.9, False)])
-def test_a_target_is_judged_at_once(accuracy, goes_on):
+def test_target_accuracy_is_checked_immediately(accuracy, goes_on):
     pictures, told = deferred(accuracy, is_urgent=True)
     ends = AsyncStop(schedule(evaluate_every=2, target_accuracy=0.8), pictures, None)
     assert decide(ends, 2) == (goes_on, ["busy"])
     assert told == [(2, 0.0, 2)]
 
 
-def test_those_that_lead_together_meet_at_the_end_and_say_why():
+def test_async_ranks_report_at_the_final_barrier_if_they_hit_the_target():
     met = []
 
     async def meet(step, is_reached):

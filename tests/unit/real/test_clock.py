@@ -16,7 +16,7 @@ def hands(monkeypatch):
     return now
 
 
-def test_it_stands_at_zero_until_started(hands):
+def test_clock_reads_zero_until_started(hands):
     clock = TrainingClock()
     hands[0] += 5
     assert clock() == 0.0
@@ -38,7 +38,7 @@ def test_a_pause_does_not_count_but_the_wait_before_it_does(hands):
     assert clock() == pytest.approx(5.0)
 
 
-def test_it_never_goes_back_even_if_the_pause_was_longer_than_the_hold(hands):
+def test_clock_is_monotonic_when_the_pause_exceeds_the_hold(hands):
     clock = TrainingClock()
     clock.start()
     hands[0] += 1

@@ -47,14 +47,14 @@ def visit(
     return asyncio.run(run())
 
 
-def test_a_machine_that_is_reached() -> None:
+def test_reachable_host_reports_latency_and_bandwidth() -> None:
     way, rate = visit(2, ("127.0.0.1", 0), lambda visitor: visitor.measure_bandwidth(2))
     assert (way.trouble, way.detail) == ("", "")
     assert way.seconds > 0
     assert rate > 0
 
 
-def test_troubles_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wrong_host_silent_listener_and_refusal_are_distinguished(monkeypatch: pytest.MonkeyPatch) -> None:
     assert visit(3, ("127.0.0.1", 0)).trouble == "wrong host"  # it is node2
     with socket.create_server(("127.0.0.1", 0)) as silent, monkeypatch.context() as patch:
         patch.setattr(reachability, "CHECK_TIMEOUT", 0.2)  # only here: the other visits must not run out of time
@@ -77,7 +77,7 @@ def test_a_machine_that_stops_to_answer_does_not_end_the_examination() -> None:
 
 
 @pytest.mark.parametrize("num", [0, 1, 2, 5, 6])
-def test_everybody_meets_everybody_once(num: int) -> None:
+def test_probe_rounds_pair_every_two_hosts_once(num: int) -> None:
     found = round_robin(range(num))
     pairs = [pair for pairs in found for pair in pairs]
     assert {frozenset(pair) for pair in pairs} == set(map(frozenset, combinations(range(num), 2)))
@@ -99,7 +99,7 @@ def said(*patients: HostReport, port: int = 0) -> list[tuple[str, str, bool]]:
     return [(each.where, each.what, each.is_serious) for each in diagnose(patients, HERE, port)]
 
 
-def test_nothing_is_wrong() -> None:
+def test_healthy_hosts_give_no_findings() -> None:
     ways = {1: ConnectResult(seconds=0.1)}
     assert (
         said(patient("a", ways=ways, rates={1: 1e9}), patient("b", ways={0: ConnectResult()}, clock_offset=0.9)) == []
@@ -148,11 +148,11 @@ def test_nothing_is_wrong() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_one_thing_is_wrong(sick: HostReport, what: str, is_serious: bool) -> None:  # noqa: FBT001 - a row of the table
+def test_one_host_problem_gives_one_finding(sick: HostReport, what: str, is_serious: bool) -> None:  # noqa: FBT001 - a row of the table
     assert said(patient("a"), sick) == [("b", what, is_serious)]
 
 
-def test_machines_that_are_closed_to_each_other() -> None:
+def test_mutually_firewalled_hosts_get_advice_to_open_ports() -> None:
     closed = ConnectResult("filtered", "it does not answer")
     first = patient("a", ways={1: closed, 2: closed})
     second = patient("b", ways={0: ConnectResult(), 2: closed})

@@ -42,7 +42,7 @@ SRUN = {
         ({**SRUN, "SLURM_PROCID": "1", **HYDRA, "SLURM_JOB_NODELIST": "n[1-4]"}, "mpirun", "n1"),
     ],
 )
-def test_a_task_finds_its_place(variables, launcher, host):
+def test_rank_and_world_size_are_read_from_launcher_variables(variables, launcher, host):
     group = find_group(variables)
     assert (group.launcher, group.rank, group.size, group.local_rank, group.local_size, group.host) == (
         *(launcher, 3, 8, 1, 2, host),

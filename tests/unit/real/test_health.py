@@ -11,7 +11,7 @@ from quiet_group import group
 from psgdsim.real.coordinator import health
 
 
-def test_who_is_slow_silent_or_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_health_state_lists_slow_silent_and_lost_ranks(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
     monkeypatch.setattr(health.time, "perf_counter", lambda: now)
     ranks = group(5).membership

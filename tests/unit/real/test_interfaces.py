@@ -7,7 +7,7 @@ from psgdsim.base.system import interfaces
 
 
 @pytest.mark.skipif("lo" not in interfaces.interface_names(), reason="needs an interface called lo")
-def test_an_interface_stands_for_its_address_and_all_else_for_itself():
+def test_interface_name_resolves_to_its_address_and_hosts_pass_through():
     assert list(map(interfaces.resolve_interface, ("lo", "localhost", "::"))) == ["127.0.0.1", "localhost", "::"]
 
 

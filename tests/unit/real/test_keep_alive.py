@@ -50,7 +50,7 @@ def watch(seconds, *lines, is_heard=True):
     no_waiting.run(main())
 
 
-def test_a_line_that_is_silent_for_too_long_is_given_up_and_another_is_not():
+def test_only_a_silent_connection_hits_the_heartbeat_timeout():
     silent, heard = Line(), Line(is_heard=True)
     watch(100.5, silent, heard)
     assert silent.end == (pytest.approx(8.0), "it sent no heartbeat for 8 s (real.heartbeat_timeout)")
@@ -58,20 +58,20 @@ def test_a_line_that_is_silent_for_too_long_is_given_up_and_another_is_not():
     assert heard.beats == int(100.5 / (8 / HEARTBEATS_PER_TIMEOUT))
 
 
-def test_a_line_that_carries_something_needs_no_signs_of_life():
+def test_busy_connection_sends_no_heartbeats():
     line = Line(is_heard=True, is_idle=False)
     watch(20, line)
     assert line.beats == 0
 
 
-def test_who_does_not_listen_gives_nobody_up():
+def test_send_only_keep_alive_never_times_out_a_peer():
     line = Line()
     watch(100, line, is_heard=False)
     assert line.end is None
     assert line.beats == pytest.approx(100, abs=1)
 
 
-def test_time_in_which_this_process_was_stopped_counts_not():
+def test_silence_accumulates_per_tick_and_resets_on_received_bytes():
     line = Line()
     assert [line.silence(1.0) for _ in range(3)] == [1.0, 2.0, 3.0]
     line._pipe.received += 1

@@ -64,7 +64,7 @@ def test_a_dropped_login_is_tried_again(home, log_in):
         "ssh: connect to host a port 22: Connection refused",
     ],
 )
-def test_other_failures_are_not(said):
+def test_other_ssh_failures_do_not_count_as_dropped_logins(said):
     assert not ssh.is_login_dropped(255, said)
 
 

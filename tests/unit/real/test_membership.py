@@ -62,7 +62,7 @@ def test_the_invitation_names_an_address_that_can_be_reached(host, expected, mon
 
 
 @pytest.mark.parametrize("first", ["Left", "Exited"])
-def test_the_loss_of_an_expendable_rank_is_told_once_and_its_process_ends(first):
+def test_lost_expendable_rank_is_reported_once_and_killed(first):
     async def main():
         log, signals = [], []
         group = quiet_group.group(3)
@@ -90,7 +90,7 @@ def test_the_loss_of_an_expendable_rank_is_told_once_and_its_process_ends(first)
 
 
 @pytest.mark.parametrize("is_gone", [False, True])
-def test_who_is_cut_off_from_the_server_is_lost_unless_the_server_is(is_gone):
+def test_worker_cut_off_from_the_server_is_dropped_unless_the_server_died(is_gone):
     async def main():
         group = quiet_group.group(2, num_servers=1)
         group.membership.expendable = {0, 1}
@@ -130,7 +130,7 @@ def test_the_invitation_says_who_will_be_a_server():
     ("num_joined", "there"),
     [(0, "0 of 2 ranks have joined, .*: none"), (1, r"1 of 2 ranks have joined, .*: rank 0 at 10.0.0.0 \(m0\)")],
 )
-def test_nobody_is_awaited_for_ever(num_joined, there):
+def test_waiting_for_ranks_ends_at_the_join_timeout(num_joined, there):
     async def main():
         group, loop = quiet_group.group(2, num_joined=num_joined), asyncio.get_running_loop()
         loop.call_later(45.0, group.membership.events.put_nowait, MemberJoined(member(0)))

@@ -61,7 +61,7 @@ MESSAGES = [
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_messages_come_back(message):
+def test_control_messages_round_trip(message):
     data = envelope.encode(message)
     assert envelope.parse_length(data[:4]) == len(data) - 4
     assert envelope.decode(data[4:]) == message
@@ -95,7 +95,7 @@ def test_messages_over_the_limit_are_not_sent():
     ],
     ids=["extra field", "unknown", "wrong type", "list", "map that lies", "deep", "pickle"],
 )
-def test_anything_else_is_refused(body):
+def test_malformed_control_message_is_refused(body):
     with pytest.raises(ProtocolError, match="control message"):
         envelope.decode(body)
 

@@ -123,7 +123,7 @@ def test_a_rank_donates_unless_it_may_save_or_repeat_a_step(every, consult, expe
     assert asyncio.run(main()) == expected
 
 
-def test_rows_that_were_told_hold_no_arrays():
+def test_rows_sent_in_a_heartbeat_hold_floats_not_arrays():
     async def program(node):
         node.record(loss=np.ones(()))
         await node.checkpoint(1, [])
@@ -132,7 +132,7 @@ def test_rows_that_were_told_hold_no_arrays():
     assert run(1, program)[0] == [(1.0, float)]
 
 
-def test_the_step_of_a_rehearsal_ends_a_round():
+def test_warm_up_step_counts_as_the_last_step():
     async def main():
         async with Cluster(1) as cluster:
             return [await cluster.node(0, phase).is_last(1) for phase in (WARM_UP, TRAINING)]
@@ -221,7 +221,7 @@ def test_sends_and_receives_are_logged_with_their_sizes():
     assert (received.kind, received.name, received.peer, received.nbytes) == ("receive", "x", 0, size)
 
 
-def test_from_any_rank_and_in_order():
+def test_any_source_receive_keeps_the_order_of_each_sender():
     async def program(node):
         if node.rank:
             for i in range(3):
@@ -236,7 +236,7 @@ def test_from_any_rank_and_in_order():
 
 
 @pytest.mark.parametrize("multicast", ["unicast", "native"])
-def test_what_is_sent_first_comes_first_even_if_it_takes_longer_to_pack(multicast):
+def test_large_and_small_messages_arrive_in_send_order(multicast):
     large = np.zeros(2**22, np.uint8)
 
     async def program(node):
@@ -302,7 +302,7 @@ def test_a_multicast_names_each_receiver_once():
     run(2, program)
 
 
-def test_groups_of_which_the_relay_knows_only_some_at_a_time(monkeypatch):
+def test_multicast_works_with_more_groups_than_the_relay_caches(monkeypatch):
     for module in (mesh_module, relay_module):
         monkeypatch.setattr(module, "MAX_GROUPS", 2)
     groups = [[1], [2], [1, 2], [1], [3, 1], [2], [1, 2, 3]]
@@ -318,7 +318,7 @@ def test_groups_of_which_the_relay_knows_only_some_at_a_time(monkeypatch):
     assert run(4, program, multicast="native")[0] == [None, True, True, True]
 
 
-def test_a_rank_at_a_meeting_is_idle_only_if_nothing_else_of_it_is_under_way():
+def test_rank_at_a_barrier_is_busy_while_it_sleeps_or_computes():
     async def main():
         async with Cluster(2, schedule=Schedule(1, last_step=2, evaluate_every=1)) as cluster:
             node = cluster.nodes[0]
@@ -407,7 +407,7 @@ def test_receivers_that_do_not_exist_are_refused(dst):
     run(2, program)
 
 
-def test_a_lost_peer_is_told_to_whoever_waits_for_it_after_its_last_message():
+def test_lost_peer_fails_receives_but_its_last_message_stays_readable():
     async def main():
         async with Cluster(3) as cluster:
             zero, one, _ = cluster.nodes
@@ -440,7 +440,7 @@ def test_a_lost_peer_is_told_to_whoever_waits_for_it_after_its_last_message():
     ],
     ids=["noise", "another's rank", "group", "too large", "damaged"],
 )
-def test_a_peer_that_sends_what_it_must_not_is_lost(frame, cause):
+def test_peer_that_sends_an_invalid_frame_is_lost(frame, cause):
     async def main():
         listener = TcpListener("127.0.0.1", 0)
         mesh = PeerMesh(0, 2, 2**26, 60.0)

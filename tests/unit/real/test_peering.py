@@ -88,7 +88,7 @@ def test_all_are_connected_and_the_coordinator_helps_only_where_neither_reaches_
     asyncio.run(main())
 
 
-def test_the_end_of_one_side_of_a_detour_is_that_of_the_other():
+def test_closing_one_end_of_a_proxied_connection_closes_the_other():
     async def main():
         async with run(2, (0, 1)) as running:
             await running.connect()
@@ -128,7 +128,7 @@ def test_a_process_whose_place_another_one_has_taken_is_refused():
     asyncio.run(main())
 
 
-def test_who_cannot_even_be_reached_by_a_detour_is_named():
+def test_rank_unreachable_even_by_proxy_is_named_in_the_error():
     async def main():
         async with run(2, (0, 1)) as running:
             await running.listeners[-1].close()

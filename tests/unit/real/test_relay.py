@@ -74,7 +74,7 @@ def test_a_frame_reaches_every_member_of_its_group_unchanged():
     asyncio.run(main())
 
 
-def test_copies_of_the_rehearsal_are_not_counted():
+def test_warm_up_frames_are_not_counted():
     async def main():
         async with relay() as setting:
             await setting.announce(0, 1, [1])
@@ -120,7 +120,7 @@ def test_a_receiver_that_does_not_read_holds_back_the_sender_and_nobody_else(mon
         (wire.pack(np.zeros(2**21, np.uint8), src=0)[:64], "rank 0: frame of 2097.* bytes"),
     ],
 )
-def test_what_a_rank_must_not_send_is_reported_with_its_name(frame, cause):
+def test_invalid_frame_is_reported_with_the_sender_rank(frame, cause):
     import re
 
     async def main():

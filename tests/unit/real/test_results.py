@@ -91,25 +91,25 @@ def test_reports_are_waited_for_as_long_as_they_come():
 
 
 @pytest.mark.parametrize("way", [be_silent, stop_half_way, leave, send_noise])
-def test_a_report_that_does_not_come_is_said_and_the_others_are_there(way):
+def test_missing_report_is_noted_and_the_others_are_kept(way):
     workers, missing, now = collect(report, report, way)
     assert missing == ["steps and bytes of rank 2 are missing: there was no report"]
     assert [worker.report is not None for worker in workers.values()] == [True, True, False]
     assert now == pytest.approx(REPORT_TIMEOUT) or now == 0.0
 
 
-def test_parameters_are_those_of_the_first_that_can_still_send_them():
+def test_final_parameters_come_from_the_first_available_rank():
     workers, missing, _ = collect(report, report, None, heirs=(2, 1, 0))
     assert [worker.models is not None for worker in workers.values()] == [False, True, False]
     assert missing[1] == "the parameters are those of rank 1, for rank 2 could not send its own"
 
 
-def test_parameters_that_nobody_can_send_are_missing():
+def test_parameters_are_reported_missing_if_no_rank_can_send_them():
     _, missing, _ = collect(report, None, heirs=(1,))
     assert missing[1] == "the parameters are missing: rank 1 could not send them, nor could any other that has them"
 
 
-def test_before_training_there_is_nothing_to_miss():
+def test_no_results_are_reported_missing_during_warm_up():
     _, missing, _ = collect(be_silent, None, stage="warm-up")
     assert missing == []
 

@@ -95,7 +95,7 @@ def test_a_cancelled_job_gives_none():
     asyncio.run(main())
 
 
-def test_an_error_that_nobody_waits_for_ends_the_program():
+def test_error_in_an_unawaited_job_ends_the_program():
     async def main():
         jobs, endless = JobGroup(), Endless()
 
@@ -110,7 +110,7 @@ def test_an_error_that_nobody_waits_for_ends_the_program():
     asyncio.run(main())
 
 
-def test_an_error_is_unheard_once_whoever_waited_has_been_cancelled():
+def test_job_error_ends_the_program_after_its_waiter_is_cancelled():
     async def main():
         jobs, endless, may_fail = JobGroup(), Endless(), asyncio.Event()
 
@@ -134,7 +134,7 @@ def test_an_error_is_unheard_once_whoever_waited_has_been_cancelled():
     asyncio.run(main())
 
 
-def test_an_error_is_unheard_if_whoever_waited_is_cancelled_at_the_same_moment():
+def test_job_error_ends_the_program_if_its_waiter_is_cancelled_as_it_fails():
     async def main():
         jobs, endless = JobGroup(), Endless()
 

@@ -196,7 +196,7 @@ def free_port():
         return taken.getsockname()[1]
 
 
-def test_nobody_listening_is_an_error_after_some_patience():
+def test_connecting_to_a_closed_port_fails_after_the_timeout():
     async def main():
         port, said, loop = free_port(), [], asyncio.get_running_loop()
         clock, start = loop.time, loop.time()
@@ -209,7 +209,7 @@ def test_nobody_listening_is_an_error_after_some_patience():
     asyncio.run(main())
 
 
-def test_whoever_comes_first_waits_for_the_other():
+def test_client_retries_until_the_server_listens():
     async def main():
         port, said = free_port(), asyncio.Queue()
         with messages_to(said.put_nowait, logging.DEBUG):
@@ -280,7 +280,7 @@ def test_all_addresses_of_a_host_are_tried():
     asyncio.run(main())
 
 
-def test_something_else_that_listens_is_told_apart():
+def test_server_of_another_protocol_raises_protocol_error():
     async def main():
         async def serve_http(reader, writer):
             writer.write(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")
@@ -366,7 +366,7 @@ def test_both_sides_need_a_valid_certificate_of_one_authority(accepting, connect
 
 
 @pytest.mark.parametrize("protection", ["tls"], indirect=True)
-def test_only_so_much_is_read_before_a_certificate(protection, monkeypatch):
+def test_tls_handshake_size_is_limited(protection, monkeypatch):
     monkeypatch.setattr(tls, "MAX_HANDSHAKE_NBYTES", 50)
 
     async def main():

@@ -61,7 +61,7 @@ def test_a_pause_names_the_missing_workers():
     assert run.views.awaited_ranks == [2]
 
 
-def test_a_notice_in_each_group_leaves_no_heir():
+def test_preemption_notice_in_every_group_fails_the_run():
     run = Run(size=4, group_size=2)
     run.give_notice(0, 3)
     run.ask("regroup", 1, 7, 0)  # in mid-round, so that rank 1 can end no further step

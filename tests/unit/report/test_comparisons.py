@@ -26,7 +26,7 @@ def test_a_margin_is_that_of_students_t():
     assert mean_interval([0.1 + 0.2, 0.3]).margin == 0  # they differ by rounding alone
 
 
-def test_a_difference_is_chance_or_not():
+def test_p_value_handles_equal_distinct_and_degenerate_samples():
     assert welch_p_value([1.0, 1.1, 0.9], [1.0, 1.1, 0.9]) == pytest.approx(1.0)
     assert welch_p_value([1.0, 1.1, 0.9], [2.0, 2.1, 1.9]) < 0.001
     assert (welch_p_value([1.0, 1.0], [1.0, 1.0]), welch_p_value([1.0, 1.0], [2.0, 2.0])) == (1.0, 0.0)
@@ -60,7 +60,7 @@ def test_both_modes_are_rows_of_their_own(tiny, tmp_path):
     assert [group.settings for group in found] == [{"mode": "sim"}, {"mode": "real"}]
 
 
-def test_a_name_stands_for_the_settings_that_it_is_for(tiny, tmp_path):
+def test_named_sweep_settings_are_labelled_by_their_name(tiny, tmp_path):
     settings = [{"name": "slow", "optimizer.learning_rate": 0.01}, {"name": "fast", "optimizer.learning_rate": 0.1}]
     sweep = {"settings": settings, "grid": {"max_steps": "2,3"}}
     psgdsim.sweep({**tiny, "sweep": sweep}, out=tmp_path / "s", jobs=1)
@@ -107,7 +107,7 @@ def test_runs_that_never_reach_the_target_count_as_such(swept):
     assert found.rows[0].measures["steps to 0.6"].mean in {10, 15, 20, 25, 30}
 
 
-def test_each_at_its_own_best_value(swept):
+def test_best_of_picks_the_best_learning_rate_per_setting(swept):
     found = psgdsim.compare(swept, best_of="optimizer.learning_rate")
     assert [row.settings["optimizer.learning_rate"] for row in found.rows] == ["0.3", "0.3"]
     assert {row.settings["world_size"] for row in found.rows} == {"1", "2"}
@@ -193,7 +193,7 @@ def test_ages_of_gradients(tiny, tmp_path):
     assert len(bars) == len(run.summary["staleness"]["histogram"])
 
 
-def test_pictures_that_cannot_be(swept):
+def test_invalid_plot_requests_are_refused(swept):
     with pytest.raises(PsgdsimError, match="there is no plot 'speedups'; did you mean 'speedup'"):
         plot(swept, kind="speedups")
     with pytest.raises(PsgdsimError, match="expected a single run for this plot; got 8"):
@@ -210,7 +210,7 @@ def test_pictures_that_cannot_be(swept):
         plot(swept, kind="staleness")
 
 
-def test_runs_without_an_accuracy_are_told_by_their_loss(tiny, tmp_path):
+def test_runs_without_accuracy_are_compared_and_plotted_by_loss(tiny, tmp_path):
     scenario = {**tiny, "model": {"kind": "linear_regression"}, "data": {"kind": "synthetic_linear"}}
     slow, quick = (
         psgdsim.run(scenario, out=tmp_path / rate, overrides=f"optimizer.learning_rate={rate}")

@@ -143,7 +143,7 @@ def test_a_figure_for_a_paper_comes_from_one_command(grid, tmp_path, capsys):
     assert {(row["curve"], row[RATE]) for row in rows} == {("a_1", "0.3"), ("b&c", "1.0")}
 
 
-def test_the_numbers_of_other_plots(grid, tmp_path):
+def test_target_throughput_and_breakdown_plots_export_csv(grid, tmp_path):
     def numbers(**options):
         plot(*grid, best_of=RATE, csv=tmp_path / "a.csv", **options)
         return list(csv.DictReader((tmp_path / "a.csv").read_text().splitlines()))

@@ -117,5 +117,5 @@ def test_the_file_has_the_network_that_explains_the_timings(tiny, tmp_path):
         ("calibrate diloco_1b_64nodes", "computes nothing that could be timed"),
     ],
 )
-def test_commands_refuse(command, message):
+def test_commands_refuse_invalid_arguments(command, message):
     assert message in str(CliRunner().invoke(app, command.split()).exception)

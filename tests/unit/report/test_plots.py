@@ -199,7 +199,7 @@ def test_timeline_picture_has_a_row_per_rank_and_a_colour_per_activity(tiny: dic
     assert max(ends) == pytest.approx(result.summary["time_s"] * 1e3)
 
 
-def test_a_cut_timeline_says_so_and_its_names_do_not_overlap(tiny: dict[str, Any], tmp_path: Path) -> None:
+def test_truncated_timeline_is_labelled_and_fault_labels_do_not_overlap(tiny: dict[str, Any], tmp_path: Path) -> None:
     result = _run(
         tiny,
         tmp_path / "run",
@@ -239,7 +239,7 @@ def test_trace_has_one_process_per_rank_and_times_in_microseconds() -> None:
     assert json.loads(json.dumps(trace)) == trace
 
 
-def test_arrows_lead_from_what_is_sent_to_where_it_arrives() -> None:
+def test_trace_flow_arrows_link_sends_to_receives() -> None:
     sent = [TraceEvent("send", f"part {i}", i, i + 1, 1, peer=1) for i in range(3)]
     group = TraceEvent("send", "all", 5.0, 6.0, 1)
     received = [TraceEvent("receive", f"part {i}", i, i + 1, 1, peer=0) for i in (2, 0, 1)]
@@ -253,7 +253,7 @@ def test_arrows_lead_from_what_is_sent_to_where_it_arrives() -> None:
     assert all(rows.index(begins[row["bind_id"]]) < rows.index(row) for row in rows if "flow_in" in row)
 
 
-def test_counters_are_what_steps_say() -> None:
+def test_trace_counters_match_the_step_rows() -> None:
     report = _report(3, [TraceEvent("compute", "gradients", 0.0, 0.5, 1)])
     report.rows = [{"step": 1, "time": 0.5, "loss": 2.5, "bytes": 80, "staleness": 0}]
     report.rows.append({"step": 2, "time": 1.0, "loss": math.nan, "bytes": 160, "staleness": 1})

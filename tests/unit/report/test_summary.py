@@ -97,7 +97,7 @@ def test_the_advice_for_free_gradients_can_be_followed(tiny, tmp_path, capsys):
     assert "a step takes 0.02" in capsys.readouterr().out
 
 
-def test_python_is_told_a_call(tmp_path):
+def test_next_step_hint_in_python_is_a_function_call(tmp_path):
     assert last_line(tmp_path, {}, TIMELINE) == "next, see where the time went: psgdsim.explain('RUN')"
     assert last_line(tmp_path, {}, {"trace.json": "{}"}).endswith("""psgdsim.save_report('RUN', out="report.html")""")
 

@@ -190,7 +190,7 @@ def test_show_prints_json(show):
         (("--out", "no/such/folder/net.png"), 1, "net.png: cannot save the plot: No such file or directory"),
     ],
 )
-def test_show_refuses(show, arguments, code, message):
+def test_show_refuses_invalid_arguments(show, arguments, code, message):
     got, out, err = show(*arguments)
     assert (got, out) == (code, "")
     assert message in err

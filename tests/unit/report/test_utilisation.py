@@ -59,7 +59,7 @@ def test_all_links_fit_and_the_picture_may_end_early(tmp_path: Path) -> None:
     assert axes.get_xlim() == (0, 250)
 
 
-def test_rows_are_as_high_as_the_model_ideal_needs(tmp_path: Path) -> None:
+def test_rows_are_rescaled_when_utilisation_exceeds_capacity(tmp_path: Path) -> None:
     axes = report.plot_utilisation(_result(tmp_path, SERIES.format(most=2.0)), num_links=1)
     assert _rows(axes)["a"] == [1.0, 0.5]
     capacity = axes.patches[0]

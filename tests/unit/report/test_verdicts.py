@@ -130,7 +130,7 @@ def test_the_error_bars_of_two_seeds_span_their_range(tmp_path):
         (1, 1.2, None, "The best is a."),
     ],
 )
-def test_rare_evaluations_are_named_in_both(tmp_path, every, pace, remark, result):
+def test_compare_and_report_both_warn_of_too_rare_evaluations(tmp_path, every, pace, remark, result):
     paces = {"a": 1, "b": pace}
     folders = [made(tmp_path, name, seed, paces[name], (0.5, 0.9, 0.9), every) for name in paces for seed in range(3)]
     found, page = psgdsim.compare(*folders, target=0.9), page_text(folders, ReportOptions(0.9))

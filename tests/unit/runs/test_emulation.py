@@ -81,7 +81,7 @@ def test_a_computation_that_is_given_up_frees_the_processor(told):
     ]
 
 
-def test_a_crash_loses_what_is_under_way(told):
+def test_crash_drops_in_flight_messages(told):
     said = [(0, 0, SendStarted(0, (1,), 1000)), (1, 1, FaultStepStarted(3)), (1, 1, SendStarted(0, (0,), 1))]
     found = told(said, "faults=[{kind: crash, rank: 1, at_step: 3, restart_after: 4 s}]")
     assert [(due, rank, type(each).__name__) for due, rank, each in found] == [
@@ -92,12 +92,12 @@ def test_a_crash_loses_what_is_under_way(told):
     assert "it crashed at 1 s" in found[1][2].loss
 
 
-def test_a_long_cut_parts_ranks(told):
+def test_long_cut_disconnects_ranks_on_both_sides(told):
     found = told([], "faults=[{kind: cut, ranks: [2], at: 1 s}]")
     assert {(due, rank, each.peer) for due, rank, each in found} == {(11, 0, 2), (11, 1, 2), (11, 2, 0), (11, 2, 1)}
 
 
-def test_lateness_is_told_once_and_overlaps_count_once():
+def test_lag_warning_is_given_once_and_overlapping_delays_count_once():
     said = []
     lag = LagMonitor(said.append)
     for _ in range(10):
@@ -126,7 +126,7 @@ def test_packets_cross_the_links_of_their_route_and_then_the_delay_line(tiny):
         ("seed=1", "real.emulate: kernel needs root: use real.emulate=user"),
     ],
 )
-def test_what_cannot_be_emulated_is_refused(tiny, monkeypatch, setting, message):
+def test_unsupported_kernel_emulation_settings_are_refused(tiny, monkeypatch, setting, message):
     monkeypatch.setattr(namespaces, "missing_requirement", lambda: "root")
     with pytest.raises(ScenarioError, match=message):
         limits.check(scenario.from_dict(tiny, ["real.emulate=kernel", setting]), has_hosts=False)

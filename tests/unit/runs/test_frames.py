@@ -57,7 +57,9 @@ def test_a_sweep_is_a_data_frame(tmp_path: Path) -> None:
     assert frame.error.isna().tolist() == [True, False]
 
 
-def test_what_is_not_installed_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_pandas_is_an_error_and_missing_pyarrow_skips_parquet(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     write_parquet(tmp_path / "a.parquet", TABLE)
     for module in ("pandas", "pyarrow"):
         monkeypatch.setitem(sys.modules, module, None)

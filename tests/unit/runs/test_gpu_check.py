@@ -86,7 +86,7 @@ def test_a_crash_hides_no_other_check(doctor):
     ("visible", "arguments", "said"),
     [("", [], "has no NVIDIA GPU"), ("0", ["ring_8nodes"], "expected no FILE, --hosts or --set")],
 )
-def test_refusals(doctor, visible, arguments, said):
+def test_gpu_check_refuses_a_missing_gpu_or_extra_arguments(doctor, visible, arguments, said):
     result = doctor(visible, *arguments)
     assert isinstance(result.exception, PsgdsimError)
     assert said in str(result.exception)

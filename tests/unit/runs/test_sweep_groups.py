@@ -23,7 +23,7 @@ def planned(tiny, sizes, hosts=HOSTS):
     return plan(tiny, {"world_size": list(sizes)}, None, "real", hosts)
 
 
-def test_runs_that_fit_go_at_once_and_pass_one_that_does_not(tiny, tmp_path):
+def test_small_runs_start_concurrently_ahead_of_one_that_does_not_fit(tiny, tmp_path):
     together, ended = threading.Barrier(3, timeout=100), {}
 
     def run(job, mode, out):

@@ -79,7 +79,7 @@ def test_every_format_gives_the_same_outage(read, text):
         ("0,17,1\n5,230,0\n", {"replace_after": inf}, {1: [(5, inf)]}),
     ],
 )
-def test_rules(read, text, keys, expected):
+def test_trace_parsing_rules_give_the_expected_outages(read, text, keys, expected):
     assert read(text, **keys)[0] == expected
 
 

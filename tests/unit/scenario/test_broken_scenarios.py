@@ -31,7 +31,7 @@ def test_the_table_is_large() -> None:
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
-def test_message(file: Path) -> None:
+def test_error_message_matches_its_golden_file(file: Path) -> None:
     assert message(file) == file.with_suffix(".txt").read_text(encoding="utf-8")
 
 

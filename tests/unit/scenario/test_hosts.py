@@ -25,7 +25,7 @@ def write(tmp_path, text):
     return path
 
 
-def test_reads_all_that_a_host_may_say(tmp_path):
+def test_all_host_fields_are_parsed(tmp_path):
     hosts = load_hosts(write(tmp_path, FULL))
     first = hosts.hosts[0]
     assert (first.name, first.address, first.ranks) == ("node1", "me@10.0.0.1", (0, 4))
@@ -54,7 +54,7 @@ def test_reads_all_that_a_host_may_say(tmp_path):
         ("- n[1-2]\n- {name: 'g[1-2]', ranks: 4}", {"n1": 1, "n2": 1, "g1": 4, "g2": 4}),
     ],
 )
-def test_reads_lists_as_people_have_them(tmp_path, text, expected):
+def test_common_host_list_formats_are_parsed(tmp_path, text, expected):
     hosts = load_hosts(write(tmp_path, text))
     assert {host.name: host.ranks for host in hosts.hosts} == expected
 
@@ -88,7 +88,7 @@ def test_reads_lists_as_people_have_them(tmp_path, text, expected):
         ("hosts: 3\n", "hosts.yaml:1:8: hosts: expected a list; got 3"),
     ],
 )
-def test_says_what_is_wrong_and_where(tmp_path, text, message):
+def test_invalid_hosts_file_error_gives_cause_and_location(tmp_path, text, message):
     with pytest.raises(ScenarioError) as raised:
         load_hosts(write(tmp_path, text))
     assert message in str(raised.value)
@@ -111,7 +111,7 @@ def test_a_port_is_no_number_of_ranks(tmp_path, text, expected):
     assert HostsFile.from_document(hosts.document()).hosts == hosts.hosts
 
 
-def test_says_how_it_read_a_number_that_may_be_either(tmp_path):
+def test_ambiguous_port_or_rank_count_reports_how_it_was_read(tmp_path):
     assert "read as port 2222" in load_hosts(write(tmp_path, "a:2222")).guesses[0]
     assert "read as 22 ranks" in load_hosts(write(tmp_path, "a:22")).guesses[0]
     assert not load_hosts(write(tmp_path, "a:4")).guesses

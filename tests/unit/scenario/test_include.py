@@ -24,7 +24,7 @@ def load(tiny, tmp_path, monkeypatch):
     return load
 
 
-def test_of_two_keys_the_later_one_holds_whole(load):
+def test_later_key_replaces_the_earlier_one_without_merging(load):
     last, first = load(below="include: machine.yaml"), load(above="include: [machine.yaml]")
     assert (last.seed, last.codec_rate, last.topology.build().multicast) == (7, 2e9, "unicast")
     assert (first.seed, first.codec_rate, first.topology.build().multicast) == (1, 2e9, "native")
@@ -35,7 +35,7 @@ def test_overrides_come_after_all_files(load):
     assert (found.seed, found.codec_rate) == (9, 2e9)
 
 
-def test_what_is_written_needs_the_file_no_more(load):
+def test_dumped_scenario_does_not_need_the_included_file(load):
     found = load(below="include: machine.yaml")
     Path("work/machine.yaml").unlink()
     assert scenario.loads(scenario.dump(found)) == found

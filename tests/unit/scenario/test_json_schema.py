@@ -56,7 +56,9 @@ def test_accepts_a_codec_per_layer_without_its_kind(
         {"name": "../x"},
     ],
 )
-def test_rejects(validator: jsonschema.Draft202012Validator, tiny: dict[str, Any], change: dict[str, Any]) -> None:
+def test_schema_and_loader_both_reject_invalid_scenarios(
+    validator: jsonschema.Draft202012Validator, tiny: dict[str, Any], change: dict[str, Any]
+) -> None:
     assert list(validator.iter_errors({**tiny, **change})) != []
     with pytest.raises(ScenarioError):
         from_dict({**tiny, **change})
@@ -79,7 +81,7 @@ def test_every_part_is_there_with_help_and_written_defaults() -> None:
     assert json_schema()["properties"]["codec"]["default"] == {"kind": "identity"}
 
 
-def test_no_marks_are_left() -> None:
+def test_schema_has_no_internal_x_psgdsim_keys() -> None:
     assert "x-psgdsim" not in repr(json_schema())
 
 
@@ -101,7 +103,7 @@ def test_catalogue_of_one_family() -> None:
     assert (multicast.type, multicast.default) == ("native | relay | unicast", "unicast")
 
 
-def test_catalogue_of_nothing_known() -> None:
+def test_catalogue_suggests_a_match_for_an_unknown_name() -> None:
     with pytest.raises(ScenarioError, match=r"nothing is called 'codcs'; did you mean 'codecs'\?"):
         catalogue(["codcs"])
 
@@ -119,5 +121,5 @@ def test_catalogue_of_nothing_known() -> None:
         ({"type": "object", "additionalProperties": {"x-psgdsim-family": "codec"}}, "mapping of (codec)"),
     ],
 )
-def test_type_text(schema: dict[str, Any], text: str) -> None:
+def test_schema_types_are_formatted_as_readable_text(schema: dict[str, Any], text: str) -> None:
     assert type_text(schema) == text

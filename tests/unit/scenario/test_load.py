@@ -58,7 +58,7 @@ def test_no_break_spaces_are_spaces() -> None:
     assert loads(EXAMPLE.replace("seed: ", "seed:\xa0").replace("20 ms", "20\xa0ms")) == loads(EXAMPLE)
 
 
-def test_what_a_file_says() -> None:
+def test_example_file_loads_with_the_expected_values() -> None:
     scenario = loads(EXAMPLE)
     assert (scenario.name, scenario.seed, scenario.world_size, scenario.epochs) == ("ccdc-8-nodes", 1, 8, 5)
     assert scenario.max_time == 7200.0
@@ -80,7 +80,7 @@ def test_specs_build_their_parts() -> None:
     assert scenario.topology.build().multicast == "native"
 
 
-def test_defaults(tiny: dict[str, Any]) -> None:
+def test_omitted_keys_get_their_defaults(tiny: dict[str, Any]) -> None:
     for key in ("seed", "compute"):
         del tiny[key]
     scenario = from_dict(tiny)
@@ -94,7 +94,7 @@ def test_defaults(tiny: dict[str, Any]) -> None:
     assert (scenario.execution, scenario.plugins) == ("batched", ())
 
 
-def test_global_rows(tiny: dict[str, Any]) -> None:
+def test_global_batch_size_is_given_or_derived_from_the_local_one(tiny: dict[str, Any]) -> None:
     assert from_dict(tiny).global_rows == 24
     assert from_dict({**tiny, "batch_size": None, "global_batch_size": 31}).global_rows == 31
 
@@ -261,7 +261,7 @@ def test_problem_in_a_mapping_of_specs(tiny, codec, message):
 
 
 @pytest.mark.parametrize("name", [".5e3", "0x10", "null", "1e3", "12", "~", "true", "no", "- a", "a: b", "9" * 70])
-def test_a_text_is_still_one_when_it_is_read_back(name: str) -> None:
+def test_strings_that_look_like_other_yaml_types_round_trip(name: str) -> None:
     topology = {"kind": "custom", "hosts": [name], "switches": ["other"], "bandwidth": "1 Gbit/s", "latency": "0 s"}
     links = [{"src": name, "dst": "other"}]
     scenario = loads(EXAMPLE, overrides=["world_size=1", "strategy={kind: all_reduce}"])
@@ -295,6 +295,6 @@ def test_a_plugin_may_lie_beside_the_scenario(tmp_path: Path, monkeypatch: pytes
         ("strategy={kind: local_sgd, period: 3e9}", "period: expected at most 2147483647; got 3000000000"),
     ],
 )
-def test_slips_are_told_what_was_meant(override: str, message: str) -> None:
+def test_mistyped_overrides_get_suggestions(override: str, message: str) -> None:
     with pytest.raises(ScenarioError, match=re.escape(message)):
         loads(EXAMPLE, overrides=[override])

@@ -49,7 +49,7 @@ def test_a_run_names_the_rate_of_a_connection_unless_it_has_no_tcp_on_purpose(tm
         ("topology={kind: star, bandwidth: 3200 Gbit/s, latency: 100 us}", False),
     ],
 )
-def test_it_warns_only_where_the_window_matters(override: str, *, is_warned: bool) -> None:
+def test_long_link_warning_appears_only_if_the_tcp_window_matters(override: str, *, is_warned: bool) -> None:
     experiment = build(scenario.read(CONTINENT, [override]))
     assert bool(long_link_warning(experiment, run_sim(experiment))) == is_warned
 

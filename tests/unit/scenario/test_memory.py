@@ -42,7 +42,7 @@ def test_models_that_differ_must_fit_together(tiny):
     memory.check_memory(from_dict({**tiny, "strategy": {"kind": "d_psgd"}, "real": {"processes": "manual"}}))
 
 
-def test_check_knows_it_too(tmp_path):
+def test_check_command_refuses_a_model_too_large_for_memory(tmp_path):
     file = tmp_path / "big.yaml"
     file.write_text(
         "{name: big, world_size: 2, batch_size: 1, max_steps: 1, data: {kind: digits}, optimizer: {kind: sgd, "

@@ -55,12 +55,12 @@ def problem(*assignments: str) -> str:
         (" seed = 7 ", lambda s: s.seed == 7),
     ],
 )
-def test_a_value(assignment: str, read: Any) -> None:
+def test_override_sets_a_value(assignment: str, read: Any) -> None:
     assert read(changed(assignment))
     assert not read(changed())
 
 
-def test_later_ones_win() -> None:
+def test_last_override_wins() -> None:
     assert changed("seed=1", "seed=2").seed == 2
 
 
@@ -87,7 +87,7 @@ def test_parameters_of_the_new_kind_may_come_before_or_after_it() -> None:
     assert first.codec.parameters == {"ratio": 0.5, "index_coding": "raw", "k": None}
 
 
-def test_what_was_set_is_never_dropped_in_silence() -> None:
+def test_misspelt_override_is_an_error_even_if_the_kind_changes_later() -> None:
     message = problem("codec.ratoi=0.5", "codec.kind=top_k")
     assert message.startswith("--set codec.ratoi: unknown key; did you mean 'ratio'?")
 
@@ -136,7 +136,7 @@ def test_setting_one_batch_size_drops_the_other() -> None:
         ("seed=!!int 3", "--set seed: tags are not allowed; got the tag 'tag:yaml.org,2002:int'; got '!!int 3'"),
     ],
 )
-def test_problem(assignment: str, message: str) -> None:
+def test_invalid_override_gives_a_one_line_error(assignment: str, message: str) -> None:
     said = problem(assignment)
     assert said.startswith(message)
     assert "\n" not in said
@@ -157,7 +157,7 @@ def test_a_parameter_left_over_from_the_file_is_blamed_on_the_file(tiny: dict[st
     assert "--set strategy.redundancy: " in said
 
 
-def test_all_unreadable_ones_are_listed() -> None:
+def test_all_malformed_overrides_are_reported() -> None:
     assert problem("a", "b").count("expected KEY=VALUE") == 2
 
 

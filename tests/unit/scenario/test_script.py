@@ -49,7 +49,7 @@ def test_arguments_may_be_one_line():
         ("script.args=--name 'a", "every quotation mark is closed"),
     ],
 )
-def test_what_a_script_cannot_follow_is_refused(change, message):
+def test_settings_unsupported_with_a_script_are_refused(change, message):
     with pytest.raises(ScenarioError, match=message):
         scenario.loads(TEXT, overrides=[change])
 

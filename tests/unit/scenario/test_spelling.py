@@ -224,7 +224,7 @@ def test_an_error_points_to_what_the_user_wrote(tmp_path) -> None:
     assert error_of("", "lr=-1").startswith("override lr: optimizer.learning_rate: expected more than 0")
 
 
-def test_the_reading_is_said_and_the_text_is_standard(tmp_path) -> None:
+def test_aliases_are_reported_and_written_in_canonical_form(tmp_path) -> None:
     file = tmp_path / "s.yaml"
     file.write_text(text("-max_steps | rounds: 2 | strategy: {kind: local_sgd, H: 4, post_local: 0, algorithm: ring}"))
     source = SourceWithObjects(file, {})
@@ -242,7 +242,9 @@ def test_the_reading_is_said_and_the_text_is_standard(tmp_path) -> None:
     ("typed", "is_said"),
     [("optimizer: AdamW", True), ("optimizer: AdamW | weight_decay: 0.1", False), ("optimizer: {kind: adamw}", False)],
 )
-def test_a_default_that_differs_is_said_to_who_writes_in_other_words(typed: str, tmp_path, *, is_said: bool) -> None:
+def test_default_differing_from_pytorch_is_noted_only_for_alias_spellings(
+    typed: str, tmp_path, *, is_said: bool
+) -> None:
     (path := tmp_path / "s.yaml").write_text(text(typed))
     read_as_written(source := SourceWithObjects(path, {}))
     note = "the default weight_decay of adamw is 0.0001 here, but 0.01 in PyTorch"

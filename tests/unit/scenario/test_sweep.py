@@ -40,7 +40,7 @@ def test_values_are_split_at_commas_outside_of_brackets_and_quotes(text, values)
         ("9..2", "x: expected a range from a smaller to a larger number; got 9..2"),
     ],
 )
-def test_values_that_are_none(text, message):
+def test_malformed_value_lists_are_refused(text, message):
     with pytest.raises(ScenarioError, match=message):
         split_values(text, "x")
 
@@ -100,7 +100,7 @@ def test_lists_with_names_are_combined(tiny):
             plan({**tiny, "sweep": {"settings": settings}}, {}, None, "sim")
 
 
-def test_what_is_given_twice_is_run_once(tiny):
+def test_duplicate_seeds_run_once(tiny):
     jobs, _ = plan(tiny, {"seed": ["1", "2", "2"]}, 2, "sim")
     assert [job.name for job in jobs] == ["seed=1", "seed=2", "seed=3"]
 
@@ -134,7 +134,7 @@ def test_a_scenario_keeps_its_sweep(tiny):
     assert loads(dump(read)) == read
 
 
-def test_runs_are_named_by_what_is_not_the_same_for_all(tiny):
+def test_run_names_contain_only_the_varying_settings(tiny):
     axes = {"world_size": ["1", "2"], "max_steps": ["3"], "codec": ["{kind: cast}", "{kind: identity}"]}
     jobs, refused = plan(tiny, axes, 1, "sim")
     assert not refused
@@ -178,7 +178,7 @@ def test_a_key_depends_on_every_file_of_a_package_of_plugins(tiny, tmp_path, mon
     assert plan({**tiny, "plugins": [package.name]}, {}, None, "sim")[0][0].key != first
 
 
-def test_combinations_that_are_no_scenario_are_told_apart(tiny):
+def test_invalid_combinations_are_skipped_with_a_reason(tiny):
     jobs, refused = plan(tiny, {"strategy": ["{kind: all_reduce}", "{kind: all_reduced}"]}, 2, "sim")
     assert [job.settings["seed"] for job in jobs] == [
         str(jobs[0].settings["seed"]),

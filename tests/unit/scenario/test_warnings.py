@@ -11,7 +11,7 @@ from psgdsim.scenario.warnings import rules as warnings
 from psgdsim.strategies import Strategy, register_strategy
 
 
-def test_a_remark_is_announced_logged_and_in_the_summary(tiny, tmp_path, monkeypatch):
+def test_warning_is_announced_logged_and_stored_in_the_summary(tiny, tmp_path, monkeypatch):
     monkeypatch.setattr(
         warnings,
         "CHECKS_BEFORE",
@@ -45,7 +45,7 @@ def said(scenario):
         (DGC, {"strategy": {"kind": "slow_mo", "algorithm": "broadcast"}}, ["strategy.slow_momentum (0.7)"]),
     ],
 )
-def test_momentum_that_acts_twice_is_said(codec, changes, places, tiny):
+def test_double_momentum_gets_a_warning(codec, changes, places, tiny):
     text = said({**tiny, "optimizer": SGD, "strategy": BROADCAST, "codec": codec, **changes})
     assert "momentum acts twice" in text
     assert all(place in text for place in places)
@@ -54,7 +54,7 @@ def test_momentum_that_acts_twice_is_said(codec, changes, places, tiny):
 @pytest.mark.parametrize(
     ("codec", "optimizer"), [(DGC, SGD), ({**DGC, "momentum": 0.0}, MOMENTUM), (DGC, {**MOMENTUM, "momentum": 0.0})]
 )
-def test_momentum_that_acts_once_is_not(codec, optimizer, tiny):
+def test_single_momentum_gets_no_warning(codec, optimizer, tiny):
     assert not said({**tiny, "optimizer": optimizer, "strategy": BROADCAST, "codec": codec})
 
 
@@ -76,12 +76,12 @@ def feedback(codec):
         ),
     ],
 )
-def test_feedback_that_is_given_twice_is_said(changes, places, tiny):
+def test_double_error_feedback_gets_a_warning(changes, places, tiny):
     assert places in said({**tiny, "strategy": BROADCAST, **changes})
 
 
 @pytest.mark.parametrize("codec", [feedback(TOP_K), DGC, {"kind": "ef21", "codec": TOP_K}])
-def test_feedback_that_is_given_once_is_not(codec, tiny):
+def test_single_error_feedback_gets_no_warning(codec, tiny):
     assert not said({**tiny, "strategy": BROADCAST, "codec": codec})
 
 
@@ -94,7 +94,7 @@ DIVERGING = {
 
 
 @pytest.mark.parametrize("kind", ["all_reduce", "parameter_server", "local_sgd", "d_psgd", "easgd"])
-def test_a_model_without_numbers_is_said(kind, tiny, tmp_path):
+def test_diverged_training_gets_a_warning(kind, tiny, tmp_path):
     run = psgdsim.run({**tiny, **DIVERGING, "strategy": {"kind": kind}}, out=tmp_path / "run")
     [remark] = run.summary["remarks"]
     assert remark.startswith("the training has diverged: ")
@@ -126,7 +126,7 @@ def uncoded() -> Strategy:
         ({"kind": "local_sgd", "algorithm": "broadcast"}, {"codec": TOP_K}, []),
     ],
 )
-def test_a_codec_that_nobody_uses_is_said(strategy, changes, expected, tiny, tmp_path):
+def test_unused_codec_gets_a_warning(strategy, changes, expected, tiny, tmp_path):
     run = psgdsim.run({**tiny, **changes, "strategy": strategy, "world_size": 4}, out=tmp_path / "run")
     found = run.summary.get("remarks", [])
     assert len(found) == len(expected)
@@ -143,7 +143,7 @@ def test_a_codec_that_nobody_uses_is_said(strategy, changes, expected, tiny, tmp
         ("asgd", "rows", "asgd has no weights"),
     ],
 )
-def test_how_blocks_of_unequal_sizes_count(kind, weighted, said, tiny):
+def test_unequal_partition_warning_depends_on_strategy_and_weighting(kind, weighted, said, tiny):
     tiny["strategy"] = {"kind": kind}
     tiny["world_size"] = 2
     tiny["data"]["partition"] = {"kind": "quantity_skew", "alpha": 1.0, "weighted": weighted}
@@ -152,7 +152,7 @@ def test_how_blocks_of_unequal_sizes_count(kind, weighted, said, tiny):
 
 
 @pytest.mark.parametrize(("other", "is_said"), [("core", False), ("CORE", True), ("core.", True), ("core2", False)])
-def test_names_of_a_network_that_are_almost_alike_are_said(other, is_said, tiny, tmp_path):
+def test_nearly_identical_node_names_get_a_warning(other, is_said, tiny, tmp_path):
     path = tmp_path / "edges.csv"
     path.write_text(f"src,dst\na,core\nb,core\nc,{other}\n{other},core\n" if other != "core" else "a,core\nb,core\n")
     topology = {"kind": "custom", "file": str(path), "bandwidth": "1 Gbit/s", "latency": "1 ms"}
@@ -169,7 +169,7 @@ def test_names_of_a_network_that_are_almost_alike_are_said(other, is_said, tiny,
         ("topology.bandwidth=10 Gbit/s", False),
     ],
 )
-def test_free_workers_that_stay_in_step_on_a_busy_link_are_said(change, is_said, tiny, tmp_path):
+def test_async_workers_in_lock_step_on_a_busy_link_get_a_warning(change, is_said, tiny, tmp_path):
     tiny |= {"strategy": {"kind": "parameter_server", "sync": "async"}, "compute": {"kind": "constant", "time": "1 ms"}}
     lines = psgdsim.run(tiny, out=tmp_path, overrides=change).summary.get("remarks", [])
     assert any("such as compute={kind: lognormal, median: 1 ms, sigma: 0.05}" in line for line in lines) == is_said

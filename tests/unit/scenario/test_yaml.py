@@ -101,7 +101,7 @@ def test_long_lines_are_cut_around_the_caret() -> None:
     assert line[caret.index("^") :].startswith("*nothing")
 
 
-def test_what_is_quoted_cannot_steer_a_terminal() -> None:
+def test_source_quoted_in_an_error_has_no_control_characters() -> None:
     with pytest.raises(ScenarioError) as caught:
         parse("a: '\u202e\u2028' *x\n", "x")
     assert all(line.isprintable() for line in str(caught.value).split("\n"))

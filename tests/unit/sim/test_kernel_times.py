@@ -39,7 +39,7 @@ def test_kernels_of_one_computation_share_one_draw():
     ]
 
 
-def test_a_codec_takes_time_by_its_larger_end():
+def test_codec_time_follows_the_larger_of_input_and_output():
     encode = Kernel("encode", lambda: 0, "codec")
     assert kernel_times().is_free(encode)
     times = kernel_times(codec_rate=100.0)
@@ -48,7 +48,7 @@ def test_a_codec_takes_time_by_its_larger_end():
     assert times.is_free(APPLY)
 
 
-def test_what_is_concurrent_waits_for_no_kernel():
+def test_concurrent_kernel_does_not_wait_for_other_kernels():
     ends = {}
 
     async def program(node):

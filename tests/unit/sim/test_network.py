@@ -177,7 +177,7 @@ CABLE = {"src": "a", "dst": "b", "bandwidth": "8 kbit/s", "latency": "100 ms"}
 NETWORK = {"kind": "custom", "hosts": ["a", "b"], "links": [CABLE]}
 
 
-def test_flows_over_a_spec_a_part_and_a_network():
+def test_simulate_flows_accepts_a_spec_a_part_or_a_built_topology():
     part = star(bandwidth=8e3, latency=0.1)
     flows = [("host0", "host1", 1000, 0.5)]
     assert list(simulate_flows(part, flows, num_hosts=2)) == [1.6]

@@ -107,7 +107,7 @@ def test_a_few_messages_that_many_others_meet_at_once_go_one_by_one():
     assert run.num_flows_at(0.25, 0.5001) == [1, 34]
 
 
-def test_messages_that_are_taken_apart_are_told_of_in_the_order_in_which_they_came():
+def test_split_batch_reports_simultaneous_arrivals_in_send_order():
     run = Run()
     run.send_many(range(4), range(4, 8), [1000] * 4)
     run.at(0.5, lambda: run.send_many([10], [11], [500]))
@@ -123,7 +123,7 @@ def test_sizes_may_be_an_array(num):
     assert run.num_flows_at(0.5) == [1]
 
 
-def test_what_is_remembered_of_routes_is_forgotten_when_a_link_changes():
+def test_route_cache_is_invalidated_when_a_link_changes():
     run = Run()
     for bandwidth, num in ((4e3, 4), (8e3, 1), (4e3, 4)):
         run.network.set_link(2, bandwidth=bandwidth)
@@ -235,7 +235,7 @@ def test_a_change_of_latency_is_seen_by_the_same_batch_later():
     assert sorted(run.told) == [(1.5, [0]), (2.0, list(range(HOSTS))), (2.0, list(range(1, HOSTS)))]
 
 
-def test_nothing_to_send_tells_nobody():
+def test_empty_batch_triggers_no_callback():
     run = Run()
     run.send_many([], [], [])
     run.env.run()
@@ -247,7 +247,7 @@ def test_columns_of_different_length_are_refused():
         Run().send_many([0, 1], [2], [1, 2, 3])
 
 
-def test_known_flows_that_start_alike_end_alike_and_apart():
+def test_equal_flows_finish_together_unless_one_shares_a_link():
     part = star(bandwidth=8e3, latency=0.5)
     ring = [(f"host{i}", f"host{(i + 1) % HOSTS}", 1000, 1.0) for i in range(HOSTS)]
     assert list(simulate_flows(part, ring, num_hosts=HOSTS)) == [2.5] * HOSTS

@@ -81,7 +81,7 @@ def test_a_link_that_changes_is_full_at_the_bandwidth_that_it_has():
 
 
 @pytest.mark.parametrize("model", MODELS)
-def test_what_is_given_up_stays_counted_where_it_was_carried(model):
+def test_cancelled_message_counts_the_bytes_already_carried(model):
     run = Run(model)
     lost = run.network.send(0, 1, 3000)
     run.at(1.5, lambda: run.network.cancel(lost))
@@ -100,7 +100,7 @@ def test_ideal_messages_that_start_late_are_carried_after_their_latency():
     assert used.max() == pytest.approx(2)  # they do not feel each other
 
 
-def test_bins_are_never_more_and_at_least_half_as_many():
+def test_bin_count_stays_between_half_the_limit_and_the_limit():
     for end in (1e-9, 1e-3, 0.1, 1.0, 1.5, 1.9, 77.0, 1e6):
         run = Run(num_bins=16)
         run.network.send(0, 1, 1)
@@ -138,7 +138,7 @@ def test_bytes_are_whole_and_add_up_to_the_rounded_total():
     assert np.cumsum(nbytes[:, 0]) == pytest.approx(np.rint(10.3 * edges[1:]))
 
 
-def test_nothing_is_used_where_no_time_has_passed():
+def test_zero_duration_series_has_zero_utilisation():
     edges, nbytes, used = LinkSeries(lambda _: [(80.0, 0.0)], 16).bins(0.0)
     assert (list(edges), nbytes.tolist(), used.tolist()) == ([0, 0], [[10]], [[0]])
 
@@ -193,7 +193,7 @@ def test_all_copies_of_a_message_that_is_given_up_leave_a_queue():
     assert occupancy.mean_and_max(4.0) == [(1 / 4, 1), (1 / 4, 1), (2 / 4, 2)]
 
 
-def test_a_number_that_lasts_for_no_time_does_not_count():
+def test_occupancy_ignores_zero_duration_peaks():
     occupancy = LinkOccupancy(2)
     occupancy.enter([0, 1], 1.0)
     occupancy.enter([0], 2.0)

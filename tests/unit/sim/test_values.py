@@ -64,7 +64,7 @@ def test_numbers_are_told_apart_by_type_and_sign(counted: tuple[Kernel, list[Any
     assert len(calls) == len(kept)
 
 
-def test_an_array_that_may_change_is_another_one_at_the_next_call(counted: tuple[Kernel, list[Any]]) -> None:
+def test_calls_on_a_mutable_array_are_not_cached(counted: tuple[Kernel, list[Any]]) -> None:
     (kernel, _), values, data = counted, EagerBackend(), np.zeros(2, np.float32)
     found = []
     for i in range(3):
@@ -209,7 +209,7 @@ def global_steps(ranks: Ranks, task: Task) -> list[Any]:
 
 @pytest.mark.parametrize("program", [local_steps, global_steps])
 @pytest.mark.parametrize("most", [1, 1 << 30], ids=["in chunks", "at once"])
-def test_all_ranks_at_once_have_the_numbers_of_each(
+def test_vectorized_values_match_per_rank_values(
     program: Callable[[Ranks, Task], list[Any]], most: int, task: Task, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("psgdsim.sim.values.row_programs.CHUNK_NBYTES", most)
@@ -275,7 +275,7 @@ def test_a_sum_of_gradients_is_one_gradient(task: Task, plans: list[RowPlan]) ->
     assert [plan.is_one_gradient for plan in plans] == [True, False]
 
 
-def test_what_is_added_to_each_gradient_is_added_as_often(task: Task, plans: list[RowPlan]) -> None:
+def test_shared_term_added_to_each_gradient_is_summed_once_per_rank(task: Task, plans: list[RowPlan]) -> None:
     """A sum with a tree that all ranks share is linear in both: it is not the tree plus the gradient of the sum."""
     results = []
     for ranks in (Ranks(is_vectorized=True), Ranks(is_vectorized=False)):
@@ -287,7 +287,7 @@ def test_what_is_added_to_each_gradient_is_added_as_often(task: Task, plans: lis
     assert not any(plan.is_one_gradient for plan in plans)
 
 
-def test_rounds_share_what_is_compiled(task: Task, plans: list[RowPlan]) -> None:
+def test_rounds_reuse_one_compiled_plan(task: Task, plans: list[RowPlan]) -> None:
     ranks = Ranks(is_vectorized=True)
     state = ranks.values.call(task.init, (0, None))
     for _ in range(5):
@@ -297,7 +297,7 @@ def test_rounds_share_what_is_compiled(task: Task, plans: list[RowPlan]) -> None
     assert len(plans) == 1
 
 
-def test_what_nobody_reads_does_not_pile_up() -> None:
+def test_pending_calls_with_unread_results_are_bounded() -> None:
     values, held = VectorizedBackend(3), []
     for i in range(2 * MAX_PENDING):
         held.append(
@@ -323,14 +323,14 @@ def test_plain_numbers_may_differ_from_round_to_round() -> None:
         (lambda x, s: x * s.bit_length(), 5),
     ],
 )
-def test_python_computes_with_plain_numbers_as_ever(function: Any, number: float) -> None:
+def test_scalar_kernel_arguments_keep_python_arithmetic(function: Any, number: float) -> None:
     kernel, values = Kernel("plain", function), VectorizedBackend(2)
     for each in (number, 2 * number):
         found = values.call(kernel, (PerRank([frozen(1), frozen(2)]), each))
         np.testing.assert_allclose(found.numbers[:, 0], [function(1.0, each), function(2.0, each)], rtol=1e-6)
 
 
-def test_a_kernel_that_must_know_a_number_of_each_rank_parts_them() -> None:
+def test_kernel_needing_a_static_per_rank_argument_cannot_be_vectorized() -> None:
     kernel = Kernel("repeat", jnp.repeat)
     with pytest.raises(EngineNotApplicable, match="'repeat' needs numbers of its own"):
         VectorizedBackend(2).call(kernel, (frozen(1), PerRank([1, 2])))

@@ -10,6 +10,6 @@ PAGE = (Path(__file__).parents[3] / "docs" / "details" / "time.md").read_text(en
 
 
 @pytest.mark.parametrize("way", FAST_PATHS, ids=lambda way: way.name)
-def test_the_manual_has_each_way_with_its_conditions(way):
+def test_manual_lists_each_fast_path_with_its_conditions(way):
     needs = " ".join(f"{each.text[0].upper()}{each.text[1:]}." for each in way.conditions)
     assert f"| `{way.name}` | {way.purpose} | {needs} |" in PAGE

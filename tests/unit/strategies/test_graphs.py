@@ -38,7 +38,7 @@ def matrix_of(rows):
         (MixingGraph("custom", edges=CHORDS), 5, [(1, 2), (0, 2), (0, 1, 3), (2, 4), (3,)]),
     ],
 )
-def test_neighbours(graph, num, neighbours):
+def test_mixing_graphs_have_the_expected_neighbours(graph, num, neighbours):
     assert graph.neighbours(num) == neighbours
 
 
@@ -148,7 +148,7 @@ def test_graphs_that_do_not_fit_are_refused(settings, num, message):
         (("custom", 3, [(0, 1), (1, 2), (2, 0), (1, 0)]), [[(1,), (0, 2), (0,)]]),
     ],
 )
-def test_directed_graphs(arguments, cycle):
+def test_directed_graphs_have_the_expected_neighbour_cycles(arguments, cycle):
     assert directed_graphs(*arguments) == cycle
 
 

@@ -25,7 +25,7 @@ def test_a_row_each_way_is_one_cable() -> None:
     assert (back.src, back.dst, back.bandwidth, back.latency) == UP[:4]
 
 
-def test_a_row_alone_is_alike_both_ways() -> None:
+def test_single_row_gives_a_symmetric_cable() -> None:
     assert found(DOWN) == [[("dc->home", 1e8), ("home->dc", 1e8)]]
 
 
@@ -46,7 +46,7 @@ def test_undirected_rows_are_cables_whatever_else_there_is() -> None:
     assert [[rate for _, rate in cable] for cable in found(*rows)] == [[1e8, 1e8], [1e7, 1e7]]
 
 
-def test_a_row_that_is_one_way_has_no_way_back_unless_there_is_one() -> None:
+def test_one_way_row_creates_no_reverse_link() -> None:
     down, up = (row._replace(is_one_way=True) for row in (DOWN, UP))
     assert found(down) == [[("dc->home", 1e8)]]
     assert found(down, up) == found(DOWN, UP)
@@ -58,7 +58,7 @@ def test_directions_that_share_a_bandwidth_are_one_link_written_once_or_twice() 
     assert found(there, back._replace(bandwidth=2e6)) == [[("a--b", 1e6)], [("b--a", 2e6)]]
 
 
-def test_a_number_is_no_name_that_there_is() -> None:
+def test_parallel_link_numbering_avoids_name_collisions() -> None:
     row = LinkRow("a", "b", 1e6, 0.0)
     names = [name for cable in found(row, row, row._replace(dst="b#1")) for name, _ in cable]
     assert names == ["a->b#2", "b->a#1", "a->b#3", "b->a#2", "a->b#1", "b#1->a"]
@@ -78,7 +78,7 @@ def rows_as(form: str, folder) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("form", ["yaml", "edge list"])
-def test_a_home_sends_at_its_own_bandwidth(tmp_path, tiny, form) -> None:
+def test_asymmetric_link_has_a_bandwidth_per_direction(tmp_path, tiny, form) -> None:
     scenario = {**tiny, "world_size": 2, "topology": rows_as(form, tmp_path)}
     network = from_dict(scenario).topology.build().build(2)
     assert [network.bandwidth(network.route(*ends)) for ends in ((0, 1), (1, 0))] == [1e8, 1e7]

@@ -73,7 +73,7 @@ def test_the_relay_is_in_the_switch_nearest_to_all_hosts():
         (("a", "b"), ({**cable("a", "b"), "bandwidth": 0.0},), "links: number 0: bandwidth: expected more than 0"),
     ],
 )
-def test_mistakes(hosts, links, message):
+def test_invalid_hosts_or_links_are_refused(hosts, links, message):
     with pytest.raises(ValueError, match=message.replace("?", r"\?")):
         custom(hosts=hosts, links=links)
 

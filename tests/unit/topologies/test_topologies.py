@@ -234,7 +234,7 @@ def test_opposite_hosts_of_a_ring_use_both_ways():
         ("wan", 6, 3, 2 * 6 + 6),
     ],
 )
-def test_sizes(name, hosts, switches, links):
+def test_topologies_have_the_expected_host_switch_and_link_counts(name, hosts, switches, links):
     part, num_hosts = NETWORKS[name]
     topology = part.build(num_hosts)
     assert (len(topology.hosts), len(topology.switches), len(topology.links)) == (hosts, switches, links)

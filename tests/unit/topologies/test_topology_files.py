@@ -102,7 +102,7 @@ def test_parallel_links_stay_apart(tmp_path):
     assert (topology.route(0, 1), topology.route(1, 0)) == ((3,), (2,))
 
 
-def test_comments_blanks_and_a_mark_at_the_beginning_are_nothing(tmp_path):
+def test_comments_whitespace_and_byte_order_mark_are_ignored(tmp_path):
     text = "\ufeff# a comment, with a comma\n\n  a , b , 1 Mbit/s , 1 ms , shared  # and another\n"
     topology = custom(file=write(tmp_path / "n.CSV", text)).build(2)
     assert [(link.name, link.bandwidth, link.latency) for link in topology.links] == [("a--b", 1e6, 0.001)]
@@ -136,7 +136,7 @@ def test_edge_lists_as_people_save_them(tmp_path, name, content):
     ]  # fmt: skip
 
 
-def test_what_a_file_does_not_say_is_said_beside_it(tmp_path):
+def test_missing_link_attributes_use_the_topology_defaults(tmp_path):
     text = """<?xml version="1.0" encoding="utf-8"?>
 <graphml xmlns="http://graphml.graphdrawing.org/xmlns">
   <key attr.name="label" attr.type="string" for="node" id="d0" />

@@ -151,7 +151,7 @@ def test_a_file_of_too_many_things_is_refused_before_they_are_built(name, text, 
         custom(file=write(tmp_path / name, text))
 
 
-def test_defaults_do_not_multiply(tmp_path):
+def test_many_graphml_defaults_use_bounded_memory(tmp_path):
     keys = "".join(
         f'<key id="k{i}" for="edge" attr.name="q{i}" attr.type="string"><default>1</default></key>' for i in range(2000)
     )
