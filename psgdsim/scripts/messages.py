@@ -6,7 +6,7 @@ closes.
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -14,6 +14,8 @@ from psgdsim.scripts.record import RankRecord
 
 ScriptEngine = Literal["gloo", "fake", "own"]
 """The way values are computed: on the CPU over gloo, not at all, or on the script's own devices and back end."""
+
+_PEER_IS_GONE: Final = ("closed by peer", "reset by peer", "Broken pipe", "Connection was likely closed")
 
 
 class ScriptJob(Struct, frozen=True):
@@ -51,6 +53,11 @@ class RankExit(Struct, frozen=True):
 
     how: Literal["finished", "stopped", "failed", "refused", "lost"]
     message: str = ""
+
+    @property
+    def has_lost_peer(self) -> bool:
+        """Whether the error only says that another rank is gone; gloo has no exception class for that."""
+        return any(words in self.message for words in _PEER_IS_GONE)
 
 
 class WatcherReport(Struct):

@@ -32,8 +32,6 @@ STOP_GRACE: Final = 10.0
 FAILURE_GRACE: Final = 1.0
 """How long to wait after an error for the others' reports: their last steps, and perhaps the error's cause [s]."""
 
-_PEER_IS_GONE: Final = ("closed by peer", "reset by peer", "Broken pipe", "Connection was likely closed")
-
 MAX_ERROR_LINES: Final = 40
 """The most lines of a traceback or of a rank's output in an error; the rest is in its file."""
 
@@ -219,7 +217,7 @@ class ScriptProcesses:
 
     def _raise_failure(self) -> None:
         """Raise the first failure that does not merely say that a peer is gone, or else the first of all."""
-        causes = [(number, ending) for number, ending in self._failures if not _is_secondary_failure(ending)]
+        causes = [(number, ending) for number, ending in self._failures if not ending.has_lost_peer]
         failed = causes if causes or self._has_stopped else self._failures
         if not failed:
             return
@@ -233,10 +231,6 @@ class ScriptProcesses:
 def _describe_exit(code: int) -> str:
     """Return an exit code in words."""
     return f"was killed by {signals.signal_name(-code)}" if code < 0 else f"exited with code {code}"
-
-
-def _is_secondary_failure(ending: RankExit) -> bool:
-    return any(words in ending.message for words in _PEER_IS_GONE)
 
 
 def _failure_message(rank: RankProcess, ending: RankExit) -> str:

@@ -43,6 +43,8 @@ def main() -> int:
         reporter.send(RankExit("failed", _with_headline(error, traceback.format_exception(error))))
         return 1
     ending = _run_script(reporter.job)
+    if reporter.must_stop and ending.has_lost_peer:  # the request has reached the peer one step earlier
+        ending = RankExit("stopped")
     if ending.message:
         os.write(2, f"{ending.message}\n".encode(errors="replace"))  # the script may have closed `sys.stderr`
     if reporter.job.engine == "own" and _failed_for_lack_of_gpu(ending):
