@@ -119,9 +119,14 @@ class Experiment:
         return device_memory(self.clock_task, self.strategy.models.shard, self.world_size)
 
     @property
+    def has_stand_ins(self) -> bool:
+        """Whether the model, the data, the optimizer and the strategy are placeholders for those of a script."""
+        return self.scenario.script is not None
+
+    @property
     def has_sized_model(self) -> bool:
         """Whether the user's model is given by its size alone; a script's stand-in is not the user's model."""
-        return self.scenario.script is None and not self.task.model.facts.has_values
+        return not self.has_stand_ins and not self.task.model.facts.has_values
 
     @cached_property
     def meaning(self) -> ModelMetadata:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from typing import Final
 
@@ -67,12 +66,6 @@ def _timing_notes(scenario: Scenario, timed: TimedRecord) -> Iterator[str]:
 def _value_notes(outcome: Outcome) -> Iterator[str]:
     if any((row["test_accuracy"] or 0) > 1 for row in outcome.evals):
         yield "psgdsim.log: test_accuracy is above 1; the tools expect 0 to 1, not a percentage"
-    nonfinite = [row["step"] for row in outcome.rows if not math.isfinite(row.get("loss", 0.0))]
-    if nonfinite and max(nonfinite) == max(row["step"] for row in outcome.rows):
-        yield Diagnostic(
-            "diverged",
-            f"the training has diverged: the script's loss is NaN or infinity, first in step {min(nonfinite)}",
-        )
 
 
 def _metric_name_notes(record: ScriptRecord) -> Iterator[str]:

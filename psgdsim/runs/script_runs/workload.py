@@ -33,6 +33,7 @@ from psgdsim.scenario.fields import RealMode
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.script import execution_settings, script_of
 from psgdsim.scenario.stored import scenario_data
+from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.scripts import record as records
 from psgdsim.scripts import tables
 from psgdsim.scripts.messages import ScriptEngine, ScriptJob
@@ -91,7 +92,8 @@ class ScriptWorkload(Workload):
     def dry_run(self) -> tuple[str, list[str]]:
         """Check only that the script can be started."""
         self.check()
-        return f"{self._script.name}, which was not run", []
+        experiment = clock.placeholder_experiment(self.scenario.model_copy(update={"sweep": None}))
+        return f"{self._script.name}, which was not run", list(warnings_before(experiment))
 
     def build(self, _start: RunStart, /) -> Experiment:
         """Return an experiment with placeholder parts."""

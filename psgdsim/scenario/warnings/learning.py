@@ -49,9 +49,10 @@ def no_learning_warning(experiment: Experiment, outcome: Outcome) -> str | None:
         symptom = f"the model is at chance level (training loss {loss:.3g}, guessing gives {chance:.3g})"
     else:
         return None
-    cause = _privacy_noise_cause(experiment) or _likely_cause(
-        experiment, outcome, has_risen=loss > 1.2 * (first or 0.0)
-    )
+    if experiment.has_stand_ins:
+        return Diagnostic(code, symptom)
+    has_risen = loss > 1.2 * (first or 0.0)
+    cause = _privacy_noise_cause(experiment) or _likely_cause(experiment, outcome, has_risen=has_risen)
     return Diagnostic(code, f"{symptom}; likely cause: {cause}")
 
 

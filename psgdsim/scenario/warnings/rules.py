@@ -128,7 +128,7 @@ def unscaled_compute_warning(experiment: Experiment) -> str | None:
     """Warn that a worker's share of the global batch takes the full compute time, unless `compute.rows` is set."""
     scenario, compute = experiment.scenario, experiment.compute
     is_shared = scenario.global_batch_size is not None and experiment.world_size > 1
-    if not is_shared or compute.rows is not None or compute.mean == 0:
+    if not is_shared or compute.rows is not None or compute.mean == 0 or experiment.has_stand_ins:
         return None
     return (
         f"compute: its time is taken for the {experiment.compute_rows:g} rows that each of {experiment.world_size} "
@@ -385,6 +385,9 @@ def divergence_warning(experiment: Experiment, outcome: Outcome) -> str | None:
             "state-not-averaged",
             "the evaluation is NaN, but the training is not: a shared variance may be negative; use state recomputed",
         )
+    if experiment.has_stand_ins:
+        when = f", first in step {first_bad[0]}" if first_bad else ""
+        return f"the training has diverged: the script's loss is NaN or infinity{when}"
     since = f", since step {first_bad[0]} of rank {first_bad[1]}" if first_bad else ""
     advice = (
         "for on_nonfinite: skip leaves out what is not finite, but not what is only too large"

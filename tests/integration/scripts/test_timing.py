@@ -8,7 +8,7 @@ import math
 import pytest
 from script_records import MB, alike, call, rank_record, record_of, run_record, work
 
-from psgdsim.scripts.record import Callback, Compute, Follow, Mark, ScriptRecord, Wait
+from psgdsim.scripts.record import Callback, Compute, Follow, LoggedMetrics, Mark, ScriptRecord, Wait
 
 SUM = call("all_reduce", MB)  # of two ranks: 1 s
 
@@ -195,3 +195,18 @@ def test_copies_of_one_rank_take_the_group_clock_and_the_time_of_all_ranks(run):
     assert ("group clock" in quick["ways"], "group clock" in whole["ways"]) == (True, False)
     assert quick["time_s"] == pytest.approx(whole["time_s"]) == seconds(2 * (1 + 7 + 1.6))
     assert quick["bytes"]["sent"] == whole["bytes"]["sent"]
+
+
+@pytest.mark.parametrize(
+    ("loss", "expected"), [(500.0, "the training loss rose from 1 to 500"), ("nan", "the script's loss is NaN")]
+)
+def test_a_script_gets_the_common_warnings_but_no_advice_about_its_stand_ins(run, loss, expected):
+    logged = [LoggedMetrics(step, {"test_loss": 2.0}) for step in (2, 4)]
+    record = alike(2, [work(1), SUM, Wait(1)], steps=4, logged=logged)
+    for rank in record.ranks:
+        for index, step in enumerate(rank.steps):
+            step.losses[:] = [loss if index else 1.0]
+    summary = run(record, global_batch_size=64, compute={"kind": "constant", "time": "1 s"}).summary
+    assert summary["remark_codes"] == ["script-timing", "diverged"]
+    assert expected in summary["remarks"][-1]
+    assert "optimizer" not in summary["remarks"][-1]
