@@ -121,6 +121,7 @@ def _index(lists: dict[str, list[PartRow]]) -> str:
         "# Parts",
         "",
         "Every part that a scenario can name. `psgdsim list NAME` explains one in the terminal.",
+        "The [codes of warnings](warnings.md) have their own page.",
         "",
     ]
     lines += ["| page | parts |", "|---|---|"]

@@ -142,7 +142,7 @@ def test_missing_file_error_lists_searched_folders_and_the_fix(tmp_path, monkeyp
 def test_without_a_data_folder_the_message_says_that_it_is_not_set(tmp_path, monkeypatch):
     monkeypatch.delenv("PSGDSIM_DATA_DIR", raising=False)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    monkeypatch.setattr(MNIST_MODULE, "FOLDERS", {"fashion_mnist": ("/nowhere/fashion-mnist",)})
+    monkeypatch.setattr(MNIST_MODULE, "SYSTEM_FOLDERS", {"fashion_mnist": ("/nowhere/fashion-mnist",)})
     with pytest.raises(DatasetError, match="dataset-fashion-mnist") as caught:
         fashion_mnist().load(0)
     assert "$PSGDSIM_DATA_DIR (not set)" in str(caught.value)
@@ -232,7 +232,7 @@ def test_real_mnist_has_the_known_shapes_and_statistics():
 
 
 def has_fashion_mnist():
-    places = search_folders("fashion_mnist", *MNIST_MODULE.FOLDERS["fashion_mnist"])
+    places = search_folders("fashion_mnist", *MNIST_MODULE.SYSTEM_FOLDERS["fashion_mnist"])
     return any((place / "t10k-images-idx3-ubyte.gz").exists() for place in places if "fashion" in place.name)
 
 

@@ -5,15 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from psgdsim import RunResult, scenario
+from psgdsim import scenario
 from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import RunStart
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.reused_run import ReusedRun, TaskCache
 
 OWN_KEYS = ("wall_s", "compile_s", "values_from", "ways")
 
 
-def retimed(settings: dict[str, Any], source: Path, out: Path, cache: TaskCache | None = None) -> RunResult:
+def retimed(settings: dict[str, Any], source: Path, out: Path, cache: TaskCache | None = None) -> StoredRun:
     """Run a scenario as a sweep does when the run in `source` differs from it only in its clock."""
     resolved, written = scenario.read_as_written(settings)
     start = RunStart(written, reused_run=ReusedRun(source), cache=cache)
@@ -21,8 +22,8 @@ def retimed(settings: dict[str, Any], source: Path, out: Path, cache: TaskCache 
         return execute(prepared, out, start)
 
 
-def assert_same_results(got: RunResult, expected: RunResult) -> None:
-    def files(run: RunResult) -> dict[str, bytes]:
+def assert_same_results(got: StoredRun, expected: StoredRun) -> None:
+    def files(run: StoredRun) -> dict[str, bytes]:
         found = {file.relative_to(run.folder).as_posix(): file for file in run.folder.rglob("*") if file.is_file()}
         return {name: file.read_bytes() for name, file in found.items() if name not in ("summary.json", "params.npz")}
 

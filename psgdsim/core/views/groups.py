@@ -12,7 +12,7 @@ class RankGroups(NamedTuple):
 
     Example:
         >>> pairs = RankGroups(2)
-        >>> pairs.whole({0, 2, 3}), pairs.around({0}), pairs.num_lacking({0, 2}, least=3)
+        >>> pairs.in_complete_groups({0, 2, 3}), pairs.expand_to_groups({0}), pairs.num_missing({0, 2}, least=3)
         ({2, 3}, {0, 1}, 2)
     """
 

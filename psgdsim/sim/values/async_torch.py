@@ -154,11 +154,11 @@ class _AsyncCallCache(KernelCallCache):
         super().__init__(kernel)
         self._owner = owner
 
-    def run(self, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef]:
+    def _run(self, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef]:
         deferred = self._owner.defer(self._kernel, leaves, tree)
         if deferred is not None:
             return deferred
-        return super().run(leaves, tree)
+        return super()._run(leaves, tree)
 
 
 class _AsyncCall:

@@ -200,7 +200,7 @@ def expected_load(code: str, world_size: int, redundancy: int) -> Fraction:
     """Return the theoretical shuffle load: bytes sent per byte of values needed, counting a multicast once.
 
     Args:
-        code: `ccdc_placement`, (1 - r/K)(r + 1)/r; `combine`, (2K - r - 1)/K; `cdc_all_gather`, (1 - r/K)/r; `ndc`,
+        code: `ccdc`, (1 - r/K)(r + 1)/r; `combine`, (2K - r - 1)/K; `cdc_all_gather`, (1 - r/K)/r; `ndc`,
             1/K; `linear`, 1/r.
         world_size: K.
         redundancy: r; K exchanges nothing, except with `linear`.

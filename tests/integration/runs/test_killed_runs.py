@@ -78,7 +78,7 @@ def resumed_with_kill_points(folder: Path, overrides: Sequence[str] = ()) -> lis
 
 
 def distinct(killed: Iterable[Path]) -> Iterator[Path]:
-    """Recover all folders, and yield those that then differ in more than results; `test_new_run_killed_at_any_point_finishes_with_the_same_results` tries these."""
+    """Recover all folders, and yield those that then differ in more than results."""
     seen = set()
     for folder in killed:
         recovery.reopen(folder)

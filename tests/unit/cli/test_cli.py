@@ -474,7 +474,7 @@ def test_a_run_needs_no_standard_streams_and_no_home(closed: str, good: Path, tm
 def test_progress_on_a_terminal(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     monkeypatch.setenv("TERM", "xterm")
-    for name in ("FIRST_SECONDS", "REFRESH_SECONDS"):  # drawing the first line may take longer than the usual pause
+    for name in ("FIRST_INTERVAL", "REFRESH_SECONDS"):  # drawing the first line may take longer than the usual pause
         monkeypatch.setattr(progress_module, name, 3600.0)
     with ProgressLine() as progress:
         progress(1.0, 1, 10, 0.5, 100)

@@ -16,12 +16,12 @@ from psgdsim.real.net.mesh import HEARTBEATS_PER_TIMEOUT, keep_alive
 class Line:
     """A connection that notes what is done to it; `is_heard` says whether anything comes over it."""
 
-    silence = Connection.track_silence
+    track_silence = Connection.track_silence
 
     def __init__(self, is_heard=False, is_idle=True):
         self.is_heard, self.is_idle = is_heard, is_idle
         self._pipe = SimpleNamespace(received=0)
-        self._heard = 0
+        self._last_received = 0
         self._silence = 0.0
         self.beats, self.end = 0, None
 
@@ -73,6 +73,6 @@ def test_send_only_keep_alive_never_times_out_a_peer():
 
 def test_silence_accumulates_per_tick_and_resets_on_received_bytes():
     line = Line()
-    assert [line.silence(1.0) for _ in range(3)] == [1.0, 2.0, 3.0]
+    assert [line.track_silence(1.0) for _ in range(3)] == [1.0, 2.0, 3.0]
     line._pipe.received += 1
-    assert [line.silence(1.0) for _ in range(2)] == [0.0, 1.0]
+    assert [line.track_silence(1.0) for _ in range(2)] == [0.0, 1.0]

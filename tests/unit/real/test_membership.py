@@ -58,7 +58,7 @@ def test_a_worker_that_leaves_just_as_the_last_one_joins_frees_its_place():
 )
 def test_the_invitation_names_an_address_that_can_be_reached(host, expected, monkeypatch):
     monkeypatch.setattr(launch.socket, "gethostname", lambda: "here")
-    assert launch.invitation(3, host, 5000) == f"waiting for 3 workers: {expected}"
+    assert launch.join_instructions(3, host, 5000) == f"waiting for 3 workers: {expected}"
 
 
 @pytest.mark.parametrize("first", ["Left", "Exited"])
@@ -122,7 +122,7 @@ def test_the_loss_of_another_rank_ends_the_run():
 
 
 def test_the_invitation_says_who_will_be_a_server():
-    said = launch.invitation(3, "127.0.0.1", 5000, 1)
+    said = launch.join_instructions(3, "127.0.0.1", 5000, 1)
     assert said.startswith("waiting for 3 workers and 1 server, the last to join: psgdsim client --ip 127.0.0.1")
 
 

@@ -77,7 +77,7 @@ class SavedAdapter:
         self.layers = list(dict.fromkeys(name.partition(".lora_")[0] for name in arrays if ".lora_" in name))
 
     def resolve_lora(self, requested: Lora | None) -> Lora:
-        """Return the scenario's `resolve_lora`, which must agree with the adapter; without one, the adapter's."""
+        """Return the scenario's `lora`, which must agree with the adapter; without one, the adapter's."""
         for key in ("rank", "alpha") if requested else ():
             if (saved := getattr(self._lora, key)) != (got := getattr(requested, key)):
                 raise ValueError(f"weights: expected lora.{key}: {saved:g}, as {self._file} says; got {got:g}")
