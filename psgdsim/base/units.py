@@ -226,12 +226,8 @@ THROUGHPUT = Dimension(
 def _quantity_type(dimension: Dimension) -> Any:
     """Return a pydantic type: a float in base units that reads and writes text with a unit."""
     schema = {"type": "string", "format": dimension.name, "examples": [dimension.example]}
-    return Annotated[
-        float,
-        BeforeValidator(dimension.parse),
-        PlainSerializer(dimension.format, return_type=str),
-        WithJsonSchema(schema),
-    ]
+    serializer = PlainSerializer(dimension.format, return_type=str)
+    return Annotated[float, BeforeValidator(dimension.parse), serializer, WithJsonSchema(schema)]
 
 
 Duration = _quantity_type(TIME)

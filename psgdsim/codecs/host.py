@@ -79,10 +79,8 @@ class HostFunctions:
     def _instance_and_snapshots(self) -> tuple[Any, ObjectSnapshotter]:
         pairs = []
         for _ in range(2):
-            with (
-                jax.ensure_compile_time_eval(),
-                _user_call_scope("__init__", seed=0),
-            ):  # both ends draw the same numbers
+            # Both ends draw the same numbers.
+            with jax.ensure_compile_time_eval(), _user_call_scope("__init__", seed=0):
                 instance = self.make()
                 if not all(hasattr(instance, name) for name in ("encode", "decode", "__dict__")):
                     raise CodecError(

@@ -141,15 +141,8 @@ def momentum_correction(
         update, decoder = codec.decode(payload, state.encoder, like)
         return update, state._replace(encoder=decoder)
 
-    return replace(
-        codec,
-        init=init,
-        encode=encode,
-        decode=decode,
-        is_identity=False,
-        reduction=None,
-        facts=replace(codec.facts, has_feedback=True, suits_state=False),
-    )
+    facts = replace(codec.facts, has_feedback=True, suits_state=False)
+    return replace(codec, init=init, encode=encode, decode=decode, is_identity=False, reduction=None, facts=facts)
 
 
 @register_codec("dgc")

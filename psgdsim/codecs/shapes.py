@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import math
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
@@ -37,9 +36,10 @@ def _payload_shapes(codec: Codec, structure: Any, kinds: tuple[tuple[Any, Any], 
     if not codec.is_on_host:
         return jax.eval_shape(encode, like)
     with jax.ensure_compile_time_eval():
-        shape_of: Any = jax.ShapeDtypeStruct
         arrays = jax.tree.map(np.asarray, encode(_example_update(like)))
-        return jax.tree.map(lambda leaf: shape_of(leaf.shape, leaf.dtype) if leaf.dtype.kind != "U" else None, arrays)
+        return jax.tree.map(
+            lambda leaf: trees.shape_struct(leaf.shape, leaf.dtype) if leaf.dtype.kind != "U" else None, arrays
+        )
 
 
 def _example_update(like: PyTree) -> Any:
@@ -62,10 +62,7 @@ def has_only_floats(codec: Codec, like: PyTree) -> bool:
 
 def size_ratio(codec: Codec, like: PyTree) -> float:
     """Return the size of a codec's payload before `pack`, over that of an update shaped as `like`."""
-    sent, whole = (
-        sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree))
-        for tree in (payload_shapes(codec, like), like)
-    )
+    sent, whole = (trees.tree_nbytes(tree) for tree in (payload_shapes(codec, like), like))
     return float(sent / whole) if whole else 0.0
 
 

@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params, PyTree
@@ -59,7 +60,7 @@ class BackwardKernels:
             )
         return self.model.stages or (Stage((), self.model.apply),)
 
-    def _bind_train_data(self, function: Callable[..., Any]) -> Callable[..., Any]:
+    def _bind_data(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Compile `(params, inputs, targets, *others)`, and return it as `(params, *others)` on `train_rows`."""
         jitted = cached_jit(self.model, function)
         return lambda params, *others: jitted(params, *self.train_rows(), *others)
@@ -77,7 +78,7 @@ class BackwardKernels:
         def first(params: Params, *batch: Any) -> tuple[Any, Any]:
             return _weighted_gradient(model, params, *batch)
 
-        return Kernel("first_rows", self._bind_train_data(first), "gradient", _num_rows, share=_share_of_rows)
+        return Kernel("first_rows", self._bind_data(first), "gradient", _num_rows, share=_share_of_rows)
 
     @cached_property
     def more_rows(self) -> Kernel:
@@ -97,9 +98,7 @@ class BackwardKernels:
             added = _weighted_gradient(model, params, inputs, targets, ids, whole, *draws)
             return jax.tree.map(lambda total, part: total + part, (loss, gradient), added)  # type: ignore[no-any-return]
 
-        return Kernel(
-            "more_rows", self._bind_train_data(more), "gradient", _num_rows, share=_share_of_rows, continues=True
-        )
+        return Kernel("more_rows", self._bind_data(more), "gradient", _num_rows, share=_share_of_rows, continues=True)
 
     # --- by stages ------------------------------------------------------------------------------------------------
 
@@ -118,7 +117,7 @@ class BackwardKernels:
         def rows(_params: Params, ids: np.ndarray) -> int:
             return len(ids)
 
-        return Kernel("forward", self._bind_train_data(forward), "gradient", rows, share=lambda *_: FORWARD_SHARE)
+        return Kernel("forward", self._bind_data(forward), "gradient", rows, share=lambda *_: FORWARD_SHARE)
 
     @cached_property
     def back(self) -> tuple[Kernel, ...]:
@@ -154,7 +153,6 @@ class BackwardKernels:
 
         The positions of an image are its pixels; a dense layer's output has one position.
         """
-        shape_struct: Any = jax.ShapeDtypeStruct
         inputs = shape_struct((1, *self.dataset.input_shape), self.dataset.train_inputs.dtype)
         params, work = self.shapes, []
         for stage in self.stages:
@@ -179,17 +177,10 @@ class BackwardKernels:
             indices = {name: i for i, name in enumerate(names)}
             used = {indices[name]: work for name, work in prepared.work().items()}
         else:
-            used = self._traced_work()
+            used = multiplications_by_arg(trace_train_loss(self), [leaf.size for leaf in jax.tree.leaves(self.shapes)])
         state = {i for i, name in enumerate(names) if self.model.has_shared_state and name.split("/")[0] == STATE_KEY}
         work = {i: max(1, used[i]) for i in reversed(used) if i not in state}
         return work | {i: 0 for i in range(len(names)) if i not in work}
-
-    def _traced_work(self) -> dict[int, int]:
-        like: Any = jax.ShapeDtypeStruct
-        data = self.dataset.train_inputs, self.dataset.train_targets, np.zeros(1, np.int32)
-        batch = [like((2, *rows.shape[1:]), rows.dtype) for rows in data]
-        traced = jax.make_jaxpr(self.model.train_loss)(self.shapes, *batch)
-        return multiplications_by_arg(traced.jaxpr, [leaf.size for leaf in jax.tree.leaves(self.shapes)])
 
     @property
     def early_share(self) -> float:
@@ -227,7 +218,7 @@ class BackwardKernels:
     @cached_property
     def leaf_nbytes(self) -> tuple[int, ...]:
         """The size of each leaf of the model's parameters [byte]."""
-        return tuple(leaf.size * leaf.dtype.itemsize for leaf in jax.tree.leaves(self.shapes))
+        return tuple(trees.array_nbytes(leaf) for leaf in jax.tree.leaves(self.shapes))
 
     def whole(self, leaves: Sequence[Any]) -> Any:
         """Unflatten leaves into a pytree with the structure of the model's parameters."""
@@ -246,6 +237,13 @@ def _num_rows(_params: Params, _ids: np.ndarray, whole: Any, *_: Any) -> Any:
 
 def _share_of_rows(params: Params, ids: np.ndarray, whole: Any, *_: Any) -> Any:
     return len(ids) / _num_rows(params, ids, whole)
+
+
+def trace_train_loss(backward: BackwardKernels) -> Any:
+    """Return the jaxpr of the model's training loss on a batch of two samples."""
+    data = backward.dataset.train_inputs, backward.dataset.train_targets, np.zeros(1, np.int32)
+    batch = [shape_struct((2, *rows.shape[1:]), rows.dtype) for rows in data]
+    return jax.make_jaxpr(backward.model.train_loss)(backward.shapes, *batch).jaxpr
 
 
 def _weighted_gradient(

@@ -143,9 +143,8 @@ class CodecKernels:
 
         def encode(update: PyTree, state: Any, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
             update, key, mark = prepared(update, key, rank, step)
-            if (
-                mark and not self._skips_nonfinite
-            ):  # the run ends, and must not blame the user's code for failing at NaN
+            # The run ends, and must not blame the user's code for failing at NaN.
+            if mark and not self._skips_nonfinite:
                 update = jax.tree.map(jnp.ones_like, update)
             payload, new_state = self.codec.encode(update, state, key)
             if not mark and not _is_finite(payload):

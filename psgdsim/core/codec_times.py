@@ -10,6 +10,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
+from psgdsim.base.arrays.trees import array_nbytes, shape_struct
 from psgdsim.base.lazy import jax
 from psgdsim.base.xla.passes import MemoryPass, count_passes
 from psgdsim.core.compute_times.devices import Accelerator
@@ -57,7 +58,7 @@ def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerato
             cache[key] = None if counts is None else _roofline_seconds(counts, device)
         if (seconds := cache[key]) is not None:
             return seconds
-    nbytes = sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in examples if hasattr(leaf, "dtype"))
+    nbytes = sum(array_nbytes(leaf) for leaf in examples if hasattr(leaf, "dtype"))
     return float(nbytes / device.memory_bandwidth)
 
 
@@ -83,8 +84,7 @@ def _leaf_cache_key(leaf: Any, is_static: bool) -> Any:  # noqa: FBT001 - privat
 
 def _trace_passes(kernel: Kernel, tree: Any, leaves: Sequence[Any], *, is_static: bool) -> Counter[MemoryPass] | None:
     """Return the passes of a call, without those of its check for NaN; None if it needs values."""
-    shape_of: Any = jax.ShapeDtypeStruct
-    data = {i: shape_of(leaf.shape, leaf.dtype) for i, leaf in enumerate(leaves) if hasattr(leaf, "dtype")}
+    data = {i: shape_struct(leaf.shape, leaf.dtype) for i, leaf in enumerate(leaves) if hasattr(leaf, "dtype")}
     data |= {i: leaf for i, leaf in enumerate(leaves) if isinstance(leaf, int | float) and not is_static}
 
     def function(traced: dict[int, Any]) -> Any:

@@ -88,13 +88,9 @@ class Evaluator:
         self, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]] | None
     ) -> list[EvaluationRow]:
         """Return a row for each model; `replicas` has all models of each worker, and is otherwise as in `evaluate`."""
-        return [
-            self.evaluate(
-                model,
-                None if replicas is None else {rank: worker_models[i] for rank, worker_models in replicas.items()},
-            )
-            for i, model in enumerate(models)
-        ]
+        if replicas is None:
+            return [self.evaluate(model, None) for model in models]
+        return [self.evaluate(model, {rank: replicas[rank][i] for rank in replicas}) for i, model in enumerate(models)]
 
     def evaluate_worker(self, params: Params, worker: int) -> dict[str, float]:
         """Return the columns of `MetricSet.of_workers` for a model on one worker's test samples, where defined."""

@@ -56,13 +56,8 @@ class MaskedEvaluator(Evaluator):
             rows, positions = np.nonzero(targets[part] >= 0)
             losses, hits = jax.device_get(self._token_scores(params, inputs[padded], targets[padded]))
             truths.append(targets[part][rows, positions])
-            batches.append(
-                {
-                    "test_loss": losses[rows, positions],
-                    "test_accuracy": hits[rows, positions],
-                    _SAMPLE_COLUMN: part[rows],
-                }
-            )
+            token_scores = {"test_loss": losses[rows, positions], "test_accuracy": hits[rows, positions]}
+            batches.append(token_scores | {_SAMPLE_COLUMN: part[rows]})
             if has_metrics:
                 outputs = np.asarray(self._predict_batch(params, inputs[padded], targets[padded])[0])
                 batches[-1] |= self.measures.reduce(outputs[rows, positions], truths[-1])

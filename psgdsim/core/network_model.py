@@ -123,11 +123,9 @@ class TcpModel(Section):
     @property
     def goodput(self) -> float:
         """Payload per byte on the wire."""
-        return (
-            self.bandwidth_factor
-            if self.mtu is None
-            else (self.mtu - TCP_HEADER_NBYTES) / (self.mtu + ETHERNET_OVERHEAD)
-        )
+        if self.mtu is None:
+            return self.bandwidth_factor
+        return (self.mtu - TCP_HEADER_NBYTES) / (self.mtu + ETHERNET_OVERHEAD)
 
     @model_validator(mode="after")
     def _check_exclusive_keys(self) -> TcpModel:

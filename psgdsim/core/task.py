@@ -24,7 +24,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.codecs.oriented import adapt_to_layout
 from psgdsim.compat.arguments import with_last_ended
 from psgdsim.core.accumulation import with_accumulation
-from psgdsim.core.backward import BackwardKernels
+from psgdsim.core.backward import BackwardKernels, trace_train_loss
 from psgdsim.core.codec_kernels import UPLINK, CodecKernels, OnNonfinite
 from psgdsim.core.custom_loss_evaluation import CustomLossEvaluator
 from psgdsim.core.direct_gradients import direct_gradient
@@ -215,20 +215,14 @@ class Task:
 
         def init(seed_offset: int, learning_rate: float | None) -> TrainState:
             rate = self.optimizer.learning_rate if learning_rate is None else learning_rate
-            state: TrainState = self._initial_state(draw(rng.key(self.seed, "init", seed_offset)), np.float32(rate))
-            return state
+            return self._initial_state(draw(rng.key(self.seed, "init", seed_offset)), np.float32(rate))
 
         return Kernel("init", init)
 
     @_shared_property
     def start(self) -> Kernel:
         """`(params) -> TrainState`: a model, or a part of one, that begins at these parameters."""
-
-        def start_at(params: Params) -> TrainState:
-            state: TrainState = self._initial_state(params, np.float32(self.optimizer.learning_rate))
-            return state
-
-        return Kernel("start", start_at)
+        return Kernel("start", lambda params: self._initial_state(params, np.float32(self.optimizer.learning_rate)))
 
     @_shared_property
     def gradients(self) -> Kernel:
@@ -301,11 +295,8 @@ class Task:
         """Whether jax computes convolutions for the model; their gradients are far slower in a compiled loop."""
         if not self.model.facts.has_values or self.model.is_opaque:
             return False
-        data = self.dataset.train_inputs, self.dataset.train_targets, np.zeros(1, np.int32)
-        like: Any = jax.ShapeDtypeStruct
-        batch = [like((2, *rows.shape[1:]), rows.dtype) for rows in data]
-        traced = jax.make_jaxpr(self.model.train_loss)(self.backward.shapes, *batch)
-        return any(equation.primitive is jax.lax.conv_general_dilated_p for equation in equations(traced.jaxpr))
+        primitives = (equation.primitive for equation in equations(trace_train_loss(self.backward)))
+        return jax.lax.conv_general_dilated_p in primitives
 
     @_shared_property
     def gains_from_loops(self) -> bool:
@@ -414,9 +405,8 @@ class Task:
             layout: the layout of the updates, if their arrays lack the model's names.
         """
         hooks = self.postprocessors if purpose.startswith(UPLINK) else ()
-        coding = CodecKernels(
-            adapt_to_layout(codec, layout or self.model.layout), self.seed, purpose, self.on_nonfinite, hooks
-        )
+        adapted = adapt_to_layout(codec, layout or self.model.layout)
+        coding = CodecKernels(adapted, self.seed, purpose, self.on_nonfinite, hooks)
         self._used_codecs.add(codec)
         return self._codings.setdefault(coding, coding)
 
@@ -505,7 +495,7 @@ class Task:
         return HeldArrays(None, lambda: tuple(as_kernel_argument(rows, is_redrawn=is_redrawn) for rows in both))
 
     @_shared_property
-    def _initial_state(self) -> Callable[..., Any]:
+    def _initial_state(self) -> Callable[..., TrainState]:
         transform = self._transform
         has_state = self.model.has_shared_state
 

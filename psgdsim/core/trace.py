@@ -257,9 +257,7 @@ class RankLog:
         """Record an event; `end` defaults to now."""
         if len(self.events) < self.max_events and (self.step <= self.timeline_steps or kind == "fault"):
             fields = kind, name, start, self.clock() if end is None else end, self.step, peer, nbytes
-            self.events.append(
-                tuple.__new__(TraceEvent, fields)
-            )  # skips the named tuple's constructor, which is Python
+            self.events.append(tuple.__new__(TraceEvent, fields))  # faster than the named tuple's constructor
         elif self.max_events:
             self.dropped_events += 1
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.system.limits import address_limit
 from psgdsim.base.tables import cells
@@ -142,8 +143,7 @@ class _HostRowFetcher:
     def __getitem__(self, ids: Any) -> Any:
         if (rows := self.rows) is None:
             return None
-        like: Any = jax.ShapeDtypeStruct
-        result = like((*ids.shape, *rows.shape[1:]), jax.dtypes.canonicalize_dtype(rows.dtype))
+        result = shape_struct((*ids.shape, *rows.shape[1:]), jax.dtypes.canonicalize_dtype(rows.dtype))
         return jax.pure_callback(lambda ids: rows[np.asarray(ids)], result, ids, vmap_method="expand_dims")
 
 

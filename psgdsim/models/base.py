@@ -485,11 +485,9 @@ class Model:
             ids: the sample ids, `(samples,)`.
             draw: as in `batch_key`.
         """
-        return (
-            self.apply(params, inputs)
-            if self.noisy_apply is None
-            else self.noisy_apply(params, inputs, batch_key(ids, draw))
-        )
+        if self.noisy_apply is None:
+            return self.apply(params, inputs)
+        return self.noisy_apply(params, inputs, batch_key(ids, draw))
 
 
 def split_state(arrays: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -82,12 +82,8 @@ def is_user_defined(module: Any) -> bool:
 
 def user_fields(modules: Iterable[Any]) -> dict[str, Any]:
     """Return the public attributes of the user's modules."""
-    return {
-        name: value
-        for module in filter(is_user_defined, modules)
-        for name, value in vars(module).items()
-        if name[0] != "_"
-    }
+    user_modules = filter(is_user_defined, modules)
+    return {name: value for module in user_modules for name, value in vars(module).items() if name[0] != "_"}
 
 
 def set_flag_fields(modules: Iterable[Any], key: Key) -> None:

@@ -106,14 +106,13 @@ class _ParameterSplit:
 
     def _factor_shapes(self, target: str) -> dict[str, Any]:
         """Return the shapes of a matrix's adapter: A has the outputs if the matrix has them first, else B."""
-        like: Any = jax.ShapeDtypeStruct
         lora: Any = self._model.setup.tuning.lora
         axis = self._model.layout.axis(target)
         inputs, outputs = matrix_shape(self._base_shapes[target].shape, axis)
         rows, columns = (outputs, inputs) if axis == 0 else (inputs, outputs)
         shapes = (rows, lora.rank), (lora.rank, columns)
         return {
-            f"{target}/{name}": like(shape, self._base_shapes[target].dtype)
+            f"{target}/{name}": trees.shape_struct(shape, self._base_shapes[target].dtype)
             for name, shape in zip(LORA_FACTORS, shapes, strict=True)
         }
 
@@ -138,11 +137,8 @@ class _ParameterSplit:
         if tuning.weights is None:
             return {}, []
         if tuning.weights == weights.ZEROS:
-            return {
-                name: np.zeros(leaf.shape, leaf.dtype)
-                for name, leaf in self._base_shapes.items()
-                if name not in self.state
-            }, []
+            base_shapes = self._base_shapes.items()
+            return {name: np.zeros(leaf.shape, leaf.dtype) for name, leaf in base_shapes if name not in self.state}, []
         shapes = {name: leaf.shape for name, leaf in self.shapes.items()}
         optional = [*self._listed_trainable, *self._adapters, *self.state]
         arrays, notes = weights.load(tuning.weights, shapes, optional, self._translate, tuning.inherited)

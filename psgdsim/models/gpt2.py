@@ -75,11 +75,9 @@ def from_gpt2(settings: dict[str, int], arrays: dict[str, Any], shapes: Shapes, 
 
 def _convert_name(name: str) -> str:
     block = re.fullmatch(r"h\.(\d+)\.(.+)", name)
-    return (
-        _PARAMETER_NAMES.get(name, name)
-        if block is None
-        else f"blocks.{block[1]}.{_PARAMETER_NAMES.get(block[2], block[2])}"
-    )
+    if block is None:
+        return _PARAMETER_NAMES.get(name, name)
+    return f"blocks.{block[1]}.{_PARAMETER_NAMES.get(block[2], block[2])}"
 
 
 def _check_config(file: Path, settings: dict[str, int]) -> None:

@@ -147,12 +147,8 @@ def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: St
             outputs, after = jax.vmap(of_row, out_axes=(0, None), axis_name="batch")(inputs, keys)
             return outputs, jax.tree.leaves(after)
 
-        return (
-            params,
-            leaves,
-            call,
-            ModuleDescription(arguments, user_fields(inner), inner, _equinox_layout(params, inner)),
-        )
+        layout = _equinox_layout(params, inner)
+        return params, leaves, call, ModuleDescription(arguments, user_fields(inner), inner, layout)
 
     return _model(start, predict, state)
 
@@ -187,9 +183,8 @@ def _key_or_default(key: Key) -> Key:
 
 def _with_mode_flags(module: Any, key: Key) -> Any:
     """Return a linen module with its training flags set, where they are fields and not arguments of the call."""
-    names = {field.name for field in dataclasses.fields(module) if field.init} - argument_defaults(
-        module.__call__
-    ).keys()
+    names = {field.name for field in dataclasses.fields(module) if field.init}
+    names -= argument_defaults(module.__call__).keys()
     return module.clone(**flag_values({name: getattr(module, name) for name in names & TRAINING_FLAGS.keys()}, key))
 
 
@@ -217,10 +212,8 @@ def _equinox_layout(params: Params, modules: list[Any]) -> Layout:
     def arrays(*kinds: type) -> set[int]:
         return {id(value) for module in modules if isinstance(module, kinds) for value in vars(module).values()}
 
-    outputs_first, embeddings = (
-        arrays(nn.Linear, nn.Conv, nn.ConvTranspose, nn.GRUCell, nn.LSTMCell),
-        arrays(nn.Embedding),
-    )
+    outputs_first = arrays(nn.Linear, nn.Conv, nn.ConvTranspose, nn.GRUCell, nn.LSTMCell)
+    embeddings = arrays(nn.Embedding)
     names = {name: id(leaf) for name, leaf in trees.named_leaves({"params": params}) if leaf.ndim > 1}
     outputs = {name: 0 if leaf_id in outputs_first - embeddings else LAST_AXIS for name, leaf_id in names.items()}
     return Layout(outputs, [name for name, leaf_id in names.items() if leaf_id in embeddings])

@@ -114,10 +114,8 @@ def _with_batch_norm(model: Model, strides: list[int]) -> Model:
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         params = model.init(key, input_shape, num_outputs)
         layers = [params["first"], *(layer for block in params["blocks"] for layer in block)]
-        return {
-            **params,
-            STATE_KEY: [{"mean": layer["bias"], "variance": layer["scale"]} for layer in layers],
-        }  # 0 and 1
+        # The initial biases are 0, and the initial scales 1.
+        return {**params, STATE_KEY: [{"mean": layer["bias"], "variance": layer["scale"]} for layer in layers]}
 
     def stateful_apply(params: Params, images: jax.Array, key: jax.Array | None) -> tuple[jax.Array, Any]:
         after: list[dict[str, Any]] = []
@@ -133,14 +131,8 @@ def _with_batch_norm(model: Model, strides: list[int]) -> Model:
     def apply(params: Params, images: jax.Array) -> jax.Array:
         return stateful_apply(params, images, None)[0]
 
-    return replace(
-        model,
-        init=init,
-        apply=apply,
-        stages=(),
-        stateful_apply=stateful_apply,
-        facts=replace(model.facts, state_batches=STATE_BATCHES),
-    )
+    facts = replace(model.facts, state_batches=STATE_BATCHES)
+    return replace(model, init=init, apply=apply, stages=(), stateful_apply=stateful_apply, facts=facts)
 
 
 def _init_convolution(key: jax.Array, inputs: int, outputs: int) -> dict[str, jax.Array]:

@@ -83,12 +83,8 @@ def sized(
         return sum((array.sum(dtype="float32") for array in jax.tree.leaves(params)), inputs)
 
     stages = tuple(Stage(("layers", i), use) for i in range(len(shapes)))
-    facts = Facts(
-        has_values=False,
-        targets="none",
-        blocks=None if width is None else (layers, width),
-        active_parameters=active_parameters,
-    )
+    block_shape = None if width is None else (layers, width)
+    facts = Facts(has_values=False, targets="none", blocks=block_shape, active_parameters=active_parameters)
     return Model(init, compose(stages), loss=lambda outputs, _targets: outputs, stages=stages, facts=facts)
 
 

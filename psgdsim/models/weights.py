@@ -75,11 +75,8 @@ def adapter_config_path(weights: str | None) -> Path | None:
     if weights is None or weights == ZEROS:
         return None
     first = weight_files(weights)[0]
-    is_adapter = (
-        first.with_name(ADAPTER_CONFIG_FILE).is_file()
-        and not first.match(hub.WEIGHTS)
-        and first.name != RUN_PARAMS_FILE
-    )
+    is_whole_model = first.match(hub.WEIGHTS) or first.name == RUN_PARAMS_FILE
+    is_adapter = first.with_name(ADAPTER_CONFIG_FILE).is_file() and not is_whole_model
     return first.with_name(ADAPTER_CONFIG_FILE) if is_adapter else None
 
 
@@ -97,11 +94,8 @@ def run_folder_of(weights: object) -> Path | None:
         return None
     path = Path(weights)
     folder = {RUN_PARAMS_FILE: path.parent, "best.safetensors": path.absolute().parent.parent}.get(path.name, path)
-    return (
-        folder
-        if (folder / SCENARIO_FILE).is_file() and (folder != path or (folder / RUN_PARAMS_FILE).is_file())
-        else None
-    )
+    is_run = (folder / SCENARIO_FILE).is_file() and (folder != path or (folder / RUN_PARAMS_FILE).is_file())
+    return folder if is_run else None
 
 
 def enclosing_run_folder(path: Path) -> Path | None:

@@ -44,22 +44,13 @@ class FastPath:
 
     def applies(self, experiment: Experiment, *, ignoring: FastPathCondition | None = None) -> bool:
         """Return whether an experiment meets all conditions that are known before it runs, except `ignoring`."""
-        return all(
-            condition.holds(experiment)
-            for condition in self.conditions
-            if condition.holds is not None and condition is not ignoring
-        )
+        checks = (condition.holds for condition in self.conditions if condition is not ignoring)
+        return all(holds(experiment) for holds in checks if holds is not None)
 
     def blocking_key(self, experiment: Experiment) -> str:
         """Return the first scenario key that rules out this fast path; empty if no condition names one."""
-        return next(
-            (
-                condition.key
-                for condition in self.conditions
-                if condition.key and condition.holds and not condition.holds(experiment)
-            ),
-            "",
-        )
+        keyed = (condition for condition in self.conditions if condition.key)
+        return next((condition.key for condition in keyed if condition.holds and not condition.holds(experiment)), "")
 
 
 # --- the scenario keys that the two engines support ---------------------------------------------------------------

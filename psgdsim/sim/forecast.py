@@ -52,9 +52,8 @@ def slow_run_notice(experiment: Experiment, obstacle: str) -> str | None:
     if has_values and not isinstance(experiment.strategy.worker, Symmetric):
         return None
     num_arrays = len(experiment.clock_task.backward.leaf_nbytes)
-    if (
-        2 * experiment.world_size**2 * num_arrays * num_steps * MESSAGE_COST < SLOW_RUN_SECONDS
-    ):  # a ring for each array, at worst
+    # At worst, each array has a ring of its own.
+    if 2 * experiment.world_size**2 * num_arrays * num_steps * MESSAGE_COST < SLOW_RUN_SECONDS:
         return None
 
     rank_rounds = experiment.world_size * num_steps / experiment.strategy.steps.period

@@ -140,12 +140,8 @@ def _run_fault_free(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     fault_free = _label_engine("event-driven", Simulation(undisturbed).run(keeps_series=False))
     if isinstance(fault_free.error, Interrupted | None):
         return fault_free
-    outcome.warnings.append(
-        Diagnostic(
-            "missing-results",
-            f"efficiency is unknown, because the same run without faults fails: {format_error(fault_free.error)}",
-        )
-    )
+    message = f"efficiency is unknown, because the same run without faults fails: {format_error(fault_free.error)}"
+    outcome.warnings.append(Diagnostic("missing-results", message))
     return None
 
 
@@ -409,11 +405,8 @@ def _run_distributed(experiment: Experiment, progress: ProgressCallback | None, 
         )
     outcome = None
     failure = ""
-    if (
-        fast_paths.VECTORIZED.applies(experiment)
-        and experiment.task.model.facts.has_values
-        and not experiment.task.schedule.is_saved
-    ):
+    task = experiment.task
+    if fast_paths.VECTORIZED.applies(experiment) and task.model.facts.has_values and not task.schedule.is_saved:
         try:
             outcome = _run_vectorized(experiment, progress, journal)
         except EngineNotApplicable as declined:

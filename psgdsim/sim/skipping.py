@@ -142,8 +142,7 @@ class StepSkipper:
         """Let `num` steps of a rank pass, until the time of the last row; see `RankLog.add_steps`."""
         self._run.ways_used.add(fast_paths.SKIPPING)
         node.log.step = node.step + num + 1
-        node.skips_until = rows[-1]["time"]
-        await node.sleep_until(self._run.env.call_at(node.skips_until, lambda: None))
+        await node.sleep_until(self._run.env.call_at(rows[-1]["time"], lambda: None))
         node.log.add_steps(num, counts, rows)
         node.step += num
 

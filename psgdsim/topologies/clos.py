@@ -130,11 +130,8 @@ def _build_fat_tree(half: int, rates: tuple[float, float], latency: float, multi
         lane = pick_ecmp_route(half, src, dst)
         if src // pod == dst // pod:
             return (*path_up(src, lane), *reversed(path_up(dst, lane)[:2]))
-        return (
-            *path_up(src, lane),
-            cores[lane * half + pick_ecmp_route(half, src, dst, 1)],
-            *reversed(path_up(dst, lane)),
-        )
+        core = cores[lane * half + pick_ecmp_route(half, src, dst, 1)]
+        return (*path_up(src, lane), core, *reversed(path_up(dst, lane)))
 
     topology = wiring.build(
         hosts, (*cores, *aggregations, *edges), path, multicast, lambda host: (*path_up(host, 0), cores[0])

@@ -47,10 +47,8 @@ def read_graphml(source: str, data: bytes, defaults: LinkDefaults) -> ParsedNetw
     named_nodes = []
     for line, node in nodes:
         name = _validate_node_name(source, line, node)
-        role = {**node_defaults, **parse_attributes(f"{source}:{line}: {name}", graph.nodes[node], _NODE_PARSERS)}.get(
-            "role"
-        )
-        named_nodes.append((name, role == "switch"))
+        attributes = node_defaults | parse_attributes(f"{source}:{line}: {name}", graph.nodes[node], _NODE_PARSERS)
+        named_nodes.append((name, attributes.get("role") == "switch"))
     return ParsedNetwork(named_nodes, list(_link_rows(source, edges, graph, defaults)))
 
 
@@ -91,8 +89,7 @@ def _parse_multigraph(source: str, data: bytes) -> Any:
     import networkx as nx
 
     try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # networkx warns of features it skips, such as ports; none matter here
+        with warnings.catch_warnings(action="ignore"):  # networkx warns of features that it skips, such as ports
             return nx.read_graphml(BytesIO(data), force_multigraph=True)
     # networkx converts numbers and looks up type names without validating them first.
     except (nx.NetworkXError, LookupError, ValueError, TypeError, AttributeError) as error:

@@ -127,9 +127,7 @@ class ShortestRoutes:
                 return backward.links_to_root(src)
             if dst in forward.routes:
                 return forward.links_to_root(dst)[::-1]
-            smaller, larger = (
-                (forward, backward) if len(forward.frontier) < len(backward.frontier) else (backward, forward)
-            )
+            smaller, larger = sorted((backward, forward), key=lambda search: len(search.frontier))
             if common := [name for name in smaller.frontier if name in larger.routes]:
                 return _best_joined_route(forward, backward, common)
             # Prefer to expand a search that many queries reuse.

@@ -12,6 +12,7 @@ import pytest
 import simpy
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network import network
@@ -107,7 +108,7 @@ class Sender:
             self.network.cancel(self._deliveries[name])
 
     def look(self):
-        self.usages.append([(each.nbytes, each.busy) for each in self.network.usage()])
+        self.usages.append([(each.nbytes, each.busy) for each in link_usage(self.network)])
 
     def run(self):
         self.env.run()

@@ -16,6 +16,7 @@ import simpy
 from fair_rates import maxmin
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim import simulate_flows
@@ -231,7 +232,7 @@ def test_every_link_carries_the_bytes_sent_over_it(seed, num, model):
     for src, dst, nbytes, _ in flows:
         for link in topology.route(topology.hosts.index(src), topology.hosts.index(dst)):
             expected[link] += nbytes
-    usage = network.usage()
+    usage = link_usage(network)
     assert [each.nbytes for each in usage] == pytest.approx(expected, rel=1e-9)
     busy = [8 * nbytes / link.bandwidth for nbytes, link in zip(expected, topology.links, strict=True)]
     assert [each.busy for each in usage] == pytest.approx(busy, rel=1e-9, abs=1e-12)
@@ -245,15 +246,17 @@ class Watched(FluidLinks):
     def update_rates(self, now):
         super().update_rates(now)
         loads = [0.0] * len(self._flows_on)
-        for flow in self.flows:
+        for flow in self._flows:
             for link, coefficient in zip(flow.path.links, flow.path.coefficients, strict=True):
                 loads[link] += coefficient * self.rate(flow)
         used = [load / self._bandwidth[link] for link, load in enumerate(loads)]
         assert max(used) <= 1 + 1e-9, "a link carries more than it can"
         full = {link for link, part in enumerate(used) if part >= 1 - 1e-9}
-        rates = {flow: self.rate(flow) for flow in self.flows}
+        rates = {flow: self.rate(flow) for flow in self._flows}
         for flow, rate in rates.items():
-            others = {link: [rates[each] for each in self.flows if link in each.path.links] for link in flow.path.links}
+            others = {
+                link: [rates[each] for each in self._flows if link in each.path.links] for link in flow.path.links
+            }
             fastest = {link for link, there in others.items() if link in full and rate >= max(there) * (1 - 1e-9)}
             routes = [flow.path.links]
             if isinstance(flow, AggregateFlow):
@@ -277,7 +280,7 @@ def test_the_series_adds_up_to_what_links_carried(seed, num):
         ends, network, series = run_network(topology, traffic(topology, num, seed, 0.5), model)
         edges, nbytes, used = series.bins(max(ends))
         assert 32 <= len(nbytes) <= 64
-        usage = network.usage()
+        usage = link_usage(network)
         assert list(nbytes.sum(axis=0)) == [round(each.nbytes) for each in usage]
         assert np.diff(edges) @ used == pytest.approx([each.busy for each in usage], rel=1e-9, abs=1e-12)
         assert nbytes.min() >= 0

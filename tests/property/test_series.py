@@ -10,6 +10,7 @@ import pytest
 import simpy
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.link_stats import LinkSeries
@@ -65,7 +66,7 @@ def test_a_bin_holds_what_was_carried_between_its_edges(seed, num, model, num_bi
     readings = []
     for edge in edges[1:]:
         env.run(until=math.nextafter(edge, math.inf))
-        readings.append([(each.nbytes, each.busy) for each in network.usage()])
+        readings.append([(each.nbytes, each.busy) for each in link_usage(network)])
     carried, busy = np.diff(np.array([np.zeros_like(readings[0]), *readings]), axis=0).transpose(2, 0, 1)
     assert nbytes == pytest.approx(carried, abs=1 + 1e-6)  # whole bytes
     assert nbytes.sum(0) == pytest.approx(carried.sum(0), abs=0.5 + 1e-6)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import math
 import operator
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
@@ -49,6 +50,31 @@ def _path_entry_name(entry: Any) -> str:
 def shapes(tree: Any) -> dict[str, str]:
     """Return the dtype and shape of every leaf by name, such as `{"bias": "float32[10]"}`."""
     return {name: f"{leaf.dtype}{list(leaf.shape)}" for name, leaf in named_leaves(tree)}
+
+
+def shape_struct(shape: Sequence[int], dtype: Any) -> Any:
+    """Return a stand-in for an array, for tracing."""
+    return jax.ShapeDtypeStruct(shape, dtype)  # type: ignore[no-untyped-call]
+
+
+def zeros_like(tree: Any) -> Any:
+    """Return a pytree of zeros with the shapes and dtypes of `tree`."""
+    return jax.tree.map(jnp.zeros_like, tree)
+
+
+def is_float(leaf: Any) -> bool:
+    """Return whether an array has a floating-point dtype."""
+    return bool(jnp.issubdtype(leaf.dtype, jnp.floating))
+
+
+def array_nbytes(leaf: Any) -> int:
+    """Return the size in bytes of an array, or of a stand-in with a shape and a dtype."""
+    return int(math.prod(leaf.shape) * leaf.dtype.itemsize)
+
+
+def tree_nbytes(tree: Any) -> int:
+    """Return the total size in bytes of the arrays in a pytree."""
+    return sum(array_nbytes(leaf) for leaf in jax.tree.leaves(tree) if hasattr(leaf, "dtype"))
 
 
 def type_signature(tree: Any) -> tuple[Any, tuple[tuple[tuple[int, ...], Any], ...]]:

@@ -157,8 +157,5 @@ def _normalize_label(name: str) -> str:
 def renamed_classes(old: Sequence[str], new: Sequence[str]) -> list[str]:
     """Return `old → new` for each output whose name changes, except outputs that were only numbered."""
     pairs = zip(old, new, strict=True) if len(old) == len(new) else ()
-    return [
-        f"{a} → {b}"
-        for a, b in pairs
-        if _normalize_label(a) != _normalize_label(b) and not a.removeprefix("LABEL_").isdigit()
-    ]
+    changed = ((a, b) for a, b in pairs if _normalize_label(a) != _normalize_label(b))
+    return [f"{a} → {b}" for a, b in changed if not a.removeprefix("LABEL_").isdigit()]

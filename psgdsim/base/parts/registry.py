@@ -107,11 +107,8 @@ class RegisteredPart:
         """The factory's docstring without its first line and its arguments; a `Note:` comes last."""
         _, _, body = (inspect.getdoc(self.factory) or "").partition("\n")
         text, *sections = re.split(r"^(\w+):\n(?= {4})", body, flags=re.MULTILINE)
-        notes = [
-            f"Note: {inspect.cleandoc(content)}"
-            for name, content in zip(sections[::2], sections[1::2], strict=True)
-            if name == "Note"
-        ]
+        titled = zip(sections[::2], sections[1::2], strict=True)
+        notes = [f"Note: {inspect.cleandoc(content)}" for name, content in titled if name == "Note"]
         return "\n\n".join(filter(None, [text.strip(), *notes]))
 
     @cached_property
@@ -258,15 +255,9 @@ class PartRegistry:
         def decorate(factory: Factory) -> Factory:
             caller = sys._getframe(1)  # noqa: SLF001 - documented, and `inspect.stack` reads all source files
             is_of_main = "__main__" in (factory.__module__, caller.f_globals.get("__name__"))
+            registrant = _registering_module(caller)
             part = RegisteredPart(
-                self.name,
-                name,
-                factory,
-                self.product,
-                self._finish,
-                _registering_module(caller),
-                is_of_main,
-                supplied=self.supplied,
+                self.name, name, factory, self.product, self._finish, registrant, is_of_main, supplied=self.supplied
             )
             if name in self._parts and name not in self._replaceable:
                 old = self._parts[name]

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from psgdsim.base.arrays.tensors import is_instance_lazy
 
-_GENERATOR_LOCATIONS: Final = {
+_LOCATIONS: Final = {
     "Python": ("random", "_inst"),
     "numpy": ("numpy.random.mtrand", "_rand"),
     "PyTorch": ("torch", "default_generator"),
@@ -17,10 +17,7 @@ _GENERATOR_LOCATIONS: Final = {
 
 def global_generators() -> dict[str, Any]:
     """Return the generators behind the libraries' random functions, by library; None for one that is not imported."""
-    return {
-        library: getattr(sys.modules.get(module), name, None)
-        for library, (module, name) in _GENERATOR_LOCATIONS.items()
-    }
+    return {library: getattr(sys.modules.get(module), name, None) for library, (module, name) in _LOCATIONS.items()}
 
 
 def is_global_generator(value: object) -> bool:

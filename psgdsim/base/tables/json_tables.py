@@ -162,10 +162,8 @@ def _leaf_chunks(users: _Record, options: TableReadOptions) -> Iterator[TableChu
     first = next(leaf.records(users, options), {})
     if options.text == "x" and leaf.is_text_list(first.get("x")):
         options.guess(f"the text is the whole list x; x.1 to x.{len(first['x'])} are its fields")
-    nbytes, literal = (
-        len(str([first])),
-        ("y",) if type(first.get("x")) is str and leaf.has_character_targets(users) else (),
-    )
+    nbytes = len(str([first]))
+    literal = ("y",) if type(first.get("x")) is str and leaf.has_character_targets(users) else ()
     for chunk in _records_to_chunks(lambda: ((row, nbytes) for row in leaf.records(users, options)), options):
         yield chunk._replace(target="y", group="user", literal=literal)
 

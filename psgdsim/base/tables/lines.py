@@ -135,10 +135,8 @@ class TextFileLines:
             try:
                 text = decoder.decode(block, final=not block)
             except UnicodeDecodeError as error:
-                text, bad_byte = (
-                    error.object[: error.start].decode(encoding, errors="replace"),
-                    error.object[error.start],
-                )
+                text = error.object[: error.start].decode(encoding, errors="replace")
+                bad_byte = error.object[error.start]
             line += text.count("\n")
             column = len(text) - text.rfind("\n") if "\n" in text else column + len(text)
             if bad_byte is not None:

@@ -181,11 +181,8 @@ def _executed_hashes(top: str) -> dict[Path, str]:
 
 def _modules_of(tops: Iterable[str]) -> list[ModuleType]:
     wanted = set(tops)
-    return [
-        module
-        for name, module in list(sys.modules.items())
-        if top_level_name(name) in wanted and inspect.ismodule(module)
-    ]
+    imported = list(sys.modules.items())
+    return [module for name, module in imported if top_level_name(name) in wanted and inspect.ismodule(module)]
 
 
 def _seems_edited(module: ModuleType, file: Path) -> bool:

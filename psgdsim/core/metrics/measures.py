@@ -70,11 +70,8 @@ class MetricSet:
         goals = {**self.of_loss, **{name: metric.goal for name, metric in self.metrics.items()}}
         if self.is_private:
             goals[EPSILON_COLUMN] = "min"
-        return goals | {
-            name + suffix: {**STANDARD_GOALS, **goals}[name]
-            for name in self.of_workers
-            for suffix in STATISTIC_SUFFIXES
-        }
+        all_goals = {**STANDARD_GOALS, **goals}
+        return goals | {name + suffix: all_goals[name] for name in self.of_workers for suffix in STATISTIC_SUFFIXES}
 
     def after(self, step: int, rows: Sequence[EvaluationRow]) -> list[EvaluationRow]:
         """Return the rows of an evaluation with the columns that depend only on its step."""

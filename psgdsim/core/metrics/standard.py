@@ -147,9 +147,8 @@ def top_k_accuracy(k: Count = 5) -> Metric:
     def is_among(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
         logits, classes = _logits(outputs, targets), targets[..., None]
         target = np.take_along_axis(logits, classes, axis=-1)
-        is_ahead = np.where(
-            np.arange(logits.shape[-1]) < classes, ~(logits < target), ~(logits <= target)
-        )  # also if NaN
+        # The negated comparisons also hold for NaN.
+        is_ahead = np.where(np.arange(logits.shape[-1]) < classes, ~(logits < target), ~(logits <= target))
         return np.asarray(is_ahead.sum(axis=-1) < k)
 
     return Metric(lambda hits, _: hits.mean(), per_sample=is_among, name=f"top_{k}_accuracy", needs_classes=True)

@@ -84,10 +84,8 @@ def _rmsprop(group: ParamGroup) -> Optimizer:
 
 
 def _adagrad(group: ParamGroup) -> Optimizer:
-    plain, decay = (
-        adagrad(**_float_options(group, "initial_accumulator_value", "eps", "weight_decay")),
-        group["lr_decay"],
-    )
+    plain = adagrad(**_float_options(group, "initial_accumulator_value", "eps", "weight_decay"))
+    decay = group["lr_decay"]
 
     def decaying(arrays: Arrays) -> optax.GradientTransformation:
         return optax.chain(plain.for_layout(arrays.layout), optax.scale_by_schedule(lambda n: 1 / (1 + n * decay)))

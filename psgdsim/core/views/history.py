@@ -135,11 +135,8 @@ class ViewHistory:
 
     def rewind(self, step: int, now: float) -> None:
         """Record that all members are lost, and with them the steps after a checkpoint."""
-        self._spans = [
-            _CommittedSpan(span.before, min(span.last, step), span.members)
-            for span in self._spans
-            if span.before < step
-        ]
+        begun = (span for span in self._spans if span.before < step)
+        self._spans = [_CommittedSpan(span.before, min(span.last, step), span.members) for span in begun]
         lost = self._lost_members()
         self._step, self.members = min(self._step, step), ()
         if self.changes and self.changes[-1].members:

@@ -74,7 +74,8 @@ def read_chats(request: Request) -> TokenizedChats:
     reader = _ChatReader(request, files[0][0], source)
     chats = reader.read(*files)
     if entry is not None and not reader.depends_on_date:
-        cache.save(entry, chats.store.vector, _cache_metadata(chats))
+        shape = [chats.store.num_samples, chats.store.is_text_to_text]
+        cache.save(entry, chats.store.vector, chats._asdict() | {"store": shape, "source": vars(chats.source)})
     return chats
 
 
@@ -83,23 +84,12 @@ def _cache_entry(request: Request, files: Sequence[Sequence[TableFile]], source:
         paths = [file.path for file in itertools.chain(*files)]
         if sum(path.stat().st_size for path in paths) < MIN_CACHED_NBYTES:
             return None
-        tokenizer = tokenizer_fingerprint(request.tokenizer)
+        if (tokenizer := tokenizer_fingerprint(request.tokenizer)) is None:
+            return None
         code = [file.read_bytes() for file in sorted(Path(__file__).parent.glob("*.py"))]
-        return (
-            None
-            if tokenizer is None
-            else cache.entry_path(paths, (request, files, source, tokenizer, code), min_nbytes=0)
-        )
+        return cache.entry_path(paths, (request, files, source, tokenizer, code), min_nbytes=0)
     except OSError:  # the reader reports it
         return None
-
-
-def _cache_metadata(chats: TokenizedChats) -> dict[str, Any]:
-    """Return all fields except the token vector, as plain data."""
-    return chats._asdict() | {
-        "store": [chats.store.num_samples, chats.store.is_text_to_text],
-        "source": vars(chats.source),
-    }
 
 
 def _restore_chats(vector: Any, metadata: dict[str, Any]) -> TokenizedChats:
@@ -162,7 +152,5 @@ class _ChatReader:
                 drafts = self._encoder.make_drafts(conversation)
             except ValueError as error:
                 raise ValueError(f"{file}: row {number}: {error}") from None
-            yield (
-                _DraftRow(drafts, group),
-                _CHARACTER_NBYTES * sum(len(part.text) for draft in drafts for part in draft.parts),
-            )
+            num_characters = sum(len(part.text) for draft in drafts for part in draft.parts)
+            yield _DraftRow(drafts, group), _CHARACTER_NBYTES * num_characters

@@ -74,11 +74,8 @@ class ChatDiagnostics:
         texts = []
         for is_learnt, segment in itertools.groupby(pairs, key=lambda pair: pair[0]):
             text = self._encoder.decode([token for _, token in segment])
-            text = (
-                text
-                if len(text) < 2 * _MAX_EXAMPLE_CHARS + 20
-                else f"{text[:_MAX_EXAMPLE_CHARS]} … {text[-_MAX_EXAMPLE_CHARS:]}"
-            )
+            if len(text) >= 2 * _MAX_EXAMPLE_CHARS + 20:
+                text = f"{text[:_MAX_EXAMPLE_CHARS]} … {text[-_MAX_EXAMPLE_CHARS:]}"
             text = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
             texts.append(f"«{text}»" if is_learnt else text)
         return "".join(texts[:_MAX_EXAMPLE_SEGMENTS]) + (" …" if len(texts) > _MAX_EXAMPLE_SEGMENTS else "")

@@ -45,11 +45,8 @@ class ChatSampleStore:
 
     @cached_property
     def _sample_index(self) -> np.ndarray:
-        return (
-            self.vector[len(self.vector) - _NUM_INDEX_FIELDS * self.num_samples :]
-            .reshape(-1, _NUM_INDEX_FIELDS)
-            .T.copy()
-        )
+        start = len(self.vector) - _NUM_INDEX_FIELDS * self.num_samples
+        return self.vector[start:].reshape(-1, _NUM_INDEX_FIELDS).T.copy()
 
     @property
     def sizes(self) -> Any:

@@ -96,9 +96,8 @@ class ChatTemplate:
     def _count_dropped(self, conversation: Conversation, text: str) -> None:
         for index, message in enumerate(conversation.messages):
             content = message["content"].strip()
-            if (
-                content[:_NUM_MATCHED_CHARS] not in text and content[-_NUM_MATCHED_CHARS:] not in text
-            ):  # it may only be escaped
+            # The content may only be escaped.
+            if content[:_NUM_MATCHED_CHARS] not in text and content[-_NUM_MATCHED_CHARS:] not in text:
                 marked = self._render_replaced(conversation, index, message | {"content": _PLACEHOLDER})
                 self.num_dropped[f"{message['role']} messages"] += _PLACEHOLDER not in marked
 
@@ -136,11 +135,9 @@ class ChatTemplate:
             return None
         head, mark, _ = self._render_replaced(conversation, index, marked).partition(_PLACEHOLDER)
         closing = self._render_replaced(conversation, index, marked, is_last=True).partition(_PLACEHOLDER)[2]
-        return (
-            len(head) + self._whole_token_overlap(text[len(head) :], closing)
-            if mark and text.startswith(head)
-            else None
-        )
+        if mark and text.startswith(head):
+            return len(head) + self._whole_token_overlap(text[len(head) :], closing)
+        return None
 
     def _whole_token_overlap(self, text: str, closing: str) -> int:
         """Return the length of the common beginning of two texts, without a part of a special token."""

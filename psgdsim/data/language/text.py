@@ -186,8 +186,7 @@ def _cell_text(cell: Any, place: str, source: DataProvenance) -> str:
     except ValueError as error:
         raise ValueError(f"{place}: {error}; raw_cells: true reads it with its syntax") from None
     advice = "; data `chat` applies a chat template, and learns only the answers" if messages else ""
-    if (guess := f"{place} has lists, whose texts are joined by line breaks{advice}") not in source.guesses:
-        source.guesses.append(guess)
+    source.guess(f"{place} has lists, whose texts are joined by line breaks{advice}")
     return joined
 
 
@@ -200,9 +199,8 @@ def _texts_from_files(
         splits = splits.with_test_files(_text_files(Path(test_path), tokenizer, source), source)
     elif Path(path).is_file():
         warn_of_test_file(Path(path), source)
-    return [[_read_pieces(file)] for file in splits.train], [
-        [_read_pieces(file)] for file in splits.choose_test_files(source)
-    ]
+    test = splits.choose_test_files(source)
+    return [[_read_pieces(file)] for file in splits.train], [[_read_pieces(file)] for file in test]
 
 
 def _text_files(path: Path, tokenizer: str | None, source: DataProvenance) -> FileSplits[Path]:
@@ -216,11 +214,7 @@ def _text_files(path: Path, tokenizer: str | None, source: DataProvenance) -> Fi
         splits = FileSplits(files)
     else:
         tokenizer_path = None if tokenizer is None else Path(tokenizer).resolve()
-        texts = [
-            file
-            for file in files
-            if not _binary_kind(file) and (tokenizer_path is None or file.resolve() != tokenizer_path)
-        ]
+        texts = [file for file in files if not _binary_kind(file) and file.resolve() != tokenizer_path]
         source.skip("not a text", sorted(set(files) - set(texts)))
         if not texts:
             raise ValueError(f"{path}: expected a text file, or a folder with some; the folder has none")

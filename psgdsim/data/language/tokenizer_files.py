@@ -97,11 +97,7 @@ def tokenizer_fingerprint(name: str | None) -> list[object] | None:
 
             return [*versions, Path(hf_hub_download(name, "config.json")).parent.name]  # the commit
         path = _model_folder(name)
-        files = (
-            [path]
-            if path.is_file()
-            else sorted({file for pattern in _FINGERPRINT_GLOBS for file in path.glob(pattern)})
-        )
+        files = [path] if path.is_file() else sorted({file for glob in _FINGERPRINT_GLOBS for file in path.glob(glob)})
         return [*versions, *((file.name, zlib.crc32(file.read_bytes())) for file in files)]
     except Exception:  # loading it tells what is wrong
         return None
@@ -112,11 +108,8 @@ def _read_tokenizer(name: str) -> Any:
 
     path = Path(name)
     if path.is_dir():
-        return (
-            _read_tokenizer_json(path / TOKENIZER_FILE)
-            if (path / TOKENIZER_FILE).exists()
-            else _convert_legacy_files(name)
-        )
+        json_file = path / TOKENIZER_FILE
+        return _read_tokenizer_json(json_file) if json_file.exists() else _convert_legacy_files(name)
     if path.exists() or not _HUB_NAME.fullmatch(name):
         return _read_tokenizer_json(path)
     try:

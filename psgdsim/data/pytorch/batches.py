@@ -21,9 +21,8 @@ def copy_batch(batch: Any) -> Any:
 
     if isinstance(batch, torch.Tensor):
         return batch.clone()
-    if (
-        type(batch) is list and batch and type(batch[0]) in _ATOMIC_TYPES and type(batch[-1]) in _ATOMIC_TYPES
-    ):  # such as tokens
+    # A flat list, such as one of tokens.
+    if type(batch) is list and batch and type(batch[0]) in _ATOMIC_TYPES and type(batch[-1]) in _ATOMIC_TYPES:
         return list(batch)
     if type(batch) in (list, tuple) or hasattr(batch, "_make"):
         return getattr(batch, "_make", type(batch))([copy_batch(item) for item in batch])

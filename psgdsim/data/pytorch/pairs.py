@@ -6,6 +6,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.errors import DatasetError, format_value
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.randomness.global_rng import seeded
@@ -101,9 +102,9 @@ class _PairReader:
 
     def result_shapes(self, rows: tuple[int, ...]) -> Any:
         """Return the shapes and dtypes of the results of `draw`."""
-        like: Any = jax.ShapeDtypeStruct
         return tuple(
-            like((*rows, *array.shape[1:]), array.dtype) for array in (self._convert_inputs([], []), self._target_cache)
+            shape_struct((*rows, *array.shape[1:]), array.dtype)
+            for array in (self._convert_inputs([], []), self._target_cache)
         )
 
     def _convert_inputs(self, indices: Sequence[int], inputs: Sequence[Any]) -> np.ndarray:

@@ -117,9 +117,8 @@ class TorchSamples:
                 for index in indices:
                     samples.append(dataset[index])
             except Exception:
-                with as_dataset_error(
-                    f"{name}: sample {index}"
-                ):  # one block per sample would double the time of reading
+                # One block per sample would double the time of reading.
+                with as_dataset_error(f"{name}: sample {index}"):
                     raise
         return samples
 

@@ -106,14 +106,8 @@ class _StreamDatasetBuilder:
         )
         reader = TorchSampleReader(_make_batch_reader(order, (train, train_batches), (test, test_batches)))
         arrays = slots[0], slots[0], slots[1], slots[1]
-        return StreamDataset(
-            *arrays,
-            self._arguments.num_outputs or 0,
-            source=self._source,
-            test_groups=owners,
-            reader=reader,
-            order=order,
-        )
+        num_outputs = self._arguments.num_outputs or 0
+        return StreamDataset(*arrays, num_outputs, source=self._source, test_groups=owners, reader=reader, order=order)
 
     # --- the streams ------------------------------------------------------------------------------------------
 
@@ -172,9 +166,8 @@ class _StreamDatasetBuilder:
         if is_iterable_dataset(data):
             return self._feed_from_samples(name, data, 1)
         num = dataset_length(name, data)
-        order = (
-            range(num) if num <= self._max_eval_samples else fixed_permutation(num).tolist()
-        )  # its beginning is evaluated
+        # The beginning of this order is evaluated.
+        order = range(num) if num <= self._max_eval_samples else fixed_permutation(num).tolist()
         return DataLoaderFeed(DataLoader(data, self._batch_size, sampler=order, collate_fn=self._use_collate_fn()))
 
     def _feed_from_samples(self, name: str, samples: Any, num_shares: int) -> BatchFeed:

@@ -40,9 +40,8 @@ def entry_path(files: Iterable[Path], request: object, *, min_nbytes: int | None
         min_nbytes: the size below which files are small; None for `MIN_NBYTES` [byte].
     """
     folder, files = compile_cache_root(), list(files)
-    if folder is None or sum(file.stat().st_size for file in files) < (
-        MIN_NBYTES if min_nbytes is None else min_nbytes
-    ):
+    threshold = MIN_NBYTES if min_nbytes is None else min_nbytes
+    if folder is None or sum(file.stat().st_size for file in files) < threshold:
         return None
     return folder / "tables" / f"{_hash_key([request, *map(_fingerprint, files)])}.table"
 
@@ -118,9 +117,8 @@ def get_or_compute(key: object, compute: Callable[[], Any]) -> Any:
 
 def _evict_oldest(new_file: Path, nbytes: int) -> None:
     """Remove the oldest files of the same kind as a new one, until the rest fit in `nbytes`."""
-    for entry in sorted(
-        new_file.parent.glob("[0-9a-f]" * 64 + new_file.suffix), key=lambda file: -file.stat().st_mtime
-    ):
+    entries = new_file.parent.glob("[0-9a-f]" * 64 + new_file.suffix)
+    for entry in sorted(entries, key=lambda file: -file.stat().st_mtime):
         nbytes -= entry.stat().st_size
         if nbytes < 0:
             entry.unlink(missing_ok=True)

@@ -82,10 +82,7 @@ def leaf_files(folder: Path, source: DataProvenance) -> list[Path]:
     """Return `leaf.split_files`, and record what else the folder has, without listing FEMNIST's raw images."""
     files = leaf.split_files(folder)
     if files:
-        others = {
-            *folder.iterdir(),
-            *(entry for parent in {file.parent for file in files} for entry in parent.iterdir()),
-        }
+        others = {entry for parent in {folder, *(file.parent for file in files)} for entry in parent.iterdir()}
         source.skip("in no split", sorted(others - {*files, *(file.parent for file in files)}))
     return files
 
@@ -93,9 +90,8 @@ def leaf_files(folder: Path, source: DataProvenance) -> list[Path]:
 def _list_tables(folder: Path, source: DataProvenance) -> list[Path]:
     files = list_data_files(folder, source)
     tables = [file for file in files if not is_documentation(file) and not _NON_TABLE_FILE.fullmatch(file.name.lower())]
-    if any(
-        _format_priority(file) < len(_FORMATS) for file in tables
-    ):  # then a .txt file is a note, unless it is LIBSVM data
+    # Beside a table in a known format, a .txt file is a note, unless it is LIBSVM data.
+    if any(_format_priority(file) < len(_FORMATS) for file in tables):
         tables = [file for file in tables if _format_priority(file) < len(_FORMATS) or _is_libsvm(file)]
     if not tables:
         got = format_list([file.name for file in files], 3) or "no files"

@@ -179,18 +179,10 @@ class _TableReader:
             self._require_same_columns(pieces, file, columns)
             for pieces in (itertools.chain([(file, first)], train), test)
         )
-        matrix, (num_train, _) = store_rows(request.path, splits, list(columns.values()), columns[self.target], source)
+        encoders, target = list(columns.values()), columns[self.target]
+        matrix, (num_train, _) = store_rows(request.path, splits, encoders, target, source)
         grouping = columns[group] if group else None
-        return EncodedTable(
-            request.path,
-            matrix,
-            num_train,
-            list(columns.values()),
-            columns[self.target],
-            grouping,
-            first.decimal_mark,
-            source,
-        )
+        return EncodedTable(request.path, matrix, num_train, encoders, target, grouping, first.decimal_mark, source)
 
     def _is_numeric(self, name: str) -> bool:
         request = self.request
@@ -290,11 +282,8 @@ class _TableReader:
             if self.target not in piece.columns:
                 return
             texts = dict.fromkeys(as_texts(piece.columns[self.target]))
-            yield from (
-                text
-                for text in texts
-                if text == "-" or self.target in piece.literal or text.lower() not in MISSING_TEXT
-            )
+            is_literal = self.target in piece.literal
+            yield from (text for text in texts if text == "-" or is_literal or text.lower() not in MISSING_TEXT)
 
     def _has_labels(self, files: Sequence[TableFile]) -> bool:
         has_hidden = False

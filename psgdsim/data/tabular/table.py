@@ -130,15 +130,8 @@ def table(
         train_inputs, test_inputs = (
             some_rows(lambda ids: inputs(kept[sources(ids)]), ids, stream=stream) for ids in (train, test)
         )
-        data = Dataset(
-            train_inputs,
-            targets[train],
-            test_inputs,
-            targets[test],
-            num_outputs,
-            source=encoded.source,
-            tokenizer=tokenizer,
-        )
+        split_arrays = train_inputs, targets[train], test_inputs, targets[test]
+        data = Dataset(*split_arrays, num_outputs, source=encoded.source, tokenizer=tokenizer)
         data = replace(data, input_scale=input_scale, target_scale=target_scale)
         return replace(data, train_groups=groups[train], test_groups=groups[test]) if encoded.group else data
 

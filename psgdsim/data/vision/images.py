@@ -185,9 +185,8 @@ def _read_train_and_test(
 
     def has_labels(names: list[str]) -> bool:
         labels = set(by_name[names[0]].labels.tolist())
-        if (
-            not labels & train_labels and len(labels) == 1 and isinstance(only := min(labels), str)
-        ):  # such as test/images
+        # A single folder that is no class, such as test/images.
+        if not labels & train_labels and len(labels) == 1 and isinstance(only := min(labels), str):
             source.warn(
                 "unread-files", f"{names[0]} is not used for testing: its only class, {only}, is not in training"
             )
@@ -228,11 +227,9 @@ def _read_splits(path: Path, request: _ImageRequest) -> _ImageSplits:
         return [_read_leaf_files(paths, request) for paths in (splits.train, *splits.held_out)]
     if not path.is_dir():
         is_table = path.suffix in _TABLE_SUFFIXES
-        return (
-            [_read_image_table([path], request)]
-            if is_table
-            else _splits_from_arrays(path, _arrays_in_file(path), request)
-        )
+        if is_table:
+            return [_read_image_table([path], request)]
+        return _splits_from_arrays(path, _arrays_in_file(path), request)
     files = list_data_files(path, request.source)
     if tables := _select_table_files(files):
         request.source.skip("no images", sorted(set(files) - set(tables)))

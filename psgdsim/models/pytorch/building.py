@@ -156,21 +156,14 @@ def _make_executor(network: TorchNetwork) -> HostExecutor:
         network.warnings.append(network.not_repeatable_message)
     # Where there is an accelerator, autograd starts threads, and refuses to work in a fork.
     can_fork = is_repeatable and IS_LINUX and is_on_cpu and devices.accelerator() is None
-    return HostExecutor(
-        functools.partial(calls.execute_call, network),
-        devices.device_name(network.device),
-        devices.num_threads(),
-        can_fork,
-    )
+    execute = functools.partial(calls.execute_call, network)
+    return HostExecutor(execute, devices.device_name(network.device), devices.num_threads(), can_fork)
 
 
 def _stands_in_for_accelerator(network: TorchNetwork) -> bool:
     """Whether the network is on the CPU only because this process does not train it."""
-    return (
-        is_only_checking()
-        and network.requested_device is not None
-        and not str(network.requested_device).startswith("cpu")
-    )
+    requested = network.requested_device
+    return is_only_checking() and requested is not None and not str(requested).startswith("cpu")
 
 
 def _is_repeatable(network: TorchNetwork) -> bool:
@@ -233,11 +226,8 @@ def _refuse_outputs(params: Params, inputs: Any, key: Any) -> tuple[Any, Any]:  
 def _setup_warnings(model: Model, network: TorchNetwork) -> list[Diagnostic]:
     messages = []
     if torch.is_autocast_enabled(network.device.type):
-        messages.append(
-            Diagnostic(
-                "no-effect", "torch.autocast around a run has no effect; use it in the function for loss=", "model"
-            )
-        )
+        advice = "torch.autocast around a run has no effect; use it in the function for loss="
+        messages.append(Diagnostic("no-effect", advice, "model"))
     buffers = network.learnt_buffers()
     if buffers and not model.has_shared_state:
         messages.append(

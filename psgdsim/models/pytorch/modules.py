@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import copy
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -24,7 +23,7 @@ from psgdsim.models.pytorch.token_counts import CountFn, make_term_counter
 from psgdsim.models.pytorch.user_loss import EvaluateFn, LossFn, UserLossNetwork
 from psgdsim.models.pytorch.user_optimizer import MakeOptimizer
 from psgdsim.models.pytorch.user_training import UserTrainingNetwork
-from psgdsim.models.pytorch.worker import TrainFn
+from psgdsim.models.pytorch.worker import TrainFn, copy_module
 from psgdsim.models.tuning import format_names
 
 
@@ -201,7 +200,7 @@ def _create_module(make: Callable[..., Any], problem: ModelContext) -> tuple[Any
         return module, []
     with contextlib.suppress(Exception):  # whatever cannot be copied
         if not _has_closures(module):
-            return _copy_module(module), []
+            return _copy_sharing_weights(module), []
     return module, ["the module cannot be copied, so `trainable`, `lora` and exports change it; create a new module"]
 
 
@@ -213,12 +212,11 @@ def _has_closures(module: Any) -> bool:
     )
 
 
-def _copy_module(module: Any) -> Any:
+def _copy_sharing_weights(module: Any) -> Any:
     """Return a copy whose parameters share their memory with the original; a network never writes to it."""
     kind = torch.nn.Parameter
     memo = {id(param): kind(param.data, param.requires_grad) for param in module.parameters() if type(param) is kind}
-    tensors = (value for layer in module.modules() for value in vars(layer).values() if isinstance(value, torch.Tensor))
-    return copy.deepcopy(module, memo | {id(tensor): tensor.detach() for tensor in tensors if not tensor.is_leaf})
+    return copy_module(module, memo)
 
 
 def _choose_loss(model: Model, network: TorchNetwork) -> Model:

@@ -188,11 +188,8 @@ class TorchNetwork:
             self._load_weights(tuning, [*named, *adapters, *frozen, *self.optional_weights()])
 
     def _load_weights(self, tuning: Tuning, optional: list[str]) -> None:
-        buffers = [
-            name
-            for name in (*self._state_dict_names, *(name.partition("/")[2] for name in self.state))
-            if name not in self._tied
-        ]
+        state_names = (name.partition("/")[2] for name in self.state)
+        buffers = [name for name in (*self._state_dict_names, *state_names) if name not in self._tied]
         shapes = {name: tuple(self.tensor(name).shape) for name in (*self.parameters, *buffers)}
         arrays, notes = weights.load(
             str(tuning.weights), shapes, [*optional, *buffers], self.translate, tuning.inherited

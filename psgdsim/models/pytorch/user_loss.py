@@ -203,11 +203,9 @@ class UserLossNetwork(TorchNetwork):
         self.set_mode(is_training=is_training)
         batch = self.batch(inputs, targets)
         # The loss may take its labels out of the batch.
-        count = (
-            {}
-            if self.term_counter is None
-            else {_COUNT: torch.tensor(self.term_counter.count_batch(batch), dtype=torch.float64)}
-        )
+        count = {}
+        if self.term_counter is not None:
+            count[_COUNT] = torch.tensor(self.term_counter.count_batch(batch), dtype=torch.float64)
         results = self._loss(self.module, batch)
         if not isinstance(results, Mapping | torch.Tensor) or (isinstance(results, Mapping) and "loss" not in results):
             got = f"the keys {[*results]}" if isinstance(results, Mapping) else f"a {type(results).__name__}"
@@ -263,15 +261,8 @@ def _make_split_evaluation(network: UserLossNetwork, host: HostExecutor) -> User
         results = np.empty(len(names))
         if names and len(inputs):
             arguments = params | {".inputs": inputs, ".targets": targets, ".samples": num_samples, ".seed": 0}
-            host.run(
-                [
-                    HostCall(
-                        SPLIT_SCORES,
-                        {name: read_only(array) for name, array in arguments.items()},
-                        {".scores": results},
-                    )
-                ]
-            )
+            call_inputs = {name: read_only(array) for name, array in arguments.items()}
+            host.run([HostCall(SPLIT_SCORES, call_inputs, {".scores": results})])
         return {name: np.full(len(inputs), value) for name, value in zip(names, results, strict=True)}
 
     return UserLoss(network.goals, network.rows, scores, is_whole=True, has_loss=network.reports_loss)

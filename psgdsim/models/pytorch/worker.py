@@ -105,14 +105,19 @@ RoundFn = Callable[[Batches, Worker, RoundContext], Any]
 """A `TrainFn` for the module of a network."""
 
 
+def copy_module(module: Any, replacements: dict[int, Tensor]) -> Any:
+    """Deep-copy a module, replacing tensors by id; results of autograd cannot be copied, and are detached."""
+    tensors = (value for layer in module.modules() for value in vars(layer).values() if torch.is_tensor(value))
+    detached = {id(tensor): tensor.detach() for tensor in tensors if not tensor.is_leaf}
+    return copy.deepcopy(module, replacements | detached)
+
+
 def frozen_copy(module: Any, contents: Mapping[int, Tensor]) -> Any:
     """Return a frozen copy of a module in eval mode; `contents` replaces the data of tensors by `id`."""
     copies = {key: data.clone() for key, data in contents.items()}
     for param in module.parameters():
         copies[id(param)] = torch.nn.Parameter(copies.get(id(param), param.data), requires_grad=False)
-    tensors = (value for layer in module.modules() for value in vars(layer).values() if torch.is_tensor(value))
-    copies |= {id(tensor): tensor.detach() for tensor in tensors if not tensor.is_leaf}
-    return copy.deepcopy(module, copies).eval()
+    return copy_module(module, copies).eval()
 
 
 @contextlib.contextmanager

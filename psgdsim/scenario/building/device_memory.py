@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import PyTree
 from psgdsim.core.task import Task

@@ -171,7 +171,6 @@ class ArrivalLoop:
             if time > series.edge:
                 series.advance(time)
             self.now = time
-            self._links.now = time
             # The order of the branches is the order of simultaneous events.
             if time == push_arrival:
                 worker = up.finish()
@@ -184,10 +183,7 @@ class ArrivalLoop:
             elif time == push_entry:
                 _, _, _, worker = heappop(pushes)
                 occupancy.enter(ups[worker], time)
-                if version[worker] == _REQUESTING:
-                    up.enter(worker, self._request_bits, time)
-                else:
-                    up.enter(worker, self._push_bits, time)
+                up.enter(worker, self._request_bits if version[worker] == _REQUESTING else self._push_bits, time)
             else:
                 _, worker, nbits = replies.popleft()
                 occupancy.enter(downs[worker], time)
@@ -195,9 +191,7 @@ class ArrivalLoop:
 
     def num_pushed_since(self, worker: int) -> int:
         """Return how many gradients a worker has pushed since its last step ended."""
-        compute_end = self._compute_end[worker]
-        has_pushed = -math.inf < compute_end <= self.now  # it is -inf before the first computation
-        return 1 if has_pushed else 0
+        return int(-math.inf < self._compute_end[worker] <= self.now)  # it is -inf before the first computation
 
     def activity_seconds(self, worker: int) -> dict[str, float]:
         """Return the seconds of a worker by activity until now."""
@@ -235,11 +229,11 @@ class ArrivalLoop:
     def _record_push(self, timeline: AsyncServerTimeline, worker: int, now: float) -> None:
         """Record a worker's push, and the computation before it."""
         if self._version[worker] == _REQUESTING:
-            timeline.record_push(worker, 0.0, now, self._frames.request[0])
+            timeline.record_message("push", worker, self.num_workers, 0.0, now, self._frames.request[0])
             return
         compute_end = self._compute_end[worker]
         timeline.record_compute(worker, compute_end - self._last_duration[worker], compute_end)
-        timeline.record_push(worker, compute_end, now, self._frames.push[0])
+        timeline.record_message("push", worker, self.num_workers, compute_end, now, self._frames.push[0])
 
     def _stop_next(self, now: float) -> None:
         """Tell the next worker to stop, unless such a message is still in flight."""
@@ -280,7 +274,7 @@ class ArrivalLoop:
         """Record the server's reply, and the end of the step that it completes."""
         update = self.last_update[worker]
         nbytes, _ = self._frames.stop if update == _LEAVING else self._frames.reply
-        timeline.record_pull(worker, self._replied_at[worker], now, nbytes)
+        timeline.record_message("pull", self.num_workers, worker, self._replied_at[worker], now, nbytes)
         if update not in (_LEAVING, _REQUESTING):
             timeline.end_step(worker)
 

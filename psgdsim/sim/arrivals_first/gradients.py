@@ -224,7 +224,7 @@ class AsyncUpdateRunner:
         def update(*arguments: PyTree) -> _UpdateResult:
             nonlocal payload
             result, sent = self._update(*arguments)
-            payload = jax.tree.map(_abstract_leaf, sent)
+            payload = jax.tree.map(lambda leaf: trees.shape_struct(leaf.shape, leaf.dtype), sent)
             return result
 
         zero = np.int32(0)
@@ -233,9 +233,8 @@ class AsyncUpdateRunner:
             jaxpr, result = jax.make_jaxpr(update, return_shape=True)(self._state, row, zero, ids, zero, zero)
         except (jax.errors.JAXTypeError, jax.errors.JAXIndexError):
             raise EngineNotApplicable("a kernel reads its values") from None
-        if trees.type_signature(result.state) != trees.type_signature(self._state) or _shapes(
-            result.worker_state
-        ) != _shapes(row):
+        keeps_type = trees.type_signature(result.state) == trees.type_signature(self._state)
+        if not keeps_type or _shapes(result.worker_state) != _shapes(row):
             raise EngineNotApplicable("an update changes the type of a state")
         return _UpdateTrace(jaxpr, result, payload)
 
@@ -365,7 +364,3 @@ def _pad_to_batch(numbers: Ints) -> Array:
 
 def _shapes(tree: PyTree) -> tuple[TreeDef, list[tuple[int, ...]]]:
     return jax.tree.structure(tree), [np.shape(leaf) for leaf in jax.tree.leaves(tree)]
-
-
-def _abstract_leaf(leaf: Array) -> jax.ShapeDtypeStruct:
-    return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype)  # type: ignore[no-untyped-call]

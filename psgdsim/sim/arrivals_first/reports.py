@@ -25,12 +25,7 @@ def _table_rows(table: Mapping[str, Array]) -> Iterator[dict[str, Any]]:
 
 def _total_size(*parts: tuple[int, FrameSize]) -> FrameSize:
     """Return the total size of frames, given as pairs of a count and a size."""
-    nbytes = 0
-    payload_nbytes = 0
-    for num, (frame, payload) in parts:
-        nbytes += num * frame
-        payload_nbytes += num * payload
-    return nbytes, payload_nbytes
+    return sum(num * frame for num, (frame, _) in parts), sum(num * payload for num, (_, payload) in parts)
 
 
 class WorkerRows:

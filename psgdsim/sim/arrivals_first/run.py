@@ -109,11 +109,6 @@ class _ArrivalsFirstRun:
         self._standstill = StandstillDetector(experiment)
         self.interrupted: Interrupted | Standstill | None = None  # set by a signal, or if time stands still
 
-    @property
-    def is_interrupted(self) -> bool:
-        """Whether the run is ending early."""
-        return self.interrupted is not None
-
     def _measure_frames(self, rule: AsyncUpdates) -> ProtocolFrameSizes:
         """Return the sizes of all messages."""
         push = jax.tree.map(leaf_handle, rule.push(self._updates.payload))
@@ -138,7 +133,7 @@ class _ArrivalsFirstRun:
         with route_interrupts(self._interrupt):
             while self._step():
                 pass
-            if not (self.is_interrupted or self._has_failed):
+            if self.interrupted is None and not self._has_failed:
                 self._arrivals.stop_workers()
         return self._outcome()
 
@@ -183,7 +178,7 @@ class _ArrivalsFirstRun:
             if not self._has_failed:
                 self._resumer.save(step, {0: {"updates": state}}, self._evaluations.ready_rows())
         # A resumed run has no model of its own to stop with before it has reached its checkpoint.
-        is_stopped = self.is_interrupted and step >= self._first_step
+        is_stopped = self.interrupted is not None and step >= self._first_step
         return not (is_end or is_stopped or self._has_failed)
 
     @property
@@ -231,7 +226,7 @@ class _ArrivalsFirstRun:
         models = to_numpy([self._updates.params()])
         if self._experiment.task.encode.judge is not None:
             self._check_late_gradients()
-        if self._has_failed and not self.is_interrupted:
+        if self._has_failed and self.interrupted is None:
             raise EngineNotApplicable("an update must not be used, and the error must name its rank and step")
         reports = [*self._workers.reports(digests.digest(())), self._server.report(digests.digest(models))]
         if self._timeline is not None:

@@ -18,7 +18,6 @@ class AsyncServerTimeline:
     """
 
     def __init__(self, num_workers: int, max_events: int) -> None:
-        self._server = num_workers
         self._max_events = max_events
         self.events: list[list[TraceEvent]] = [[] for _ in range(num_workers + 1)]
         self.num_dropped = [0] * (num_workers + 1)
@@ -32,15 +31,10 @@ class AsyncServerTimeline:
         """Record the computation of a gradient."""
         self._add(worker, "compute", "gradients", start, end)
 
-    def record_push(self, worker: int, start: float, end: float, nbytes: int) -> None:
-        """Record a message from a worker to the server."""
-        self._add(worker, "send", "push", start, end, self._server, nbytes)
-        self._add(self._server, "receive", "push", start, end, worker, nbytes)
-
-    def record_pull(self, worker: int, start: float, end: float, nbytes: int) -> None:
-        """Record a reply from the server to a worker."""
-        self._add(self._server, "send", "pull", start, end, worker, nbytes)
-        self._add(worker, "receive", "pull", start, end, self._server, nbytes)
+    def record_message(self, tag: str, src: int, dst: int, start: float, end: float, nbytes: int) -> None:
+        """Record a message at both ends."""
+        self._add(src, "send", tag, start, end, dst, nbytes)
+        self._add(dst, "receive", tag, start, end, src, nbytes)
 
     def _add(self, rank: int, kind: str, name: str, start: float, end: float, peer: int = -1, nbytes: int = 0) -> None:
         if len(self.events[rank]) < self._max_events:

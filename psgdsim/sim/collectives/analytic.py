@@ -90,9 +90,7 @@ class AnalyticCollective(ABC):
         self.tag = tag
         self.members: dict[int, CollectiveMember] = {}
         self.has_fallen_back = False
-        self._fallback_tag = (
-            FALLBACK_TAG_PREFIX + tag
-        )  # one for all phases, because a sender's messages keep their order
+        self._fallback_tag = FALLBACK_TAG_PREFIX + tag  # one for all phases: a sender's messages keep their order
         self._run = run
         self._env = run.env
         self._routes = routes

@@ -55,7 +55,7 @@ class CollectiveDispatcher:
         self._joined: dict[int, dict[AnalyticCollective, int]] = defaultdict(dict)  # by rank: its positions
         self._undisturbed: dict[AnalyticCollective, None] = {}  # includes all that still run analytically
         self._blocking_ranks: set[int] = set()  # the ranks within `Node.collective`
-        self._global_collective: AnalyticCollective | None = None  # the latest collective of such ranks
+        self._global: AnalyticCollective | None = None  # the latest collective of such ranks
 
     @contextmanager
     def blocking(self, rank: int) -> Iterator[None]:
@@ -145,16 +145,10 @@ class CollectiveDispatcher:
         """Raise if a call differs from the other members' calls, which would otherwise wait forever."""
         expected = collective
         if self._is_global(node, collective.exchange):
-            if (
-                self._global_collective is None
-                or self._global_collective.is_full
-                or self._global_collective.has_fallen_back
-            ):
-                self._global_collective = collective
-            if (
-                self._global_collective not in self._joined[node.rank]
-            ):  # a user's operation may have several rings at once
-                expected = collective if collective.members else self._global_collective
+            if self._global is None or self._global.is_full or self._global.has_fallen_back:
+                self._global = collective
+            if self._global not in self._joined[node.rank]:  # a user's operation may have several rings at once
+                expected = collective if collective.members else self._global
         if expected.members:
             expected.check_matches(node, value, collective.tag)
 

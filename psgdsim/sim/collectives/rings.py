@@ -114,9 +114,8 @@ class AnalyticRing(_BaseAnalyticRing):
             sizes = self._first_frame((member.position - phase) % self._num_members)
             sending = self._send(member, member.position + 1, self._fallback_tag, sizes)
             await node.gather(sending, self._receive(member, phase))
-        if (
-            node.thaw is not None and self.exchange.pattern is not CollectivePattern.RING_ALL_GATHER
-        ):  # a kernel comes last
+        # The other patterns end with a kernel.
+        if node.thaw is not None and self.exchange.pattern is not CollectivePattern.RING_ALL_GATHER:
             await node.sleep_until(node.thaw)
 
     async def _receive(self, member: CollectiveMember, phase: int) -> None:

@@ -114,9 +114,7 @@ class SimFaultInjector:
 
     def next_time(self, *, of_loss: bool = False) -> float:
         """Return when a fault next begins or ends [s], or with `of_loss`, may next stop a rank; see `next_step`."""
-        if of_loss:
-            return min((due.time for due in self._scheduled.values() if due.is_loss), default=math.inf)
-        return min((due.time for due in self._scheduled.values()), default=math.inf)
+        return min((due.time for due in self._scheduled.values() if due.is_loss or not of_loss), default=math.inf)
 
     def next_step(self, ranks: Container[int]) -> float:
         """Return the first step at whose start a fault will strike one of these ranks; infinite if there is none."""
@@ -198,7 +196,7 @@ class SimFaultInjector:
         self._call_after(length, finish)
 
     def _crash(self, rank: int, length: float, cause: str, at_step: int | None) -> None:
-        reason = f"it crashed at {_format_seconds(self._env.now)} ({cause})"
+        reason = f"it crashed at {self._env.now:.9g} s ({cause})"
         end = self._env.now + length
         # A crash of a rank that is already down may prolong its outage.
         if rank in self._back_at or self._programs.is_running(rank):
@@ -317,12 +315,8 @@ class SimFaultInjector:
 
     def _update_speed(self, rank: int) -> None:
         node = self._cluster.nodes[rank]
-        is_frozen = node.thaw is not None
-        if is_frozen:
-            node.processor.slow_down(math.inf)
-        else:
-            factors = self._slowdowns.get(rank, {})
-            node.processor.slow_down(math.prod(factors.values()))
+        factor = math.prod(self._slowdowns.get(rank, {}).values())
+        node.processor.slow_down(factor if node.thaw is None else math.inf)
 
     def _cut_links(self, i: int, length: float, cause: str) -> None:
         fault = self._faults[i]
@@ -335,7 +329,3 @@ class SimFaultInjector:
         self._cluster.partitions.record_cause(self._links[i], cause)
         self._conditions.set(source, self._links[i], LinkEffect(factor=0.0))
         self._end_later(length, (i, LINK_TARGET), lambda: self._conditions.set(source, self._links[i], NO_LINK_EFFECT))
-
-
-def _format_seconds(seconds: float) -> str:
-    return f"{seconds:.9g} s"

@@ -146,10 +146,9 @@ class LinkScheduler:
         self._env.call_first_at(entry.time, reach)
 
     def _apply(self, source: int, entry: LinkUpdate) -> None:
-        links = self._links_by_pattern.get(entry.links)
-        if links is None:
-            links = links_matching("links", entry.links, self._topology)
-            self._links_by_pattern[entry.links] = links
+        if entry.links not in self._links_by_pattern:
+            self._links_by_pattern[entry.links] = links_matching("links", entry.links, self._topology)
+        links = self._links_by_pattern[entry.links]
         self._conditions.set(source, links, entry.effect)
         names = ", ".join(entry.links)
         self._event_log.end((source, names))
@@ -194,11 +193,9 @@ class MessageDelays:
 
     def __call__(self, src: int, dst: int, nbytes: int) -> float:
         """Draw the delay of one message between two ranks, or a rank and the relay [s]."""
-        samplers = self._samplers.get((src, dst))
-        if samplers is None:
-            samplers = list(self._make_samplers(src, dst))
-            self._samplers[src, dst] = samplers
-        return sum(delay(nbytes) for delay in samplers)
+        if (src, dst) not in self._samplers:
+            self._samplers[src, dst] = list(self._make_samplers(src, dst))
+        return sum(delay(nbytes) for delay in self._samplers[src, dst])
 
     def topology(self, src: int, dsts: Sequence[int], nbytes: int) -> Topology:
         """Return the topology for a message; one that fits in one window is not limited by TCP's long-run rate."""

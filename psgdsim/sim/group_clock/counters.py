@@ -9,11 +9,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from psgdsim.base.io.row_file import Row
 from psgdsim.core.columns import ACTIVITIES, StepMeasurements, step_row
 from psgdsim.core.trace import RankReport
 from psgdsim.sim.network.max_min import Floats, Ints
-
-Row = dict[str, Any]
 
 
 class _StepColumns(NamedTuple):

@@ -64,9 +64,8 @@ class RandomDelays:
             if isinstance(change, Jitter):
                 pools[i, counts > 0] = self._pool_index(i, change.draw)
                 continue
-            for indices, num, round_trip, size in self._message_classes(
-                flows, counts, np.ceil(nbytes / change.segment)
-            ):
+            num_segments = np.ceil(nbytes / change.segment)
+            for indices, num, round_trip, size in self._message_classes(flows, counts, num_segments):
                 in_window = min(size * change.segment, change.window(num))
                 draw = partial(change.delay, num, round_trip, in_window)
                 pools[i, indices] = self._pool_index((i, num, round_trip, in_window), draw)

@@ -101,9 +101,8 @@ class CollectiveFabric:
     def _wake(self, timer: simpy.Event) -> None:
         if timer is not self._timer:  # SimPy cannot cancel a timeout
             return
-        for transfer in [
-            transfer for transfer in self._in_flight if transfer.end <= self._env.now * (1 + TIME_TOLERANCE)
-        ]:
+        horizon = self._env.now * (1 + TIME_TOLERANCE)
+        for transfer in [transfer for transfer in self._in_flight if transfer.end <= horizon]:
             self._in_flight.remove(transfer)
             transfer.done.succeed()
         self._reschedule()

@@ -108,9 +108,8 @@ class ElasticGroupMembership(GroupMembership):
         self._quorum = initial_quorum(cluster.experiment)
         self.history = self._quorum.history
         self.state_payloads: list[Payload] = []  # the state that the program has sent to a new member
-        self._vote_latency, self._reply_latency = np.array(
-            vote_latencies(cluster.experiment.scenario, cluster.topology)
-        ).T
+        latencies = vote_latencies(cluster.experiment.scenario, cluster.topology)
+        self._vote_latency, self._reply_latency = np.array(latencies).T
         self._revoking_loss: RankStatusChange | None = None
         self._awaiting_state: set[int] = set()  # the members whose copy of the state is yet to arrive
         self._failed_step_starts: Floats | None = None  # when each member began the step that failed [s]
@@ -244,11 +243,8 @@ class ElasticGroupMembership(GroupMembership):
             self.apply_losses(step, just_after(change.deadline))
         else:
             return now
-        wasted = (
-            None
-            if self._failed_step_starts is None
-            else max(0.0, now - float(self._failed_step_starts[is_member].max()))
-        )
+        starts = self._failed_step_starts
+        wasted = None if starts is None else max(0.0, now - float(starts[is_member].max()))
         request = MembershipRequest("regroup", state.view.number, step, wasted)
         for rank in workers.ranks[is_member].tolist():
             self._quorum.on_request(rank, request._replace(step=0) if rank in self._awaiting_state else request)

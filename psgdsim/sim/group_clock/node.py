@@ -8,6 +8,7 @@ from typing import Any, NoReturn
 import numpy as np
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.core.collectives.base import JOIN
 from psgdsim.core.columns import recorded_columns
@@ -15,7 +16,6 @@ from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node, snapshot
 from psgdsim.core.views.protocol import MembershipRequest
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
-from psgdsim.sim.group_clock.counters import Row
 from psgdsim.sim.group_clock.members import ElasticGroupMembership, GroupMembership
 from psgdsim.sim.group_clock.steps import GroupStepHandler
 from psgdsim.sim.network.max_min import Floats

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import Interrupted, RankFailed
+from psgdsim.base.io.row_file import Row
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.signals import route_interrupts
@@ -19,7 +20,6 @@ from psgdsim.sim import fast_paths
 from psgdsim.sim.gc_tuning import reduced_gc
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel
-from psgdsim.sim.group_clock.counters import Row
 from psgdsim.sim.group_clock.exactness import OnEstimate
 from psgdsim.sim.group_clock.members import ElasticGroupMembership, GroupMembership, TrainingStopped
 from psgdsim.sim.group_clock.node import GroupClockNode
@@ -105,11 +105,8 @@ class GroupClockRun:
         node = GroupClockNode(self._cluster, self._members, steps, last.state, self._fail)
         task = self._experiment.task
         task = task.derived(first_step=last.step + 1, schedule=replace(task.schedule, last_ended=lambda: steps.step))
-        program = CoroutineRunner(
-            env,
-            self._experiment.strategy.program(0, node.world_size)(node, task),
-            lambda ended: self._fail(ended.error),
-        )
+        coroutine = self._experiment.strategy.program(0, node.world_size)(node, task)
+        program = CoroutineRunner(env, coroutine, lambda ended: self._fail(ended.error))
         try:
             while not program.is_done and self._failure.error is None:
                 env.step()
@@ -200,11 +197,8 @@ class GroupClockRun:
         """Return the run's progress."""
         counters = self._cluster.counters
         nbytes = int(counters.sent[:, 0].sum(dtype=float))  # a week of a large cluster overflows 64 bits
-        return {
-            "steps": counters.last_step,
-            "time_s": float(self._members.workers.step_starts[0]),
-            "bytes": {"total": nbytes},
-        }
+        now = float(self._members.workers.step_starts[0])
+        return {"steps": counters.last_step, "time_s": now, "bytes": {"total": nbytes}}
 
     def evals(self) -> list[Row]:
         """Return the evaluations: none, because there are no values."""

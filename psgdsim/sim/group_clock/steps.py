@@ -8,13 +8,13 @@ from collections.abc import Callable
 
 import numpy as np
 
+from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import PyTree
 from psgdsim.core.node import snapshot
 from psgdsim.core.trace import WRITE_EVENT
 from psgdsim.scenario.building.device_memory import state_nbytes
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel
-from psgdsim.sim.group_clock.counters import Row
 from psgdsim.sim.group_clock.faults import just_after
 from psgdsim.sim.group_clock.members import GroupMembership
 from psgdsim.sim.group_clock.restarts import GroupCheckpoint, GroupRestartManager

@@ -155,11 +155,8 @@ class _DryRunNode(Node):
         arrays = None if is_ignored else [leaf for leaf in jax.tree.leaves(value) if hasattr(leaf, "dtype")]
         own_result = self._costs.result_shapes(exchange, value) if self.rank == 0 else None
         result = self._record_call(_RecordedCall(text, layout, arrays, own_result)).result
-        if (
-            self.rank
-            and exchange.pattern is CollectivePattern.RING_REDUCE_SCATTER
-            and isinstance(result, ScatteredPart)
-        ):
+        is_scatter = exchange.pattern is CollectivePattern.RING_REDUCE_SCATTER
+        if self.rank and is_scatter and isinstance(result, ScatteredPart):
             return BlankValue((int(result.lengths[self.rank]), *result.shape[1:]), result.dtype)
         return snapshot(result)
 

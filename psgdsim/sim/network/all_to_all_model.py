@@ -42,9 +42,8 @@ class StarAllToAll:
         has_fast_downlinks = self.bandwidth[0].max() <= self.bandwidth[1].min()
         has_one_downlink_latency = np.ptp(latency[1]) == 0
         self._fits_model = bool(has_fast_downlinks and has_one_downlink_latency)
-        self._rate = self.bandwidth[0] / (
-            self._num_ranks - 1
-        )  # of each message, while all of its sender's are in flight
+        # The rate of each message while all messages of the same sender are in flight.
+        self._rate = self.bandwidth[0] / (self._num_ranks - 1)
         self._is_other = ~np.eye(self._num_ranks, dtype=bool)
 
     @staticmethod
@@ -152,11 +151,8 @@ class StarAllToAll:
 
             done = active[finish <= now[active_group] * (1 + TIME_TOLERANCE)]
             arrivals[tail[done]] = now[group[done]]
-            tail = np.delete(tail, done)
-            src = np.delete(src, done)
-            dst = np.delete(dst, done)
+            tail, src, dst, group = (np.delete(column, done) for column in (tail, src, dst, group))
             left = np.delete(left, done)
-            group = np.delete(group, done)
         return arrivals
 
     @staticmethod

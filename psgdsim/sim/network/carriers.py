@@ -182,7 +182,7 @@ class IdealCarrier(MessageCarrier):
         time = message.path.delay
         if message.nbits:
             bandwidths = [self.bandwidth[link] for link in message.path.route]
-            narrowest = min(bandwidths) if bandwidths else math.inf
+            narrowest = min(bandwidths, default=math.inf)
             if narrowest == 0:
                 self._stalled[message] = None
                 return

@@ -51,11 +51,6 @@ class FluidLinks:
         return flow in self._flows
 
     @property
-    def flows(self) -> Iterable[Flow]:
-        """The flows in flight; an aggregate counts as one."""
-        return self._flows
-
-    @property
     def is_dirty(self) -> bool:
         """Whether a change requires a call of `update_rates`."""
         return bool(self._dirty)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
 import numpy as np
@@ -90,21 +89,6 @@ class LinkSeries:
         busy = np.diff(readings[..., 1], axis=0)
         utilisation = np.divide(busy, length, out=np.zeros_like(busy), where=length > 0)
         return BinnedUsage(edges, nbytes, utilisation)
-
-
-@dataclass(frozen=True)
-class LinkUsage:
-    """The usage of a link so far.
-
-    Args:
-        name: the link's name.
-        nbytes: the traffic that it has carried, including message headers [byte].
-        busy: the equivalent busy time at full bandwidth, including TCP's overhead [s].
-    """
-
-    name: str
-    nbytes: float
-    busy: float
 
 
 class LinkOccupancy:

@@ -14,7 +14,7 @@ from psgdsim.sim.network.bursts import BurstScheduler
 from psgdsim.sim.network.carriers import FluidCarrier, IdealCarrier, MessageCarrier
 from psgdsim.sim.network.claims import LinkClaims
 from psgdsim.sim.network.flow_table import Flow
-from psgdsim.sim.network.link_stats import LinkOccupancy, LinkUsage
+from psgdsim.sim.network.link_stats import LinkOccupancy
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import FlowPath, MessageRemainder, PathFactory, hop_tree
 from psgdsim.sim.network.server_links import ServerCarrier, ServerLinks
@@ -94,10 +94,9 @@ class SimNetwork:
         `routes` has the same links as `topology`, but possibly different routes.
         """
         delivery = DeliveryEvent(self._env, (dst,))
-        if routes is None:
-            self._start(delivery, self.path(src, dst), nbytes, src)
-        else:  # only the paths of the network's own routes are cached
-            self._start(delivery, self._find_path(src, dst, routes), nbytes, src)
+        # Only the paths of the network's own routes are cached.
+        path = self.path(src, dst) if routes is None else self._find_path(src, dst, routes)
+        self._start(delivery, path, nbytes, src)
         return delivery
 
     def send_many(
@@ -179,12 +178,9 @@ class SimNetwork:
         self._start(delivery, self._with_hops(path, branches), nbytes, src)
         return delivery
 
-    def send_over_links(self, links: Sequence[int], nbytes: float, *, latency: float | None = None) -> DeliveryEvent:
-        """Send one message over an explicit list of links, without charging CPU time to any host.
-
-        The message enters after `latency` [s], by default the sum of the links' latencies.
-        """
-        path = self._paths.path(links, latency=latency)
+    def send_over_links(self, links: Sequence[int], nbytes: float) -> DeliveryEvent:
+        """Send one message over an explicit list of links, without charging CPU time to any host."""
+        path = self._paths.path(links)
         delivery = DeliveryEvent(self._env)
         self._start(delivery, self._with_hops(path, [links]), nbytes, None)
         return delivery
@@ -204,9 +200,8 @@ class SimNetwork:
     def _create_flow(self, delivery: DeliveryEvent | BatchDelivery, path: FlowPath, nbits: float) -> Flow:
         if type(delivery) is DeliveryEvent:  # only the vectorized engine sends parts, and it claims no links
             self.claims.add_message(path.links, self._env.now + path.delay)
-        flow = Flow(path, nbits, delivery)
-        delivery.flow = flow
-        return flow
+        delivery.flow = Flow(path, nbits, delivery)
+        return delivery.flow
 
     def _start(self, delivery: DeliveryEvent | BatchDelivery, path: FlowPath, nbytes: float, src: int | None) -> None:
         nbits = 8.0 * nbytes + self._header_bits
@@ -291,13 +286,6 @@ class SimNetwork:
     def bandwidth(self, link: int) -> float:
         """Return a link's current capacity [bit/s]."""
         return self._bandwidth[link]
-
-    def usage(self) -> list[LinkUsage]:
-        """Return the usage of each link so far, in the order of the topology's links."""
-        return [
-            LinkUsage(link.name, nbits / 8.0, busy)
-            for link, (nbits, busy) in zip(self.topology.links, self.counters(self._env.now).tolist(), strict=True)
-        ]
 
     def counters(self, now: float) -> Floats:
         """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`.

@@ -69,11 +69,7 @@ class ProcessorSharing(Generic[Key]):
         if not heap or rate == 0:
             self.next_finish = math.inf
             return
-        left = heap[0][0] - self._carried
-        if left > 0:
-            self.next_finish = self._since + left / rate
-        else:
-            self.next_finish = self._since
+        self.next_finish = self._since + max(0.0, heap[0][0] - self._carried) / rate
 
     def _advance_to(self, now: float) -> None:
         """Advance the virtual time to `now` at the current rate."""

@@ -130,7 +130,6 @@ class ServerLinks:
         self.model = model
         self.up = up
         self.down = down
-        self.now = 0.0
         self._bandwidth = np.array([link.bandwidth for link in topology.links])
         self._by_route = {
             route: (direction.link, i) for direction in (up, down) for i, route in enumerate(direction.routes)
@@ -149,9 +148,7 @@ class ServerLinks:
         hosts = [topology.host_of(worker) for worker in range(num_workers)]
         up = ServerRoutes.for_host_pairs(topology, [(host, server) for host in hosts])
         down = ServerRoutes.for_host_pairs(topology, [(server, host) for host in hosts])
-        if up is None or down is None:
-            return None
-        if not up.links.isdisjoint(down.links):
+        if up is None or down is None or not up.links.isdisjoint(down.links):
             return None
         return ServerLinks(topology, model, up, down)
 

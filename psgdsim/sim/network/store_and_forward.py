@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 import simpy
@@ -14,14 +15,11 @@ from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.max_min import Floats
 
 
-class _MessageAtHop:
+class _MessageAtHop(NamedTuple):
     """A message, or one copy of a multicast, at one link of its route; `hop` indexes `message.path.hops`."""
 
-    __slots__ = ("hop", "message")
-
-    def __init__(self, message: Flow, hop: int) -> None:
-        self.message = message
-        self.hop = hop
+    message: Flow
+    hop: int
 
 
 class _LinkQueue:

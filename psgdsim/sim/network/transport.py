@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
 import simpy
@@ -26,35 +27,23 @@ if TYPE_CHECKING:
     from psgdsim.sim.disturbances.link_changes import MessageDelays
 
 
+@dataclass(eq=False, slots=True)
 class InFlightMessage:
     """A message in flight; its event fires on arrival, and fails if the destination rank is lost.
 
     A multicast, or a message for the relay to copy, ignores lost receivers.
     """
 
-    __slots__ = ("copies_to", "delivery", "dsts", "event", "is_group", "is_over", "message", "nbytes", "src", "start")
-
-    def __init__(
-        self,
-        src: int,
-        dsts: Sequence[int],
-        message: Message,
-        nbytes: int,
-        start: float,
-        event: simpy.Event,
-        *,
-        is_group: bool = False,
-    ) -> None:
-        self.src = src
-        self.dsts = list(dsts)
-        self.message = message
-        self.nbytes = nbytes
-        self.start = start
-        self.event = event
-        self.is_group = is_group
-        self.delivery: DeliveryEvent | None = None
-        self.copies_to: list[int] = []  # the ranks that get a copy once it has reached the relay
-        self.is_over = False
+    src: int
+    dsts: list[int]
+    message: Message
+    nbytes: int
+    start: float
+    event: simpy.Event
+    is_group: bool = False
+    delivery: DeliveryEvent | None = None
+    copies_to: list[int] = field(default_factory=list)  # the ranks that get a copy once it has reached the relay
+    is_over: bool = False
 
 
 class TransportEndpoint(Protocol):
@@ -120,7 +109,7 @@ class SimTransport:
         end = self._nodes[dst].host
         if self._delay is None:
             return self._track_delivery(self._network.send(start, end, nbytes), dst, message, nbytes)
-        transfer = InFlightMessage(src, (dst,), message, nbytes, self._env.now, self._env.event())
+        transfer = InFlightMessage(src, [dst], message, nbytes, self._env.now, self._env.event())
         topology = self._delay.topology(src, (dst,), nbytes)
         return self._start(transfer, lambda: self._network.send(start, end, nbytes, topology), (dst,))
 
@@ -131,7 +120,7 @@ class SimTransport:
 
     def _track_delivery(self, delivery: DeliveryEvent, dst: int, message: Message, nbytes: int) -> simpy.Event:
         """Track a message that starts at once; the transfer reuses the network's event, to save an event."""
-        transfer = InFlightMessage(message.src, (dst,), message, nbytes, self._env.now, delivery)
+        transfer = InFlightMessage(message.src, [dst], message, nbytes, self._env.now, delivery)
         transfer.delivery = delivery
         self._register(transfer)
 
@@ -174,16 +163,14 @@ class SimTransport:
         """Send a copy from the relay to one receiver."""
         message = original.message
         nbytes = original.nbytes
-        copy = InFlightMessage(RELAY, (dst,), message, nbytes, self._env.now, self._env.event(), is_group=True)
+        copy = InFlightMessage(RELAY, [dst], message, nbytes, self._env.now, self._env.event(), is_group=True)
         route = self._routes(copy, (dst,)).relay_route(self._nodes[dst].host, False)
         self._start(copy, lambda: self._network.send_over_links(route, nbytes), (dst,))
 
     def _start(self, transfer: InFlightMessage, begin: Callable[[], DeliveryEvent], ends: Sequence[int]) -> simpy.Event:
         """Put a message on the network after its extra delay, if any."""
         self._register(transfer)
-        delays = []
-        if self._delay is not None:
-            delays = [self._delay(transfer.src, end, transfer.nbytes) for end in ends]
+        delays = [] if self._delay is None else [self._delay(transfer.src, end, transfer.nbytes) for end in ends]
         self._start_after(max(delays, default=0.0), transfer, begin)
         return transfer.event
 

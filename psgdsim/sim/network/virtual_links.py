@@ -130,9 +130,8 @@ class _VirtualLinkBuilder:
             return tuple(link for rule in rules for link in rule(src, dst))
 
         def relay_route(host: int, is_upload: bool) -> tuple[int, ...]:  # noqa: FBT001 - the topology's signature
-            relay = (
-                RELAY if physical.relay_host is None else physical.relay_host
-            )  # one in the network is outside each cut
+            # A relay in the network is outside each cut.
+            relay = RELAY if physical.relay_host is None else physical.relay_host
             ends = (host, relay) if is_upload else (relay, host)
             return (*physical.relay_route(host, is_upload), *between(*ends))
 

@@ -15,8 +15,9 @@ from psgdsim.sim.ranks.services import SimContext
 from psgdsim.sim.recovery.restarts import RestartManager
 from psgdsim.sim.recovery.resuming import ResumeManager
 from psgdsim.sim.values import DigestCache, ValueBackend, contents_if_ready, to_numpy
-from psgdsim.sim.values.async_torch import AsyncTorchBackend, are_ready
+from psgdsim.sim.values.async_torch import AsyncTorchBackend
 from psgdsim.sim.values.evaluations import SimEvaluations
+from psgdsim.sim.values.handles import are_ready
 from psgdsim.sim.values.parallel import ParallelBackend
 
 OUT_OF_TIME_WARNING: Final = Diagnostic(

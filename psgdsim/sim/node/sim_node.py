@@ -96,14 +96,12 @@ class SimNode(RankProcess):
             start = self.now
         arrived = self._transport.send(self.rank, dst, message, nbytes)
         self._run.nodes[dst].mailbox.expect(message, "send")
-        if self._buffers is not None and self._buffers.try_buffer(dst, nbytes, arrived):
-            self.log.add_event("send", tag, start, peer=dst, nbytes=nbytes)
-            return
-        self.log.enter("transfer")
-        try:
-            await wait(arrived)
-        finally:
-            self.log.leave("transfer")
+        if self._buffers is None or not self._buffers.try_buffer(dst, nbytes, arrived):
+            self.log.enter("transfer")
+            try:
+                await wait(arrived)
+            finally:
+                self.log.leave("transfer")
         self.log.add_event("send", tag, start, peer=dst, nbytes=nbytes)
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
@@ -149,10 +147,8 @@ class SimNode(RankProcess):
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
         """Return a message that has arrived, or wait for one."""
-        if src is ANY:
-            loss = self.mailbox.take_loss(tag)
-            if loss is not None:
-                raise PeerLost(self.rank, *loss)
+        if src is ANY and (loss := self.mailbox.take_loss(tag)) is not None:
+            raise PeerLost(self.rank, *loss)
         message = self.mailbox.take(src, tag)
         if message is None:
             self._check_alive(src)

@@ -48,14 +48,10 @@ class StepEndHandler:
         self._progress = progress
         self._journal = journal
         self._verdict = verdict
-        experiment = run.experiment
-        self._needs_replicas = run.has_values and experiment.task.measures.needs_replicas
+        self._needs_replicas = run.has_values and run.experiment.task.measures.needs_replicas
+        is_untraced = run.experiment.trace == "off"
         self._live_results = SimLiveResults(
-            run.nodes,
-            run.resuming.archive,
-            run.evaluations,
-            self._progress_state,
-            is_untraced=experiment.trace == "off",
+            run.nodes, run.resuming.archive, run.evaluations, self._progress_state, is_untraced=is_untraced
         )
 
     async def end(self, node: BaseSimNode) -> bool:
@@ -141,10 +137,8 @@ class StepEndHandler:
 
     def _report_progress(self, node: BaseSimNode) -> None:
         run = self._run
-        if processes.is_distributed():
-            signum = processes.end_step(node.step, run.failure.signum)
-            if signum:
-                run.failure.error = Interrupted(signum)
+        if processes.is_distributed() and (signum := processes.end_step(node.step, run.failure.signum)):
+            run.failure.error = Interrupted(signum)
         if self._progress is not None:
             # A server has no loss of its own.
             worker = node if run.members.is_elastic else run.nodes[0]

@@ -203,7 +203,7 @@ class SimJob:
         siblings[self] = None
         try:
             self._runner = CoroutineRunner(env, coroutine, self._on_end)
-        except BaseException:  # such as `Parted`, which leaves nothing to cancel
+        except BaseException:  # such as `EngineNotApplicable`, which leaves nothing to cancel
             siblings.pop(self, None)
             raise
 

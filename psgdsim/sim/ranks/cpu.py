@@ -27,7 +27,6 @@ class SimCpu:
         self.slowdown = 1.0
         self.durations: list[float] = []
         self.previous_durations: list[float] = []
-        self._longest_step = 0.0
         self._seconds_left = 0.0  # of the running computation, at full speed [s]
         self._since = 0.0  # when that much was left [s]
         self._timer: simpy.Event | None = None
@@ -38,21 +37,8 @@ class SimCpu:
         """Whether nothing is being computed."""
         return self._done is None
 
-    @property
-    def busy_until(self) -> float:
-        """When the running computation ends at the present speed [s]; 0 if there is none."""
-        if self._done is None:
-            return 0.0
-        return self._since + self._seconds_left * self.slowdown
-
-    @property
-    def step_seconds(self) -> float:
-        """The longest time that the computations of one step have taken at full speed [s]."""
-        return max(self._longest_step, sum(self.durations))
-
     def end_step(self) -> None:
         """Attribute further computations to the next step."""
-        self._longest_step = self.step_seconds
         self.previous_durations = self.durations
         self.durations = []
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 
@@ -35,7 +35,7 @@ class OrderedInbox(Mailbox):
         super().__init__()
         self._env = env
         self._rank = rank
-        self._streams: dict[tuple[int, Hashable], deque[_PendingMessage]] = {}
+        self._streams: dict[tuple[int, Hashable], deque[_PendingMessage]] = defaultdict(deque)
         self._pending: dict[int, _PendingMessage] = {}  # by the identity of their messages
         self._signals: dict[PendingReceive, ImmediateEvent] = {}
         self._timed_waiters: set[PendingReceive] = set()
@@ -55,10 +55,7 @@ class OrderedInbox(Mailbox):
 
         `is_shared` means that other ranks receive the same object.
         """
-        queue = self._streams.get((message.src, stream))
-        if queue is None:
-            queue = deque()
-            self._streams[message.src, stream] = queue
+        queue = self._streams[message.src, stream]
         pending = _PendingMessage(message, queue, is_shared)
         self._pending[id(message)] = pending
         queue.append(pending)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from typing import Any
 
 from psgdsim.base import rng
-from psgdsim.base.lazy import jax
+from psgdsim.base.arrays.trees import tree_nbytes
 from psgdsim.base.types import PyTree
 from psgdsim.core.codec_times import codec_seconds
 from psgdsim.core.compute_times import DurationSampler
@@ -87,7 +86,7 @@ class KernelTimes:
         if kernel.kind == "codec" and self._codec_rate is not None:
             return float(_coded_nbytes(kernel, arguments, result)), None
         if kernel.rows is None:
-            nbytes = 0 if self.is_free(kernel) else _nbytes(arguments)
+            nbytes = 0 if self.is_free(kernel) else tree_nbytes(arguments)
             return float(nbytes), None
         share = None if kernel.share is None else kernel.share(*arguments)
         if kernel.continues:  # the first kernel of the computation has counted its samples
@@ -121,10 +120,5 @@ class KernelTimes:
 def _coded_nbytes(kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> int:
     """Return the data size that determines a codec kernel's duration [byte]; see `Kernel.timed`."""
     if kernel.timed is None:
-        return max(_nbytes(arguments), _nbytes(result))
-    return _nbytes([arguments[i] for i in kernel.timed])
-
-
-def _nbytes(tree: PyTree) -> int:
-    """Return the size of the arrays in a pytree [byte]."""
-    return sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree) if hasattr(leaf, "dtype"))
+        return max(tree_nbytes(arguments), tree_nbytes(result))
+    return tree_nbytes([arguments[i] for i in kernel.timed])

@@ -32,7 +32,6 @@ class RankProcess(BaseSimNode):
         mailbox: the messages that it has received.
         jobs: the coroutines that its program has spawned, and that still run.
         thaw: while it is frozen, the event that fires when it continues; otherwise None.
-        skips_until: the end of the last steps that it has begun to skip [s].
         restored: the state that its program continues from after a restart; None for the initial one.
     """
 
@@ -46,7 +45,6 @@ class RankProcess(BaseSimNode):
         self.mailbox = OrderedInbox(env, rank)
         self.jobs: dict[SimJob, None] = {}
         self.thaw: simpy.Event | None = None
-        self.skips_until = 0.0
         self.restored: PyTree = None
         self._env = env
         self._num_alarms = 0

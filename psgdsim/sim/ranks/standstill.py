@@ -19,9 +19,8 @@ class StandstillDetector:
     def __init__(self, experiment: Experiment) -> None:
         schedule = experiment.task.schedule
         self._is_needed = math.isinf(schedule.last_step)
-        self._min_advance = (
-            schedule.max_time or 0.0
-        ) * ROUNDING  # less counts as zero: a billion such steps never finish
+        # A smaller advance counts as zero: a billion such steps never finish.
+        self._min_advance = (schedule.max_time or 0.0) * ROUNDING
         self._max_steps = MAX_STALLED_STEPS + (experiment.scenario.strategy.parameters.get("period") or 0)
         self._last_advance: dict[int, tuple[float, int]] = {}
 

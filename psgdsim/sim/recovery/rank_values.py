@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -12,6 +11,7 @@ from weakref import WeakValueDictionary
 import numpy as np
 
 from psgdsim.base.arrays.per_rank import Each, PerRank
+from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.errors import ResumeMismatchError
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax
@@ -212,7 +212,7 @@ class VectorizedResumableBackend(ResumableBackend):
 def _is_large(value: PyTree) -> bool:
     """Return whether a value has arrays with many numbers; scalars and flags are what programs branch on."""
     arrays = [leaf for leaf in jax.tree.leaves(value) if getattr(leaf, "shape", ()) and leaf.dtype != bool]
-    return sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in arrays) > LARGE_READ_NBYTES
+    return sum(array_nbytes(leaf) for leaf in arrays) > LARGE_READ_NBYTES
 
 
 def _is_per_rank(arguments: tuple[Any, ...]) -> bool:

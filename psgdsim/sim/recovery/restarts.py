@@ -188,11 +188,9 @@ class RestartManager:
             return ProgramStart()
         await node.pause(seconds, READ_EVENT)
         members = self._run.members
-        source = (
-            members.checkpoint_source(node.rank, checkpoint.ranks)
-            if isinstance(members, ElasticMembership)
-            else node.rank
-        )
+        source = node.rank
+        if isinstance(members, ElasticMembership):
+            source = members.checkpoint_source(node.rank, checkpoint.ranks)
         if source in checkpoint.ranks:
             return ProgramStart(checkpoint.step, checkpoint.ranks[source].state)
         return ProgramStart(checkpoint.step)

@@ -176,9 +176,8 @@ class ResumeManager:
         if not self.is_due(step, is_end=is_end):
             return
         self.check_caught_up()
-        if reason := next(
-            (values.no_replay_reason for values in self._backends.values() if values.no_replay_reason), ""
-        ):
+        reasons = (values.no_replay_reason for values in self._backends.values())
+        if reason := next(filter(None, reasons), ""):
             self.save(step, {0: {_NO_REPLAY_KEY: reason}}, evals())
             return
         ranks: dict[int, dict[str, Any]] = {node.ranks[0]: {"num_replaced": node.log.num_replaced} for node in nodes}

@@ -7,22 +7,32 @@ their arguments are the same as in the eager backend, and so are the bits.
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import weakref
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Final
+from typing import Final
 
-import numpy as np
-
+from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.errors import PsgdsimError, format_error
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values.eager import EagerBackend, KernelCallCache, make_read_only
 from psgdsim.sim.values.fork_pool import has_thread_local_config
-from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, leaf_array, type_code
+from psgdsim.sim.values.handles import (
+    Arguments,
+    Leaf,
+    TreeDef,
+    Value,
+    is_array,
+    leaf_array,
+    replace_leaves,
+    snapshot_leaf,
+    type_code,
+)
 from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.sim.values.tracing import TracedKernel
 
@@ -93,25 +103,20 @@ class AsyncTorchBackend(EagerBackend):
 
     @property
     def _are_all_busy(self) -> bool:
-        unfinished = [future for future in self._gradients if not future.done()]
-        return len(unfinished) >= self._num_threads
+        return sum(not future.done() for future in self._gradients) >= self._num_threads
 
     def _returns_arrays(self, traced: TracedKernel, leaves: list[Leaf], tree: TreeDef) -> bool:
         """Whether a call returns no plain numbers, which programs may use at once."""
         if traced in self._is_deferrable:
             return self._is_deferrable[traced]
-        places = [place for place, leaf in enumerate(leaves) if _is_array(leaf)]
+        places = [place for place, leaf in enumerate(leaves) if is_array(leaf)]
 
         # The answer is taken inside the trace, because `eval_shape` reports plain numbers as arrays too.
         def examine(*arrays: Array) -> None:
-            filled = list(leaves)
-            for place, array in zip(places, arrays, strict=True):
-                filled[place] = array
-            result = traced.kernel.function(*tree.unflatten(filled))
-            self._is_deferrable[traced] = all(map(_is_array, jax.tree.leaves(result)))
+            result = traced.kernel.function(*tree.unflatten(replace_leaves(leaves, places, arrays)))
+            self._is_deferrable[traced] = all(map(is_array, jax.tree.leaves(result)))
 
-        like: Any = jax.ShapeDtypeStruct
-        jax.eval_shape(examine, *[like(leaves[place].shape, leaves[place].dtype) for place in places])
+        jax.eval_shape(examine, *[shape_struct(leaves[place].shape, leaves[place].dtype) for place in places])
         return self._is_deferrable[traced]
 
     def close(self) -> None:
@@ -126,27 +131,11 @@ def wait_for(tree: PyTree) -> None:
             leaf.future.result()
 
 
-def are_ready(tree: PyTree) -> bool:
-    """Return whether all values in a pytree have been computed."""
-    return all(leaf.is_ready for leaf in jax.tree.leaves(tree) if isinstance(leaf, Value))
-
-
 def _limit_unfinished(unfinished: deque[Future[None]], new: Future[None], limit: int) -> None:
     """Record a new call, and wait for the oldest ones until at most `limit` remain."""
     unfinished.append(new)
     while len(unfinished) > limit:
         unfinished.popleft().result()
-
-
-def _is_array(leaf: Leaf) -> bool:
-    return hasattr(leaf, "dtype")
-
-
-def _snapshot(leaf: Leaf) -> Leaf:
-    """Copy a numpy array, because the program may change it before a deferred call runs."""
-    if type(leaf) is np.ndarray:
-        return leaf.copy()
-    return leaf
 
 
 class _AsyncCallCache(KernelCallCache):
@@ -155,10 +144,7 @@ class _AsyncCallCache(KernelCallCache):
         self._owner = owner
 
     def _run(self, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef]:
-        deferred = self._owner.defer(self._kernel, leaves, tree)
-        if deferred is not None:
-            return deferred
-        return super()._run(leaves, tree)
+        return self._owner.defer(self._kernel, leaves, tree) or super()._run(leaves, tree)
 
 
 class _AsyncCall:
@@ -168,7 +154,7 @@ class _AsyncCall:
         self._kernel = kernel
         self._tree = tree
         self._out_avals = traced.out_avals
-        self._leaves = list(map(_snapshot, leaves))
+        self._leaves = list(map(snapshot_leaf, leaves))
         self._results: list[weakref.ref[FutureValue]] = []
         self.future: Future[None] = Future()
 
@@ -192,10 +178,8 @@ class _AsyncCall:
                 num_left -= 1
                 if num_left:
                     return
-            try:
+            with contextlib.suppress(RuntimeError):  # the run has ended
                 submit(waiting.pop().run)
-            except RuntimeError:  # the run has ended
-                return
 
         for future in awaited:
             future.add_done_callback(count)

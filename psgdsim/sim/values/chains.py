@@ -17,7 +17,7 @@ from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import MAX_CHAINED, Kernel
-from psgdsim.sim.values.handles import DType, Leaf, Value, type_code, unwrap, wrap
+from psgdsim.sim.values.handles import DType, Leaf, Value, snapshot_leaf, type_code, unwrap, wrap
 
 _InputShapes = tuple[tuple[int, ...], ...]
 """The shapes of a call's inputs."""
@@ -142,7 +142,7 @@ class CallChain:
         """Defer a call; return handles for its scalar result and for the leaves of its state."""
         results = [ChainedValue(self, *spec) for spec in self._types]
         scalar, *state = map(weakref.ref, results)
-        self.calls.append(_ChainedCall(list(map(_snapshot, inputs)), scalar, state))
+        self.calls.append(_ChainedCall([unwrap(snapshot_leaf(value)) for value in inputs], scalar, state))
         return results
 
     def force(self) -> None:
@@ -172,10 +172,3 @@ class CallChain:
         for handle, array in zip(handles, jax.tree.leaves(self._state), strict=True):
             if handle is not None:
                 handle.set_array(array)
-
-
-def _snapshot(value: PyTree) -> PyTree:
-    """Return the arrays of an input; a numpy array is copied, because the program may change it before the call."""
-    if type(value) is np.ndarray:
-        return value.copy()
-    return unwrap(value)

@@ -98,10 +98,7 @@ class DeviceMesh:
         in_specs = replicated, [_partition_spec(is_row=is_row) for is_row in are_rows], sharded
         out_specs = sharded, replicated
         # Unchecked: else gradients at shared parameters would be added up over the devices at every chunk.
-        mapped: Callable[..., PyTree] = jax.shard_map(
-            per_device, mesh=self._mesh, in_specs=in_specs, out_specs=out_specs, check_vma=False
-        )
-        return mapped
+        return jax.shard_map(per_device, mesh=self._mesh, in_specs=in_specs, out_specs=out_specs, check_vma=False)
 
 
 def _partition_spec(*, is_row: bool) -> Any:

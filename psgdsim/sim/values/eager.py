@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import operator
 import weakref
 from collections import deque
@@ -11,6 +10,7 @@ from typing import Final
 
 import numpy as np
 
+from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
@@ -56,11 +56,9 @@ class EagerBackend:
         return to_numpy(value)
 
     def _call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
-        cache = self._caches.get(id(kernel))
-        if cache is None:
-            cache = self._new_cache(kernel)
-            self._caches[id(kernel)] = cache
-        return cache.result(arguments)
+        if id(kernel) not in self._caches:
+            self._caches[id(kernel)] = self._new_cache(kernel)
+        return self._caches[id(kernel)].result(arguments)
 
     def _new_cache(self, kernel: Kernel) -> KernelCallCache:
         return KernelCallCache(kernel)
@@ -151,7 +149,7 @@ class KernelCallCache:
     def _num_fitting(self, leaves: list[Leaf], tree: TreeDef, first: int) -> int | None:
         """Return how many results memory allows; None if they may depend on the template, from leaf `first` on."""
         if self._kernel.has_template == "unread":
-            nbytes: int = sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in leaves[first:])
+            nbytes: int = sum(array_nbytes(leaf) for leaf in leaves[first:])
             return UNCOMPILED_NBYTES // max(1, nbytes)
         traced = trace_kernel(self._kernel, tree, leaves)
         if traced is None or any(place >= first for place in traced.dynamic):

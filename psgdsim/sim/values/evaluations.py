@@ -8,13 +8,13 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.io.row_series import chain_rows
-from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
 from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.metrics.base import BestEvaluation
 from psgdsim.core.stop_rules import TargetScore
 from psgdsim.core.trace import RunJournal
-from psgdsim.sim.values import Value, processes, unwrap
+from psgdsim.sim.values import processes, unwrap
+from psgdsim.sim.values.handles import are_ready
 
 if TYPE_CHECKING:
     from psgdsim.scenario.experiment import Experiment
@@ -45,8 +45,7 @@ class ModelSnapshot:
     @property
     def is_ready(self) -> bool:
         """Whether the parameters have been computed."""
-        leaves = jax.tree.leaves([list(self.models), *self.replicas.values()])
-        return self.is_complete and all(leaf.is_ready for leaf in leaves if isinstance(leaf, Value))
+        return self.is_complete and are_ready([list(self.models), *self.replicas.values()])
 
 
 class _RowsByStep:

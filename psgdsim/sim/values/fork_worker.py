@@ -101,21 +101,18 @@ class ForkWorker:
         for name, array in fixed.items():
             np.copyto(array, shared.outputs[name])
         if sized is not None:
-            call.outputs.update(
-                {name: array.copy() for name, array in self._dynamic_outputs.map_call(sized).outputs.items()}
-            )
+            dynamic = self._dynamic_outputs.map_call(sized).outputs
+            call.outputs.update({name: array.copy() for name, array in dynamic.items()})
         return int(nbytes)
 
     def _wait(self, timeout: float) -> None:
-        used, idle_seconds = None, 0.0
+        used, waited = None, 0.0
         while not self._pipe.poll(POLL_SECONDS):
             before, used = used, cpu_seconds(self._pid)
-            idle_seconds = idle_seconds + POLL_SECONDS if used == before else 0.0
-            if idle_seconds >= timeout:
+            waited = waited + POLL_SECONDS if used == before else 0.0
+            if waited >= timeout:
                 self.kill()
-                raise ForkCallError(
-                    f"it has waited for {idle_seconds:g} s, perhaps for threads that a fork does not have"
-                )
+                raise ForkCallError(f"it has waited for {waited:g} s, perhaps for threads that a fork does not have")
 
     def _describe_death(self) -> str:
         if not self._exit_message:

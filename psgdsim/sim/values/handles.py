@@ -116,6 +116,27 @@ def leaf_array(leaf: Leaf) -> Leaf:
     return leaf.array if isinstance(leaf, Value) else leaf
 
 
+def is_array(leaf: Leaf) -> bool:
+    """Return whether a leaf is an array or a handle, rather than a plain Python value."""
+    return hasattr(leaf, "dtype")
+
+
+def snapshot_leaf(leaf: Leaf) -> Leaf:
+    """Copy a writeable numpy array, which the program may change before a deferred call runs."""
+    return leaf.copy() if isinstance(leaf, np.ndarray) and leaf.flags.writeable else leaf
+
+
+def replace_leaves(leaves: Sequence[Leaf], places: Sequence[int], replacements: Sequence[Leaf]) -> list[Leaf]:
+    """Return a copy of `leaves` with `replacements` at the indices `places`."""
+    by_place = dict(zip(places, replacements, strict=True))
+    return [by_place.get(place, leaf) for place, leaf in enumerate(leaves)]
+
+
+def are_ready(tree: PyTree) -> bool:
+    """Return whether all handles in a pytree can be read without waiting."""
+    return all(leaf.is_ready for leaf in jax.tree.leaves(tree) if isinstance(leaf, Value))
+
+
 def wrap(tree: PyTree) -> PyTree:
     """Return a pytree with every array replaced by a handle."""
     return jax.tree.map(leaf_handle, tree)

@@ -24,6 +24,7 @@ from psgdsim.core.node import Kernel
 from psgdsim.sim.values import ValueBackend, unwrap
 from psgdsim.sim.values.chains import ChainScheduler
 from psgdsim.sim.values.eager import EagerBackend
+from psgdsim.sim.values.fork_pool import has_thread_local_config
 from psgdsim.sim.values.handles import Arguments, Leaf
 from psgdsim.sim.values.tracing import results_nbytes
 
@@ -154,14 +155,9 @@ class ThreadDispatcher:
 
 def _start_threads(num: int) -> deque[ThreadPoolExecutor]:
     """Return `num` threads; none for fewer than two, or if this thread has settings of jax that they would lack."""
-    if num < 2:
+    if num < 2 or has_thread_local_config():
         return deque()
-    threads = deque(ThreadPoolExecutor(1, "gradient") for _ in range(num))
-    config = jax.config
-    in_other_thread = threads[0].submit(lambda: config.values).result()
-    if in_other_thread != config.values:
-        return deque()
-    return threads
+    return deque(ThreadPoolExecutor(1, "gradient") for _ in range(num))
 
 
 def max_concurrent_calls(function: Callable[..., PyTree], arguments: Arguments) -> int:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, PyTree
 from psgdsim.base.xla.products import matmul
+from psgdsim.sim.values.handles import replace_leaves
 
 if TYPE_CHECKING:
     from psgdsim.core.task import Task
@@ -187,9 +188,7 @@ def _gradient_of_sum(plan: RowPlan, consts: _Consts, inputs: Sequence[Array], we
         data = [filled[place] for place in places]
 
         def losses(params: list[Array]) -> Array:
-            mapped: Callable[..., Array] = jax.vmap(
-                lambda *others: objective.program(consts[0], [*params, *others])[0], axes
-            )
+            mapped: Any = jax.vmap(lambda *others: objective.program(consts[0], [*params, *others])[0], axes)
             return mapped(*data[num_params:])
 
         # Pulling the weights back through the rows' losses gives the weighted sum of their gradients.
@@ -235,11 +234,7 @@ def _per_row_inputs(plan: RowPlan, inputs: Sequence[Array]) -> list[Array]:
 
 def _merge_inputs(plan: RowPlan, inputs: Sequence[Array], per_row: list[Array]) -> list[Array]:
     """Return all inputs, with the per-row ones replaced by `per_row`."""
-    filled = list(inputs)
-    places = [place for place, kind in enumerate(plan.inputs) if kind == "row"]
-    for place, rows in zip(places, per_row, strict=True):
-        filled[place] = rows
-    return filled
+    return replace_leaves(inputs, [place for place, kind in enumerate(plan.inputs) if kind == "row"], per_row)
 
 
 def _scan_chunks(function: Callable[..., _OutputsAndSums], rows: PyTree, chunk: int) -> _OutputsAndSums:

@@ -7,7 +7,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values.eager import call_per_element
-from psgdsim.sim.values.handles import Arguments, DType, Leaf, Value, type_code
+from psgdsim.sim.values.handles import Arguments, DType, Value, type_code
 from psgdsim.sim.values.tracing import TraceCache, TracedKernel
 
 
@@ -43,7 +43,7 @@ class ShapeBackend:
     """A backend that infers only the shapes and dtypes of results."""
 
     def __init__(self) -> None:
-        self._traces = TraceCache(_cache_key)
+        self._traces = TraceCache()
 
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of blank values; fail if its shapes depend on numbers."""
@@ -57,7 +57,7 @@ class ShapeBackend:
         traced = self.cached_trace(kernel, arguments)
         if traced is None:
             raise ProgramError(f"the result of {kernel.name!r} depends on numbers, but this is a run without values")
-        return traced.out_tree.unflatten([BlankValue(tuple(aval.shape), aval.dtype) for aval in traced.out_avals])
+        return blank_result(traced)
 
     def cached_trace(self, kernel: Kernel, arguments: Arguments) -> TracedKernel | None:
         """Return the cached trace of a call; None if the kernel needs concrete values."""
@@ -65,12 +65,6 @@ class ShapeBackend:
         return self._traces.get(kernel, tree, leaves)
 
 
-def _cache_key(leaf: Leaf) -> object:
-    """Return a leaf's key in the trace cache; different keys may give results of different shapes."""
-    if isinstance(leaf, Value):
-        return leaf.code
-    if hasattr(leaf, "dtype"):
-        return leaf.shape, leaf.dtype
-    if isinstance(leaf, int | float):
-        return type(leaf)
-    return leaf
+def blank_result(traced: TracedKernel) -> PyTree:
+    """Return the result of a traced call as handles without numbers."""
+    return traced.out_tree.unflatten([BlankValue(tuple(aval.shape), aval.dtype) for aval in traced.out_avals])

@@ -8,10 +8,11 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
+from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.handles import DType, Leaf, TreeDef, Value
+from psgdsim.sim.values.handles import DType, Leaf, TreeDef, Value, is_array, replace_leaves
 
 if TYPE_CHECKING:
     from jax.extend.core import Jaxpr, JaxprEqn, Literal, Var
@@ -56,20 +57,19 @@ class TracedKernel:
     @cached_property
     def nbytes(self) -> int:
         """The size of one result [byte]."""
-        return sum(aval.size * aval.dtype.itemsize for aval in self.out_avals)
+        return sum(map(array_nbytes, self.out_avals))
 
 
 class TraceCache:
-    """The traces of kernels; calls share one if `leaf_key` is equal for all leaves of their arguments."""
+    """The traces of kernels; calls share one if their arguments have the same shapes and types."""
 
-    def __init__(self, leaf_key: Callable[[Leaf], object]) -> None:
-        self._leaf_key = leaf_key
+    def __init__(self) -> None:
         self._kernels: list[Kernel] = []  # kept alive so that their ids are not reused
         self._traced: dict[Hashable, TracedKernel | None] = {}
 
     def get(self, kernel: Kernel, tree: TreeDef, leaves: list[Leaf]) -> TracedKernel | None:
         """Return the trace of a call; None if the kernel needs concrete values."""
-        key = id(kernel), tree, *map(self._leaf_key, leaves)
+        key = id(kernel), tree, *map(_cache_key, leaves)
         if key not in self._traced:
             self._kernels.append(kernel)
             self._traced[key] = trace_kernel(kernel, tree, leaves)
@@ -87,8 +87,8 @@ def trace_kernel(kernel: Kernel, tree: TreeDef, leaves: Leaves) -> TracedKernel 
 
     Returns None if jax cannot trace the function, for example because it reads concrete values.
     """
-    numbers = [i for i, leaf in enumerate(leaves) if _is_data(leaf) or isinstance(leaf, int | float)]
-    arrays = [i for i in numbers if _is_data(leaves[i])]
+    numbers = [i for i, leaf in enumerate(leaves) if is_array(leaf) or isinstance(leaf, int | float)]
+    arrays = [i for i in numbers if is_array(leaves[i])]
     objective = None
     if kernel.objective is not None:
         objective = trace_kernel(Kernel(kernel.name, kernel.objective), tree, leaves)
@@ -125,10 +125,7 @@ def _trace(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ..
     from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
 
     def function(*data: Array) -> PyTree:
-        filled = list(leaves)
-        for i, leaf in zip(dynamic, data, strict=True):
-            filled[i] = leaf
-        return kernel.function(*tree.unflatten(filled))
+        return kernel.function(*tree.unflatten(replace_leaves(leaves, dynamic, data)))
 
     try:
         examples = [_abstract_leaf(leaves[i]) for i in dynamic]
@@ -136,15 +133,13 @@ def _trace(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ..
     except Exception as error:  # a user's kernel may raise anything for a tracer; a real call reports any other error
         raise _UntraceableError from error
     if not kernel.is_weighted_sum:
-        _check_numbers(closed.jaxpr, [place for place, i in enumerate(dynamic) if not _is_data(leaves[i])])
+        _check_numbers(closed.jaxpr, [place for place, i in enumerate(dynamic) if not is_array(leaves[i])])
     avals, out_tree = jax.tree.flatten(shapes)
     used = [place for place, is_used in enumerate(_used_arguments(closed.jaxpr)) if is_used]
 
     def program(consts: Leaves, data: Leaves) -> list[Array]:
         # The result does not depend on the unused arguments, so zeros stand in for them.
-        filled = [jax.numpy.zeros(aval.shape, aval.dtype) for aval in closed.in_avals]
-        for place, leaf in zip(used, data, strict=True):
-            filled[place] = leaf
+        filled = replace_leaves([jax.numpy.zeros(aval.shape, aval.dtype) for aval in closed.in_avals], used, data)
         return jaxpr_as_fun(ClosedJaxpr(closed.jaxpr, consts))(*filled)  # type: ignore[no-any-return]
 
     forwarded: list[int | None] = []
@@ -204,8 +199,7 @@ def _work_nbytes(jaxpr: Jaxpr) -> int:
 
 def results_nbytes(equation: JaxprEqn) -> int:
     """Return the size of the arrays that an operation returns [byte]."""
-    avals: list[Array] = [var.aval for var in equation.outvars if hasattr(var.aval, "dtype")]
-    return int(sum(aval.size * aval.dtype.itemsize for aval in avals))
+    return sum(array_nbytes(var.aval) for var in equation.outvars if hasattr(var.aval, "dtype"))
 
 
 def _used_arguments(jaxpr: Jaxpr) -> list[bool]:
@@ -241,13 +235,19 @@ def forwarded_arguments(jaxpr: Jaxpr) -> list[int | None]:
     return [find(var) for var in jaxpr.outvars]
 
 
-def _is_data(leaf: Leaf) -> bool:
-    """Whether a leaf is an array or a value, not a plain number or text."""
-    return hasattr(leaf, "dtype")
+def _cache_key(leaf: Leaf) -> object:
+    """Return the properties of a leaf on which a trace depends."""
+    if isinstance(leaf, Value):
+        return leaf.code
+    if is_array(leaf):
+        return leaf.shape, leaf.dtype
+    if isinstance(leaf, int | float):
+        return type(leaf)
+    return leaf
 
 
 def _abstract_leaf(leaf: Leaf) -> Leaf:
     """Return the shape and dtype of an array or a value, or a plain number unchanged."""
-    if _is_data(leaf):
+    if is_array(leaf):
         return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype)  # type: ignore[no-untyped-call]
     return leaf

@@ -23,10 +23,21 @@ from psgdsim.core.node import Kernel
 from psgdsim.sim.values import processes
 from psgdsim.sim.values.devices import DeviceMesh, to_single_device
 from psgdsim.sim.values.eager import EagerBackend, call_per_element
-from psgdsim.sim.values.handles import Arguments, Computed, DType, Leaf, TreeDef, Value, leaf_array, to_numpy, wrap
+from psgdsim.sim.values.handles import (
+    Arguments,
+    Computed,
+    DType,
+    Leaf,
+    TreeDef,
+    Value,
+    leaf_array,
+    snapshot_leaf,
+    to_numpy,
+    wrap,
+)
 from psgdsim.sim.values.row_programs import SMALLEST_CHUNK, InputKind, LeafSource, RowPlan, RowProgram, compile_plan
 from psgdsim.sim.values.rows import CollectiveKernel, StackedValue, VectorizedCall
-from psgdsim.sim.values.shapes import BlankValue, ShapeBackend
+from psgdsim.sim.values.shapes import BlankValue, ShapeBackend, blank_result
 from psgdsim.sim.values.tracing import TraceCache, TracedKernel
 
 MAX_PENDING: Final = 64
@@ -45,12 +56,10 @@ class VectorizedBackend:
         self._shared_backend: EagerBackend | ShapeBackend = EagerBackend()
         self._shapes = ShapeBackend()
         self._devices = DeviceMesh(num_ranks)
-        self._traces = TraceCache(_cache_key)
+        self._traces = TraceCache()
         self._shared_programs: dict[TracedKernel, Callable[..., list[Array]]] = {}
         self._programs: dict[RowPlan, RowProgram] = {}
-        self._compiled: dict[
-            tuple[RowPlan, _LiveResults], tuple[RowPlan, RowProgram]
-        ] = {}  # the complete plan of each outline
+        self._compiled: dict[tuple[RowPlan, _LiveResults], tuple[RowPlan, RowProgram]] = {}  # by outline
         self._consts: dict[int, tuple[Array, Array]] = {}  # by id: the original, which keeps the id, and its replica
         self._pending: deque[weakref.ref[VectorizedCall]] = deque()
         self._is_replaying = False
@@ -85,12 +94,10 @@ class VectorizedBackend:
         if not any(type(leaf) in (StackedValue, PerRank, Each) for leaf in leaves):
             return self._shared_backend.call(kernel, arguments)
         traced = self._trace(kernel, tree, leaves)
-        data = [_snapshot(leaves[i]) for i in traced.dynamic]
+        data = [snapshot_leaf(leaves[i]) for i in traced.dynamic]
         if not any(type(leaf) in (StackedValue, PerRank) for leaf in data):  # the kernel uses only their shapes
             if self._is_replaying:
-                return traced.out_tree.unflatten(
-                    [BlankValue(tuple(aval.shape), aval.dtype) for aval in traced.out_avals]
-                )
+                return blank_result(traced)
             return traced.out_tree.unflatten(wrap(self._run_shared(traced, data)))
         return traced.out_tree.unflatten(self._defer(traced, data))
 
@@ -123,9 +130,8 @@ class VectorizedBackend:
     def _sum(self, kernel: Kernel, weights: Sequence[Leaf], addends: Each) -> PyTree:
         """Compute a weighted sum over all ranks now."""
         leaves, tree = jax.tree.flatten(addends.tree)
-        if not all(type(leaf) is StackedValue for leaf in leaves) or any(
-            isinstance(weight, Value) for weight in weights
-        ):
+        are_stacked = all(type(leaf) is StackedValue for leaf in leaves)
+        if not are_stacked or any(isinstance(weight, Value) for weight in weights):
             raise EngineNotApplicable(f"kernel {kernel.name!r} of other values than one of each rank")
         if self._is_replaying:
             blanks = [BlankValue(leaf.shape, np.dtype(trees.sum_dtype(leaf.dtype))) for leaf in leaves]
@@ -207,9 +213,7 @@ class VectorizedBackend:
         plan = outline._replace(outputs=outputs).for_rows(rows, self._devices.chunk_nbytes, self._smallest_chunk)
         if plan not in self._programs:
             self._programs[plan] = compile_plan(plan, self._devices)
-        compiled = plan, self._programs[plan]
-        self._compiled[outline, live] = compiled
-        return compiled
+        return self._compiled.setdefault((outline, live), (plan, self._programs[plan]))
 
     def _replicate(self, consts: Sequence[Array]) -> list[Array]:
         """Return a kernel's constants, replicated on all devices and shared between kernels."""
@@ -285,24 +289,6 @@ def _first_rank_item(leaf: Leaf) -> Leaf:
         raise EngineNotApplicable("a list of all ranks in a kernel that is no sum of them")
     if type(leaf) is PerRank:
         return leaf.items[0]
-    return leaf
-
-
-def _snapshot(leaf: Leaf) -> Leaf:
-    """Copy a writable numpy array, so that later changes do not affect a deferred call."""
-    if isinstance(leaf, np.ndarray) and leaf.flags.writeable:
-        return leaf.copy()
-    return leaf
-
-
-def _cache_key(leaf: Leaf) -> object:
-    """Return a leaf's key in the trace cache; a different key requires a new trace."""
-    if isinstance(leaf, Value):
-        return leaf.code
-    if isinstance(leaf, int | float):
-        return type(leaf)
-    if hasattr(leaf, "dtype"):
-        return leaf.shape, leaf.dtype
     return leaf
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import numpy as np
 
@@ -42,25 +43,24 @@ class VectorizedBurst:
             raise EngineNotApplicable("a message that should have set out before")
         self.ends = np.full(len(times), np.nan)
         self._num_pending = len(times)
+        send = partial(self._send_together, srcs, dsts, nbytes)
         if times.max() == first:
-            self._env.call_at(first, self._sender(srcs, dsts, nbytes, list(range(len(times)))))
+            self._env.call_at(first, partial(send, list(range(len(times)))))
             return
         # Messages that leave at the same time enter the network together.
         moments, inverse = np.unique(times, return_inverse=True)
         for i, moment in enumerate(moments.tolist()):
-            self._env.call_at(moment, self._sender(srcs, dsts, nbytes, np.flatnonzero(inverse == i).tolist()))
+            self._env.call_at(moment, partial(send, np.flatnonzero(inverse == i).tolist()))
 
-    def _sender(self, srcs: Sequence[int], dsts: Sequence[int], nbytes: int, indices: list[int]) -> Callable[[], None]:
-        def send() -> None:
-            self._on_departure(len(indices))
-            self._network.send_many(
-                [srcs[i] for i in indices],
-                [dsts[i] for i in indices],
-                [nbytes] * len(indices),
-                lambda arrived: self._record_arrivals([indices[i] for i in arrived]),
-            )
-
-        return send
+    def _send_together(self, srcs: Sequence[int], dsts: Sequence[int], nbytes: int, indices: list[int]) -> None:
+        """Send the messages at `indices` now."""
+        self._on_departure(len(indices))
+        self._network.send_many(
+            [srcs[i] for i in indices],
+            [dsts[i] for i in indices],
+            [nbytes] * len(indices),
+            lambda arrived: self._record_arrivals([indices[i] for i in arrived]),
+        )
 
     def _record_arrivals(self, indices: list[int]) -> None:
         self.ends[indices] = self._env.now

@@ -36,12 +36,7 @@ class VectorizedTimeline:
         if not self._columns:
             return [[] for _ in range(self._num_ranks)]
         kinds, names, starts, ends, steps, peers, nbytes = zip(*self._columns, strict=True)
-        tables = [
-            self._table(starts, float),
-            self._table(ends, float),
-            self._table(peers, int),
-            self._table(nbytes, int),
-        ]
+        tables = map(self._table, (starts, ends, peers, nbytes), (float, float, int, int))
         return [
             list(map(TraceEvent, kinds, names, start, end, steps, peer, size))
             for start, end, peer, size in zip(*tables, strict=True)

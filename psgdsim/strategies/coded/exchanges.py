@@ -204,9 +204,8 @@ class SliceExchange(_BitExchange):
         self._own_slices = np.asarray([holders[block].index(node.rank) for block in self.held_blocks], np.int32)
         self._receivers = [sorted(set(range(node.world_size)) - set(holders[block])) for block in self.held_blocks]
         self._wanted = [(block, sender) for block in lacking for sender in holders[block]]
-        self.reduce_tables = _padded_table(
-            [np.argsort([*self.held_blocks, *lacking]).tolist()]
-        )  # all ranks add in the order of the blocks
+        # All ranks add in the order of the blocks.
+        self.reduce_tables = _padded_table([np.argsort([*self.held_blocks, *lacking]).tolist()])
 
     async def exchange(self, node: Node, values: Any, step: int) -> tuple[Any, list[Any]]:
         """Send a slice of each block, and join the slices of the other blocks."""

@@ -143,10 +143,5 @@ def _linear_scheme(name: str, code: GradientCode, note: str = "") -> ShuffleSche
         return LinearExchange(PacketCoder(code, rows))
 
     placement = placement_from_holders(code.num_workers, code.pieces, code.holders())
-    return ShuffleScheme(
-        name,
-        placement,
-        lambda _node, task: for_rows(tuple(task.rows(code.num_blocks))),
-        note,
-        functools.partial(check_precision, code),
-    )
+    check = functools.partial(check_precision, code)
+    return ShuffleScheme(name, placement, lambda _node, task: for_rows(tuple(task.rows(code.num_blocks))), note, check)

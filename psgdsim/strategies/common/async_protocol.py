@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
 from psgdsim.base.errors import PeerLost, RecvTimeout
@@ -86,6 +86,25 @@ class StepCounts(Stateful):
         return True
 
 
+class SerialJobs:
+    """A queue of updates to state that several jobs of one rank share."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._last: Job | None = None
+
+    async def run(self, update: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
+        """Run `update` after all earlier updates have ended, and return the result."""
+
+        async def after(earlier: Job | None) -> Any:
+            if earlier is not None:
+                await earlier.wait()
+            return await update(*arguments)
+
+        self._last = self._node.spawn(after(self._last))
+        return await self._last.wait()
+
+
 class ServerConnection:
     """A worker's connection to the server of an asynchronous strategy."""
 
@@ -139,9 +158,8 @@ class LocalTrainer:
         """
         node, task, begin = self._node, self._task, self._node.now
         state = (self._state or await node.compute(task.start, params))._replace(params=params, step=np.int32(progress))
-        self._state = await (self._run_steps if self._own_rounds is None else self._run_own_round)(
-            state, steps, staleness
-        )
+        run = self._run_steps if self._own_rounds is None else self._run_own_round
+        self._state = await run(state, steps, staleness)
         return self._state.params, float(node.now - begin) / steps
 
     async def _run_steps(self, state: TrainState, steps: int, staleness: int) -> TrainState:

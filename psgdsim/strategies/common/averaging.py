@@ -19,9 +19,10 @@ from psgdsim.core.codec_kernels import CodecKernels
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
-from psgdsim.strategies.common.coders import AllGatherCoder, MeanCoder, ReductionCoder, SummingCoder
+from psgdsim.strategies.common.coders import AllGatherCoder, MeanCoder, ReductionCoder, SummingCoder, coded_mean
 from psgdsim.strategies.common.direct_coder import DirectCoder
 from psgdsim.strategies.common.hierarchical_coder import HierarchicalCoder
+from psgdsim.strategies.common.parameters import check_within_world
 from psgdsim.strategies.common.state import Stateful, saved_as
 
 AllReduceAlgorithm = Literal[
@@ -207,11 +208,8 @@ class Reducer:
         options = {key: value for key, value in settings.items() if value is not None}
         if self.algorithm in _GROUPED_ALGORITHMS:
             return functools.partial(_sum_in_groups, self.algorithm, group_size=options["group_size"])
-        return (
-            functools.partial(SUM_COLLECTIVES[self.algorithm], **options)
-            if options
-            else SUM_COLLECTIVES[self.algorithm]
-        )
+        collective = SUM_COLLECTIVES[self.algorithm]
+        return functools.partial(collective, **options) if options else collective
 
 
 def can_sum_payloads(codec: Codec, world_size: int) -> bool:
@@ -244,8 +242,7 @@ def _check_settings(algorithm: str, world_size: int, group_size: int | None, seg
         raise ValueError(
             f"group_size: only algorithms {' and '.join(_GROUPED_ALGORITHMS)} have groups; got algorithm {algorithm!r}"
         )
-    if group_size is not None and group_size > world_size:
-        raise ValueError(f"group_size: expected at most world_size ({world_size}); got {group_size}")
+    check_within_world("group_size", group_size, world_size)
     if algorithm == "hierarchical" and group_size is not None and world_size % group_size:
         divisors = [size for size in range(1, world_size + 1) if world_size % size == 0]
         below, above = max(d for d in divisors if d < group_size), min(d for d in divisors if d > group_size)
@@ -290,10 +287,7 @@ class _BlockingAverager(Stateful):
         self._node, self._name, self._coder = node, name, coder
 
     async def __call__(self, own: PyTree, step: int) -> Any:
-        coded = await self._coder.encode(own, step)
-        return await self._coder.decode(
-            await self._coder.exchange(coded, f"{self._name} {step}", self._node.collective)
-        )
+        return await coded_mean(self._coder, own, step, f"{self._name} {step}", self._node.collective)
 
 
 class _ReductionAverager(_BlockingAverager):

@@ -55,6 +55,12 @@ class MeanCoder(Protocol):
         """Return the mean, given the result of `exchange`."""
 
 
+async def coded_mean(coder: MeanCoder, update: PyTree, step: int, tag: str, run: RunCollective) -> Any:
+    """Encode an update, exchange it with the other ranks, and return the decoded mean."""
+    coded = await coder.encode(update, step)
+    return await coder.decode(await coder.exchange(coded, tag, run))
+
+
 class SummingCoder(Stateful):
     """Encodes a rank's contribution into payloads that can be summed in transit, and decodes their sum.
 

@@ -77,10 +77,8 @@ class DirectCoder(Stateful):
     async def encode(self, update: PyTree, step: int) -> Payload:
         """Return the payloads of this rank's parts."""
         node, self._update, self._step = self._node, update, step
-        payloads, self._encoder = await node.compute(
-            self._update_coding.encode, update, self._encoder, self._sender, step
-        )
-        return payloads
+        coded, self._encoder = await node.compute(self._update_coding.encode, update, self._encoder, self._sender, step)
+        return coded
 
     async def exchange(self, coded: Payload, tag: str, run: RunCollective) -> Payload:
         """Average this rank's part, and return the payloads of the means of all parts."""

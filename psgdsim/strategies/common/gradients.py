@@ -35,9 +35,8 @@ class BlockGradients:
         self._order, self._held_blocks = task.blocks(assignment.num_blocks), assignment.blocks_of(node.rank)
         rows = task.rows(assignment.num_blocks)
         self.rows = assignment.owned_rows(rows, node.world_size)
-        self._owned_indices = [
-            i for i, block in enumerate(self._held_blocks) if assignment.owner(block) == node.rank
-        ] or [0]
+        owners = map(assignment.owner, self._held_blocks)
+        self._owned_indices = [i for i, owner in enumerate(owners) if owner == node.rank] or [0]
         self._weights = _sample_shares([pick(rows, self._held_blocks[i]) for i in self._owned_indices])
         self._shares = _sample_shares([pick(rows, block) for block in self._held_blocks])
 

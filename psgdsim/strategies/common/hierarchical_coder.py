@@ -26,6 +26,7 @@ from psgdsim.strategies.common.coders import (
     CONCURRENT_UNRAVEL,
     RunCollective,
     background_runner,
+    coded_mean,
     tag_vectors,
 )
 from psgdsim.strategies.common.direct_coder import DirectCoder
@@ -94,17 +95,12 @@ class HierarchicalCoder(Stateful):
             self._inter_node.fork()
         sums = [await self._scatter(vector, name) for vector, name in tag_vectors(coded, f"{tag} in")]
         part = await node.compute(CONCURRENT_UNRAVEL, sums, self._part)
-        means = await node.compute(CONCURRENT_RAVEL, await self._mean_of_groups(part, f"{tag} x"))
+        mean = await coded_mean(self._inter_coder, part, self._step, f"{tag} x", background_runner(self._inter_node))
+        means = await node.compute(CONCURRENT_RAVEL, mean)
         return [await self._gather(vector, name) for vector, name in tag_vectors(means, f"{tag} in")]
 
     async def _scatter(self, vector: Array, tag: str) -> Array:
         return await collectives.ring_reduce_scatter(self._node, vector, tag=tag, ranks=self._group_ranks)
-
-    async def _mean_of_groups(self, part: PyTree, tag: str) -> PyTree:
-        coded = await self._inter_coder.encode(part, self._step)
-        return await self._inter_coder.decode(
-            await self._inter_coder.exchange(coded, tag, background_runner(self._inter_node))
-        )
 
     async def _gather(self, vector: Array, tag: str) -> Array:
         parts = await collectives.ring_all_gather(self._node, vector, tag=tag, ranks=self._group_ranks)

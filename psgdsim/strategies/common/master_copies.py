@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.task import TrainState
@@ -34,11 +35,6 @@ def low_precision_params(state: TrainState) -> list[Array]:
 def optimizer_moments(state: TrainState) -> list[Array]:
     """Return the arrays of an optimizer's state, without its counters."""
     return [leaf for leaf in jax.tree.leaves(state.opt_state) if getattr(leaf, "shape", ())]
-
-
-def array_nbytes(array: Array) -> int:
-    """Return the size of an array, which may have no values [byte]."""
-    return int(math.prod(array.shape) * array.dtype.itemsize)
 
 
 def float32_nbytes(array: Array) -> int:

@@ -6,6 +6,7 @@ import functools
 from collections.abc import Sequence
 from typing import Any
 
+from psgdsim.base.arrays.trees import zeros_like
 from psgdsim.base.lazy import flatten_util, jax, jnp
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
@@ -33,11 +34,7 @@ def lr_factor_kernel(schedule: LearningRateSchedule) -> Kernel:
     return Kernel("factor", lazy_jit(schedule.factor))
 
 
-def _zeros(tree: PyTree) -> Any:
-    return jax.tree.map(jnp.zeros_like, tree)
-
-
-ZEROS = Kernel("zeros", lazy_jit(_zeros))
+ZEROS = Kernel("zeros", lazy_jit(zeros_like))
 
 
 def as_matrix(updates: Sequence[PyTree]) -> Any:

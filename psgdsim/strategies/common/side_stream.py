@@ -52,11 +52,8 @@ def _concurrent_kernel(kernel: Kernel) -> Kernel:
 @functools.lru_cache(KERNEL_CACHE_SIZE)
 def _timing_kernel(kernel: Kernel) -> Kernel:
     """Return a kernel that takes the arguments and the time of a codec's kernel, and computes nothing."""
-    original = (
-        kernel.function
-        if isinstance(kernel.function, TimedFunction)
-        else TimedFunction(kernel.function, kernel.function)
-    )
+    inner = kernel.function
+    original = inner if isinstance(inner, TimedFunction) else TimedFunction(inner, inner)
 
     def counted(*arguments: Any) -> Any:
         result = original.timing_proxy(*arguments)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import bisect
 import copy
+import functools
 from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from typing import Any
@@ -34,7 +35,7 @@ class SubgroupNode(WrappedNode):
     def __init__(self, node: Node, members: Sequence[int], number: int = 0) -> None:
         super().__init__(node)
         self._members = members
-        self._tag_suffix = number
+        self._scoped_tag = functools.partial(tag_with_view, number)
         self.rank = self._local_rank(node.rank)
         self.world_size = len(members)
         self.num_servers = 0
@@ -49,7 +50,7 @@ class SubgroupNode(WrappedNode):
     def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
         """Return a collective among members as one event, if the driver has one."""
         in_world = exchange._replace(ranks=self._global_ranks(exchange.ranks))
-        return self._node.shortcut(in_world, value, tag_with_view(self._tag_suffix, tag))
+        return self._node.shortcut(in_world, value, self._scoped_tag(tag))
 
     def _global_ranks(self, indices: Sequence[int]) -> Sequence[int]:
         if isinstance(indices, range) and 0 <= indices[0] <= indices[-1] < self.world_size:
@@ -68,18 +69,16 @@ class SubgroupNode(WrappedNode):
 
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         """Send to one member."""
-        await self._node.send(self._global_rank(dst), payload, tag=tag_with_view(self._tag_suffix, tag))
+        await self._node.send(self._global_rank(dst), payload, tag=self._scoped_tag(tag))
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
         """Send to several members."""
-        await self._node.multicast(
-            [self._global_rank(dst) for dst in dsts], payload, tag=tag_with_view(self._tag_suffix, tag)
-        )
+        await self._node.multicast([self._global_rank(dst) for dst in dsts], payload, tag=self._scoped_tag(tag))
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
         """Wait for a message of a member."""
         rank = ANY if src is ANY else self._global_rank(src)
-        message = await self._node.recv(rank, tag=tag_with_view(self._tag_suffix, tag), timeout=timeout)
+        message = await self._node.recv(rank, tag=self._scoped_tag(tag), timeout=timeout)
         return replace(message, src=self._local_rank(message.src), tag=tag)
 
     def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002 - always an error

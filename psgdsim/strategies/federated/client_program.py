@@ -46,9 +46,8 @@ class _FederatedClient:
         self._is_sending = False
         self._control: Any = None
         self._own_rounds = None if task.model.own_round is None else OwnRounds(node, task)
-        self._open_step: tuple[Any, int, Any] | None = (
-            None  # values, round and end time of an update of unknown staleness
-        )
+        # The values, round and end time of an update of unknown staleness.
+        self._open_step: tuple[Any, int, Any] | None = None
 
     async def run(self) -> None:
         """Train whenever the server calls, until it says that the run is over."""
@@ -77,10 +76,8 @@ class _FederatedClient:
         """Begin with the local parameters and the state of a resumed run; after a restart there are none."""
         saved = self._node.saved_local()
         self._node.keep_local(saved)
-        params, opt_state = (
-            trees.with_leaves(self._start_state.params, saved),
-            saved.get(WORKER_STATE, self._start_state.opt_state),
-        )
+        params = trees.with_leaves(self._start_state.params, saved)
+        opt_state = saved.get(WORKER_STATE, self._start_state.opt_state)
         self._start_state = self._start_state._replace(params=params, opt_state=opt_state)
 
     def _keep_local_state(self, state: TrainState) -> None:

@@ -142,7 +142,7 @@ def fedavg(
         privacy: client-level differential privacy, such as `{clip: 1.0, noise: 1.0, delta: 1e-6}`; null for none.
             `epsilon` may replace `noise`, and `clip` may adapt: `{quantile: 0.5, start: 0.1, rate: 0.2}`.
     """
-    _check_local_work(local_epochs, local_steps, stragglers)
+    check_local_work(local_epochs, local_steps, DEFAULT_LOCAL_EPOCHS, stragglers)
     if privacy is None:
         _check_quorum(on_peer_loss, timeout, quorum)
     else:
@@ -153,10 +153,8 @@ def fedavg(
         )
     if control_variates and local_parameters:
         raise ValueError("local_parameters: expected none with control_variates, which correct the whole gradient")
-    sharing, sends_loss = (
-        ParameterSharing(local_parameters, local_state),
-        selection is not None and selection.needs_losses,
-    )
+    sharing = ParameterSharing(local_parameters, local_state)
+    sends_loss = selection is not None and selection.needs_losses
     clients = ClientSettings(
         client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", timeout is not None
     )
@@ -241,9 +239,9 @@ def _ineffective_keys(clients: ClientSettings, privacy: Privacy | None) -> dict[
     return {key: reason for key, reason in reasons.items() if isinstance(reason, str)}
 
 
-def _check_local_work(local_epochs: int, local_steps: int | None, stragglers: float) -> None:
+def check_local_work(local_epochs: int, local_steps: int | None, default_epochs: int, stragglers: float = 0.0) -> None:
     """Raise `ValueError` if the local work is given twice, or is too short to do a part of it."""
-    if local_steps is not None and local_epochs != DEFAULT_LOCAL_EPOCHS:
+    if local_steps is not None and local_epochs != default_epochs:
         raise ValueError(
             f"local_steps: expected either local_steps or local_epochs; got {local_steps} and {local_epochs}"
         )

@@ -18,7 +18,7 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.common.peer_loss import FailOrDrop
 from psgdsim.strategies.federated.client import ClientSettings, TrainRequest
-from psgdsim.strategies.federated.fedavg import LocalEpochs, federated_strategy
+from psgdsim.strategies.federated.fedavg import LocalEpochs, check_local_work, federated_strategy
 from psgdsim.strategies.federated.local_steps import ADD_CORRECTION
 from psgdsim.strategies.federated.server import FederatedServer
 from psgdsim.strategies.other_names import CLIENT_ALIASES, SERVER_OPTIMIZER_ALIASES
@@ -74,7 +74,7 @@ def fedbuff(
         drop_last: as in `fedavg`.
         local_steps: batches per update, instead of `local_epochs`.
     """
-    _check_local_work(local_epochs, local_steps)
+    check_local_work(local_epochs, local_steps, default_epochs=1)
     clients = ClientSettings(
         client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True
     )
@@ -131,7 +131,7 @@ def fedasync(
             return float(mixing * (1 + tau) ** -staleness_decay)
         return mixing / (1 + staleness_decay * max(0, tau - hinge))
 
-    _check_local_work(local_epochs, local_steps)
+    check_local_work(local_epochs, local_steps, default_epochs=1)
     clients = ClientSettings(
         client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True
     )
@@ -144,13 +144,6 @@ def _buffered_strategy(clients: ClientSettings, buffer: _BufferSettings) -> Stra
     strategy = federated_strategy(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
     steps = replace(strategy.steps, num_updates=lambda size: size / buffer.size, mean_weight=buffer.mean_weight)
     return replace(strategy, steps=steps)
-
-
-def _check_local_work(local_epochs: int, local_steps: int | None) -> None:
-    if local_steps is not None and local_epochs != 1:
-        raise ValueError(
-            f"local_steps: expected either local_steps or local_epochs; got {local_steps} and {local_epochs}"
-        )
 
 
 @dataclass(frozen=True)

@@ -161,10 +161,8 @@ def _step_loop(
 
     if len(batches.ids) == 1:
         return step(0, carry)
-    if trees.type_signature(jax.eval_shape(step, first, carry)) != trees.type_signature(
-        carry
-    ):  # the first update widens the state
-        first, carry = first + 1, step(first, carry)
+    if trees.type_signature(jax.eval_shape(step, first, carry)) != trees.type_signature(carry):
+        first, carry = first + 1, step(first, carry)  # the first update widens the state
     return jax.lax.fori_loop(first, stop, step, carry)
 
 

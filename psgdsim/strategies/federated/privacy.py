@@ -86,10 +86,9 @@ def check_no_shared_state(task: Task, sharing: ParameterSharing) -> None:
     """Raise `ValueError` if the server would average a model's state, which noise can make invalid."""
     if not task.model.has_shared_state:
         return
-    state = split_state(task.backward.shapes)[1]
-    if shared := [
-        name for name in state if not sharing.local or name not in sharing.local_params(task.backward.shapes)
-    ]:
+    shapes = task.backward.shapes
+    local = sharing.local_params(shapes) if sharing.local else {}
+    if shared := [name for name in split_state(shapes)[1] if name not in local]:
         raise ValueError(
             f"strategy.privacy: expected no shared running means; got {format_names(shared, 2)}. Use group or layer "
             "normalisation, or keep them on the clients with local_parameters: [state]"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Coroutine
 from typing import Any, Final, Literal
 
 from psgdsim.base import rng
@@ -13,10 +12,11 @@ from psgdsim.base.parts.settings import Rank
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
-from psgdsim.core.node import Job, Kernel, Message, Node
+from psgdsim.core.node import Kernel, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Updates
+from psgdsim.strategies.common.async_protocol import SerialJobs
 from psgdsim.strategies.common.gradients import local_gradient
 from psgdsim.strategies.gossip.graphs import MixingGraph, Neighbours
 
@@ -124,8 +124,7 @@ class _GossipWorker:
         """Run all steps, then keep serving until every partner has finished."""
         node, task = self._node, self._task
         blocks = task.blocks(node.world_size)
-        self.state = await node.compute(task.init, 0, None)
-        self.state = await node.restore(self.state)
+        self.state = await node.restore(await node.compute(task.init, 0, None))
         self._start_jobs()
         for step in task.steps():
             before = self._num_averages
@@ -188,7 +187,7 @@ class PassiveGossipWorker(_GossipWorker):
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...]) -> None:
         super().__init__(node, task, partners)
-        self._last_update: Job | None = None
+        self._updates = SerialJobs(node)
 
     def _start_jobs(self) -> None:
         self._listener = self._node.spawn(self._serve_offers())
@@ -201,7 +200,7 @@ class PassiveGossipWorker(_GossipWorker):
             if message.payload is None:
                 num_running -= 1
                 continue
-            mean = await self._run_serialized(self._average, message)
+            mean = await self._updates.run(self._average, message)
             await self._node.send(message.src, mean, tag=MEAN_TAG)
 
     async def _average(self, offer: Message) -> Any:
@@ -211,19 +210,7 @@ class PassiveGossipWorker(_GossipWorker):
         return mean
 
     async def _apply(self, gradient: Params) -> None:
-        await self._run_serialized(super()._apply, gradient)
-
-    async def _run_serialized(self, change: Callable[[Any], Coroutine[Any, Any, Any]], argument: Any) -> Any:
-        """Serialize updates to the model, because each one reads the result of the previous one."""
-        previous = self._last_update
-
-        async def wait_and_change() -> Any:
-            if previous is not None:
-                await previous.wait()
-            return await change(argument)
-
-        self._last_update = self._node.spawn(wait_and_change())
-        return await self._last_update.wait()
+        await self._updates.run(super()._apply, gradient)
 
     async def _end(self) -> None:
         await self._listener.wait()

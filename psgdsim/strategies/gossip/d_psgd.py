@@ -132,10 +132,8 @@ def d_psgd(
 def _decoder_mismatch(states: Sequence[Any]) -> str | None:
     """Return a flaw unless all neighbours of a rank decode its messages alike; otherwise the mean would drift."""
     decoders = [mixer["decoders"] for _, mixer in states]
-    flaws = (
-        describe_mismatch("decoders", (by_src[src] for by_src in decoders if src in by_src))
-        for src in range(len(states))
-    )
+    copies = ([by_src[src] for by_src in decoders if src in by_src] for src in range(len(states)))
+    flaws = (describe_mismatch("decoders", of_sender) for of_sender in copies)
     return next(filter(None, flaws), None)
 
 
@@ -315,7 +313,7 @@ class _PushSum(Stateful):
         self._encoder = await self._node.compute(self._task.init_codec, params)
         self._decoders = {src: self._encoder for peers in self._cycle for src in peers.srcs[self._node.rank]}
 
-    async def __call__(self, params: Params, weight: Any, step: int) -> tuple[Any, Any]:
+    async def __call__(self, params: Params, weight: Any, step: int) -> Any:
         node, task = self._node, self._task
         dsts = self._peers(step).dsts[node.rank]
         payload, self._encoder = await node.compute(task.uplink.whole.encode, params, self._encoder, node.rank, step)
@@ -325,8 +323,7 @@ class _PushSum(Stateful):
             their_shares, their_pairs = await self._receive(step - self._tau, params)
             await self._sends.popleft().wait()
             shares, pairs = shares + their_shares, pairs + their_pairs
-        params, weight = await node.compute(task.weighted_sum, shares, pairs)
-        return params, weight
+        return await node.compute(task.weighted_sum, shares, pairs)
 
     def send(self, share: Any, step: int) -> None:
         """Start sending the encoded parameters and the weight of a step."""

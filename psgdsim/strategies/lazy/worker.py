@@ -101,9 +101,8 @@ class LazyWorker:
         self._node, self._task, self._skip_rule, self._tolerated = node, task, skip_rule, tolerated
         [self._server] = node.servers
         self._share = task.rows(node.world_size)[node.rank] / task.global_rows
-        self._last_ended = self._last_upload = (
-            task.first_step - 1
-        )  # the last step ended, and the last step with an upload
+        # The last step ended, and the last step with an upload.
+        self._last_ended = self._last_upload = task.first_step - 1
         self._has_sent = False
 
     async def run(self) -> None:

@@ -105,8 +105,7 @@ class ChunkedTopK:
 
     def _payload_shapes(self, shape: tuple[int, ...]) -> Any:
         """Return the shapes of an array's payload."""
-        like: Any = jax.ShapeDtypeStruct
-        return jax.eval_shape(self._encode, like(shape, jnp.float32))[0]
+        return jax.eval_shape(self._encode, trees.shape_struct(shape, jnp.float32))[0]
 
     def _accumulate(self, total: Any, payload: Payload, weight: Any, shape: Sequence[int]) -> Any:
         """Accumulate a payload into the weighted sum and the total weight of each index, `(size, 2)`."""

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import Field
 
+from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.errors import RecvTimeout
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.parts.settings import Count, Decay, Positive
@@ -37,7 +37,7 @@ from psgdsim.strategies.common.async_protocol import (
     stop_workers,
 )
 from psgdsim.strategies.common.ops import DIFFERENCE
-from psgdsim.strategies.common.parameters import Period
+from psgdsim.strategies.common.parameters import Period, check_within_world
 from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_errors
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.workers import WorkerRoster, single_server_strategy
@@ -107,8 +107,7 @@ def decoupled_diloco(
     tolerated = tolerated_errors(on_peer_loss)
 
     def check(world_size: int, codec: Codec) -> None:
-        if quorum > world_size:
-            raise ValueError(f"quorum: expected at most world_size ({world_size}); got {quorum}")
+        check_within_world("quorum", quorum, world_size)
         if codec.is_structured:
             raise ValueError("codec: expected one that does not look at single arrays, as a fragment has only some")
 
@@ -149,9 +148,7 @@ class _FragmentedParams(Stateful):
     saved_attributes = saved_as(params="params")
 
     def __init__(self, task: Task, params: Params, num: int) -> None:
-        self._leaf_indices = balance_bins(
-            [leaf.dtype.itemsize * math.prod(leaf.shape) for leaf in jax.tree.leaves(params)], num
-        )
+        self._leaf_indices = balance_bins([array_nbytes(leaf) for leaf in jax.tree.leaves(params)], num)
         self.params, self.num_fragments = params, len(self._leaf_indices)
         self.layouts = [task.model.layout.of_list(params, indices) for indices in self._leaf_indices]
         self.codings = [task.coding(task.codec, UPLINK, layout) for layout in self.layouts]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final
 
@@ -16,9 +15,9 @@ from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy, with_micro_batches
 from psgdsim.strategies.capabilities import Steps, Updates
-from psgdsim.strategies.common.async_protocol import CHANGE, MODEL, PULL_TAG, LocalTrainer, ServerConnection
+from psgdsim.strategies.common.async_protocol import CHANGE, MODEL, PULL_TAG, LocalTrainer, SerialJobs, ServerConnection
 from psgdsim.strategies.common.ops import DIFFERENCE
-from psgdsim.strategies.common.parameters import Period
+from psgdsim.strategies.common.parameters import Period, check_within_world
 from psgdsim.strategies.common.workers import PUSH_TAG, WorkerRoster, single_server_strategy
 from psgdsim.strategies.local.async_diloco import AsyncDilocoServer, DelayedNesterov, RoundLengths
 from psgdsim.strategies.local.streaming_diloco import MIX
@@ -82,8 +81,7 @@ def halos(
     central = global_learning_rate * global_momentum_delay, global_momentum, global_momentum_delay
 
     def check(world_size: int, _codec: Codec) -> None:
-        if region_size > world_size:
-            raise ValueError(f"region_size: expected at most world_size ({world_size}); got {region_size}")
+        check_within_world("region_size", region_size, world_size)
 
     async def worker(node: Node, task: Task) -> None:
         first = node.rank - node.rank % region_size
@@ -138,7 +136,7 @@ class _RegionServer:
         self._num_updates = 0  # since the last merge
         self._progress = 0  # the run's step count in the global server's last reply
         self._steps = 0  # local steps not counted in that reply
-        self._last_update: Job | None = None
+        self._updates = SerialJobs(node)
         self._exchange: Job | None = None
 
     async def run(self) -> None:
@@ -162,7 +160,7 @@ class _RegionServer:
             request = model.params, steps, self._estimated_step, staleness
             change, self._round_lengths.step_seconds[rank] = await self._request_round(rank, request)
             staleness = model.version - version
-            await self._run_serialized(self._apply_update, change, steps)
+            await self._updates.run(self._apply_update, change, steps)
             if self._exchange is not None and self._has_applied(settings.accumulation + settings.max_lead):
                 await self._exchange.wait()
         if rank != node.rank:
@@ -183,17 +181,6 @@ class _RegionServer:
         """Whether `changes` updates were applied since the last merge, or the region has reached the last step."""
         return self._num_updates >= changes or self._estimated_step >= self._task.schedule.last_step
 
-    async def _run_serialized(self, update: Callable[..., Awaitable[None]], *arguments: Any) -> None:
-        """Update the model after all earlier updates finish. Concurrent updates would overwrite each other."""
-
-        async def after(earlier: Job | None) -> None:
-            if earlier is not None:
-                await earlier.wait()
-            await update(*arguments)
-
-        self._last_update = self._node.spawn(after(self._last_update))
-        await self._last_update.wait()
-
     async def _apply_update(self, change: PyTree, steps: int) -> None:
         await self._model.apply(self._node, change)
         self._num_updates += 1
@@ -212,7 +199,7 @@ class _RegionServer:
         if (answer := await self._connection.receive(MODEL)) is None:
             self._is_over = True
         else:
-            await self._run_serialized(self._merge, answer, steps)
+            await self._updates.run(self._merge, answer, steps)
 
     async def _merge(self, answer: tuple[Any, ...], steps: int) -> None:
         _, params, _, _, progress, _ = answer

@@ -19,7 +19,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines, Shard
-from psgdsim.strategies.common.coders import MeanCoder, SummingCoder, background_runner
+from psgdsim.strategies.common.coders import MeanCoder, SummingCoder, background_runner, coded_mean
 from psgdsim.strategies.common.subgroup import SubgroupNode
 from psgdsim.strategies.symmetric import inherit_symmetry
 from psgdsim.strategies.sync.sharded import ShardedGradient, ShardingConfig
@@ -106,8 +106,8 @@ class _IslandNode(SubgroupNode):
             loss, gradient = await self._sharded(models[0], blocks[0], step)
             return [loss], [gradient]
         losses, [gradient] = await node.compute(self._task.gradients, models, blocks, *draws)
-        coded, run = await self._coder.encode(gradient, step), background_runner(SubgroupNode(node, self._island_ranks))
-        return losses, [await self._coder.decode(await self._coder.exchange(coded, f"island {step}", run))]
+        run = background_runner(SubgroupNode(node, self._island_ranks))
+        return losses, [await coded_mean(self._coder, gradient, step, f"island {step}", run)]
 
 
 class _IslandTask:

@@ -8,7 +8,8 @@ from typing import Annotated, Any, Literal, NamedTuple, Protocol
 
 from pydantic import Field
 
-from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.arrays.trees import is_float
+from psgdsim.base.lazy import jax
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
@@ -227,10 +228,9 @@ class _LocalSgdWorker(Stateful):
     async def run(self) -> None:
         """Train until the run ends."""
         node, task = self._node, self._task
-        rounds = self._rounds
         self._state = await node.compute(task.init, 0, None)
         self._fresh = self._state.opt_state
-        self._average_gradients = await rounds.reducer.start(node, task, self._state.params)
+        self._average_gradients = await self._rounds.reducer.start(node, task, self._state.params)
         await self._begin_rounds()
         self.snapshot = await node.restore(self.snapshot)
         for step in task.steps():
@@ -307,17 +307,13 @@ class _LocalSgdWorker(Stateful):
 # --- kernels ------------------------------------------------------------------------------------------------------
 
 
-def _is_float(leaf: Array) -> bool:
-    return bool(jnp.issubdtype(leaf.dtype, jnp.floating))
-
-
 def _float_leaves(tree: PyTree) -> list[Any]:
-    return [leaf for leaf in jax.tree.leaves(tree) if _is_float(leaf)]
+    return [leaf for leaf in jax.tree.leaves(tree) if is_float(leaf)]
 
 
 def _with_floats(tree: PyTree, floats: Any) -> Any:
     rest = iter(floats)
-    return jax.tree.map(lambda leaf: next(rest) if _is_float(leaf) else leaf, tree)
+    return jax.tree.map(lambda leaf: next(rest) if is_float(leaf) else leaf, tree)
 
 
 def _without_state(*trees: Any) -> list[Any]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -11,6 +10,7 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from psgdsim.base.arrays.layout import Layout
+from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.parts.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
@@ -201,8 +201,7 @@ class _StreamingModel(Stateful):
     async def start(self, params: Params, num: int) -> None:
         """Assign the arrays to fragments."""
         node, leaves = self._node, jax.tree.leaves(params)
-        sizes = [leaf.dtype.itemsize * math.prod(leaf.shape) for leaf in leaves]
-        for i, indices in enumerate(balance_bins(sizes, num)):
+        for i, indices in enumerate(balance_bins([array_nbytes(leaf) for leaf in leaves], num)):
             layout = self._task.model.layout.of_list(params, indices)
             channel, shared = self._make_averager(f"fragment {i}", layout), [leaves[index] for index in indices]
             await channel.start(shared)
@@ -237,9 +236,8 @@ class _StreamingModel(Stateful):
         node, change = self._node, await part.channel.end()
         part.shared, part.momentum = await self._outer.apply(node, part.shared, part.momentum, change, part.layout)
         local = [leaves[index] for index in part.leaf_indices]
-        for index, leaf in zip(
-            part.leaf_indices, await node.compute(MIX, local, part.shared, self._mixing), strict=True
-        ):
+        mixed = await node.compute(MIX, local, part.shared, self._mixing)
+        for index, leaf in zip(part.leaf_indices, mixed, strict=True):
             leaves[index] = leaf
 
     def shared_params(self, params: Params) -> Any:

@@ -179,11 +179,9 @@ class _EasgdServer:
         for message in messages:
             params = await self._workers.decode(message.src, message.payload, self._params)
             forces.append(await node.compute(ELASTIC_FORCE, params, self._params, self._alpha))
-        total = (
-            forces[0]
-            if len(forces) == 1
-            else await node.compute(self._task.weighted_sum, [1.0] * self._pushes_per_update, forces)
-        )
+        total = forces[0]
+        if len(forces) > 1:
+            total = await node.compute(self._task.weighted_sum, [1.0] * len(forces), forces)
         self._params = await node.compute(ADD_CHANGE, self._params, total)
         self._version += 1
         for message, force in zip(messages, forces, strict=True):

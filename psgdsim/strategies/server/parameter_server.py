@@ -20,6 +20,7 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Recovery, Steps, Updates
 from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.attacks import AttackerGroup
+from psgdsim.strategies.common.parameters import check_within_world
 from psgdsim.strategies.common.peer_loss import OnPeerLoss, tolerated_errors
 from psgdsim.strategies.delay_compensation import DelayCompensation
 from psgdsim.strategies.other_names import translate_backup, translate_ssp_bound
@@ -253,8 +254,7 @@ def parameter_server(
 
 def _check_counts(world_size: int, k: int | None, backup: int | None, aggregation: Aggregation | None) -> None:
     """Raise `ValueError` if an update needs more workers than there are."""
-    if k is not None and k > world_size:
-        raise ValueError(f"k: expected at most world_size ({world_size}); got {k}")
+    check_within_world("k", k, world_size)
     if backup is not None and backup >= world_size:
         raise ValueError(f"backup: expected fewer than world_size ({world_size}); got {backup}")
     if aggregation is not None:

@@ -186,8 +186,7 @@ class ParameterServer(Stateful):
         """Return the gradients for one update, in worker order if workers are distinct, otherwise in arrival order."""
         pushes: dict[int, GradientPush] = {}
         while not pushes or (self._awaited and not self._rule.is_enough(len(pushes))):
-            message = await self._receive_gradient()
-            if message is None:
+            if (message := await self._receive_gradient()) is None:
                 continue
             if self._rule.is_distinct:
                 pushes[message.src] = await self._decode_push(message)
@@ -266,8 +265,7 @@ class ParameterServer(Stateful):
         message = await self._workers.receive()
         if message is None:
             self._workers.require_any()
-            return None
-        if message.payload is None:
+        elif message.payload is None:
             self._on_worker_joined(message.src)
             return None
         return message

@@ -10,7 +10,6 @@ from __future__ import annotations
 import itertools
 from collections import Counter
 
-from psgdsim.base.types import Params
 from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.peer_loss import ToleratedErrors
@@ -24,6 +23,7 @@ class CallingServer(ParameterServer):
         super().__init__(node, task, rule, tolerated)
         self._active_workers: set[int] = set()  # workers that have requested the model and are still alive
         self._outcomes: dict[int, list[GradientOutcome]] = {}
+        self._dropped = 0
 
     def _lead(self, _worker: int) -> int:
         """Return the number of gradients by which a worker leads the slowest, in modes that track it."""
@@ -31,10 +31,7 @@ class CallingServer(ParameterServer):
 
     def _call_worker(self, worker: int) -> None:
         """Send the current model."""
-        self._send_call(worker, self._state.params)
-
-    def _send_call(self, worker: int, params: Params) -> None:
-        call = params, self._version, self._outcomes.pop(worker, []), self._lead(worker)
+        call = self._state.params, self._version, self._outcomes.pop(worker, []), self._lead(worker)
         self._node.spawn(self._workers.send(worker, call, tag=MODEL_REPLY_TAG))
 
     def _on_worker_joined(self, worker: int) -> None:
@@ -60,10 +57,6 @@ class CallingServer(ParameterServer):
 
 class RestartingServer(CallingServer):
     """Update the model with the first gradients of its current version, then restart all workers from it."""
-
-    def __init__(self, node: Node, task: Task, rule: UpdateRule, tolerated: ToleratedErrors) -> None:
-        super().__init__(node, task, rule, tolerated)
-        self._dropped = 0
 
     async def _update(self, step: int) -> list[int]:
         """Call all workers, unless they are just starting, and update the model once."""
@@ -184,7 +177,6 @@ class RingmasterServer(CallingServer):
         self._threshold, self._interrupts = threshold, interrupts
         self._sent_versions: dict[int, int] = {}  # the version last sent to each worker, oldest first
         self._workers_to_call: list[int] = []  # the workers to call before the next update
-        self._dropped = 0
 
     async def _update(self, step: int) -> list[int]:
         """Call the workers that the last update left without useful work, then apply one gradient."""

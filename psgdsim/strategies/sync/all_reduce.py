@@ -198,11 +198,7 @@ class _AllReduceProgram:
 
     def _check_shard(self, sharding: ShardingConfig, world_size: int, codec: Codec) -> int:
         """Return the number of groups, or raise `ValueError` if a setting would be ignored."""
-        others = {
-            "redundancy": self.redundancy != 1,
-            "bucket_size": self.bucket_size,
-            "extra_bytes": self.extra_bytes,
-        }
+        others = {"redundancy": self.redundancy != 1, "bucket_size": self.bucket_size, "extra_bytes": self.extra_bytes}
         for name, is_used in others.items():
             if is_used:
                 raise ValueError(f"{name}: expected none beside shard, which sums the gradient layer by layer")

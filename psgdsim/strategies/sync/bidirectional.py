@@ -81,9 +81,8 @@ class _BidirectionalProgram:
                 answer = (await node.recv(node.servers[0], tag=f"mean {step}")).payload
             gradient, decoder = await node.compute(down.decode, answer, decoder, state.params)
             state = await node.compute(task.apply, state, gradient)
-            if not await node.checkpoint(
-                step, [state.params], aggregator.checkpoint_state((state, uplinks, encoder, decoder))
-            ):
+            saved = aggregator.checkpoint_state((state, uplinks, encoder, decoder))
+            if not await node.checkpoint(step, [state.params], saved):
                 return
 
     async def _push_gradient(

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
 
+from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params
@@ -49,8 +49,7 @@ def is_cast(codec: Codec) -> bool:
     """Return whether a codec has no state, and turns a vector into one of the same length that can be summed."""
     if not codec.is_summable:
         return False
-    like: Any = jax.ShapeDtypeStruct
-    vector = like((1021,), np.float32)
+    vector = shape_struct((1021,), np.float32)
     try:
         outputs = trace_codec(codec, vector)
     except CodecError:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import simpy
 from fault_cases import simulate
+from link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.network import SimNetwork
@@ -30,7 +31,7 @@ class Run:
         self.env.timeout(time).callbacks.append(lambda _: action())
 
     def uplink(self):
-        usage = self.network.usage()[0]
+        usage = link_usage(self.network)[0]
         return usage.nbytes, usage.busy
 
 

@@ -6,13 +6,13 @@ import math
 
 import pytest
 import simpy
+from link_usage import LinkUsage, link_usage
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim import simulate_flows
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.fluid import FluidLinks
-from psgdsim.sim.network.link_stats import LinkUsage
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.paths import plain_path
 from psgdsim.topologies import star
@@ -41,7 +41,7 @@ class Run:
         return self.ends
 
     def usage(self):
-        return {each.name: each for each in self.network.usage() if each.nbytes}
+        return {each.name: each for each in link_usage(self.network) if each.nbytes}
 
 
 @pytest.mark.parametrize(("model", "end"), [("fluid", 1.1), ("fifo", 2.2), ("ideal", 1.1)])
@@ -168,7 +168,7 @@ def test_acknowledgements_and_headers_keep_links_busy_but_are_no_payload():
     network.send(0, 1, 1000)
     env.run()
     assert env.now == 2.0
-    assert [(each.nbytes, each.busy) for each in network.usage()] == [
+    assert [(each.nbytes, each.busy) for each in link_usage(network)] == [
         (1000.0, 2.0), (0.0, pytest.approx(0.2)), (0.0, pytest.approx(0.2)), (1000.0, 2.0),
     ]  # fmt: skip
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import numpy as np
 import pytest
 import simpy
+from link_usage import LinkUsage, link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim import simulate_flows
-from psgdsim.sim.network.link_stats import LinkOccupancy, LinkUsage
+from psgdsim.sim.network.link_stats import LinkOccupancy
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import Link, Topology, star
 
@@ -38,11 +39,11 @@ class Run:
         nums = []
         for time in times:
             self.env.run(until=time)
-            nums.append(len(self.network._carrier._links.flows))
+            nums.append(len(self.network._carrier._links._flows))
         return nums
 
     def usage(self, name):
-        return next(each for each in self.network.usage() if each.name == name)
+        return next(each for each in link_usage(self.network) if each.name == name)
 
 
 def test_equal_messages_are_carried_as_one_and_reported_together():

@@ -7,6 +7,7 @@ import math
 import numpy as np
 import pytest
 import simpy
+from link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.flow_table import Flow
@@ -88,7 +89,7 @@ def test_cancelled_message_counts_the_bytes_already_carried(model):
     edges, nbytes, used = run.link("host0.up", 8.0)
     assert (carried(edges, nbytes, 0, 1.5), nbytes.sum()) == (1500, 1500)
     assert used[edges[:-1] < 1.5] == pytest.approx(1.0)
-    assert run.network.usage()[0].nbytes == 1500
+    assert link_usage(run.network)[0].nbytes == 1500
 
 
 def test_ideal_messages_that_start_late_are_carried_after_their_latency():

@@ -63,13 +63,8 @@ def read_outline(file: Path) -> ModelOutline:
         raise ValueError(f"{file}: expected a language model, {why}; got {type(module).__name__}")
     config = module.config.get_text_config()
     context = _first_positive_int(config, "max_position_embeddings", "max_seq_len", "n_positions")
-    return ModelOutline(
-        type(module).__name__,
-        _block_shapes(module),
-        _count_idle_parameters(module, config),
-        _attention_shape(config),
-        context,
-    )
+    num_idle = _count_idle_parameters(module, config)
+    return ModelOutline(type(module).__name__, _block_shapes(module), num_idle, _attention_shape(config), context)
 
 
 def _read_config(file: Path) -> dict[str, Any]:

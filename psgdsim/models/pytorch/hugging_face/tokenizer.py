@@ -26,11 +26,7 @@ def save_tokenizer(folder: Path, problem: ModelContext, config: Any, side: str |
         logger.info("the run had no data.tokenizer, so the exported tokenizer turns a text into its UTF-8 bytes")
     backend, original = _backend_tokenizer(problem), _load_auto_tokenizer(problem.tokenizer)
     special = {added.content for added in backend.get_added_tokens_decoder().values()}
-    roles = (
-        {}
-        if original is None
-        else {key: token for key, token in original.special_tokens_map.items() if str(token) in special}
-    )
+    roles = {key: token for key, token in getattr(original, "special_tokens_map", {}).items() if str(token) in special}
     for role in ("bos", "eos", "pad"):
         number = getattr(config, f"{role}_token_id", None)
         token = backend.id_to_token(number) if isinstance(number, int) and number >= 0 else None
@@ -55,10 +51,8 @@ def save_tokenizer(folder: Path, problem: ModelContext, config: Any, side: str |
 
 def check_tokenizer(folder: Path, problem: ModelContext) -> None:
     """Raise `ValueError` unless `AutoTokenizer` gives the tokens of the training for some texts."""
-    backend, loaded = (
-        _backend_tokenizer(problem),
-        transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False),
-    )
+    backend = _backend_tokenizer(problem)
+    loaded = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
     texts = [backend.decode([token for token in row.T.ravel().tolist() if token >= 0]) for row in problem.inputs]
     for text in (*texts, _PROBE_TEXT):
         try:
@@ -80,10 +74,8 @@ def padding_side_of(problem: ModelContext) -> str:
 
 def _backend_tokenizer(problem: ModelContext) -> Any:
     """Return the data's `tokenizers.Tokenizer`, or one whose tokens are the bytes."""
-    if (
-        problem.has_masks and (original := _load_auto_tokenizer(problem.tokenizer)) is not None
-    ):  # as data `chat` loads it
-        return original.backend_tokenizer
+    if problem.has_masks and (original := _load_auto_tokenizer(problem.tokenizer)) is not None:
+        return original.backend_tokenizer  # as data `chat` loads it
     if (tokenizer := problem.read_tokenizer()) is None:
         vocabulary = {f"<0x{number:02X}>": number for number in range(256)}
         tokenizer = tokenizers.Tokenizer(tokenizers.models.BPE(vocabulary, [], byte_fallback=True))

@@ -144,11 +144,8 @@ class CostCache:
         if pattern.is_ring:
             return self._ring_cost(exchange, groups, value)
         if pattern in SCHEDULED_PATTERNS:
-            frames = PayloadSizes(
-                self._sizes.measure,
-                value,
-                value.lengths[groups.members[0]] if isinstance(value, ScatteredPart) else None,
-            )
+            scattered = value.lengths[groups.members[0]] if isinstance(value, ScatteredPart) else None
+            frames = PayloadSizes(self._sizes.measure, value, scattered)
             return scheduled_cost_model(self._network, self._connect, exchange, groups, frames)
         if pattern is CollectivePattern.ALL_GATHER and self._network.topology.multicast != "unicast":
             raise EngineNotApplicable("topology.multicast")

@@ -43,9 +43,8 @@ class _DisturbedTrafficSolver(TrafficSolver):
     def __init__(self, model: DisturbedTraffic, starts: Floats, conditions: CollectiveConditions) -> None:
         self._model = model
         self._conditions = conditions
-        self._initial_bit_time = np.full(
-            len(model.traffic.nbits), STALLED_BIT_TIME
-        )  # from each message's first progress
+        # Set by each message's first progress.
+        self._initial_bit_time = np.full(len(model.traffic.nbits), STALLED_BIT_TIME)
         self._tcp_bit_time = np.zeros(len(model.nbits))  # by flow, from when its last message began
         super().__init__(model.traffic, starts, None)
 

@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 from typing import Any, Final
 
+from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.state.containers import container_base, map_children, with_types_of
 from psgdsim.base.state.serialiser import from_outline, outline
@@ -69,8 +70,7 @@ def pack_state(state: Any, padding: int = 0) -> list[Payload]:
     by_size = sorted({names[id(array)]: array for array in arrays}.items(), key=lambda pair: -math.prod(pair[1].shape))
     parts = [dict(by_size[i::NUM_STATE_PARTS]) for i in range(NUM_STATE_PARTS)]
     if padding:
-        like: Any = jax.ShapeDtypeStruct
-        parts[-1][_PADDING_KEY] = like((padding,), np.uint8)
+        parts[-1][_PADDING_KEY] = shape_struct((padding,), np.uint8)
     return [(None if i else _for_wire(skeleton), part) for i, part in enumerate(parts)]
 
 

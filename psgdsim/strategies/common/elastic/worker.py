@@ -69,10 +69,8 @@ class ElasticWorker:
         node = self._node
         self._resume(await node.restore(None))
         while True:
-            wasted, self._step_started_at = (
-                None if self._step_started_at is None else node.now - self._step_started_at,
-                None,
-            )
+            wasted = None if self._step_started_at is None else node.now - self._step_started_at
+            self._step_started_at = None
             answer = await node.consult(MembershipRequest("regroup", self._view.number, self.step, wasted))
             if answer is None or await self._train_in_view(View.of(answer)):
                 return
