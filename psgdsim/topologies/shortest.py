@@ -85,17 +85,21 @@ class ShortestRoutes:
     traffic, so searches skip them.
 
     Args:
-        out: for each node, its neighbours and the links to them; every connection must exist in both directions. Any
-            two nodes that are queried must be connected.
+        out: for each node, its neighbours and the links to them; a link may be one-way. Every queried route must exist.
         cost: the cost of each link; integers, so that sums do not depend on their order.
     """
 
     def __init__(self, out: Adjacency, cost: Sequence[int]) -> None:
         self._out_links = out
-        inner = {
-            name: {other: link for other, link in near.items() if len(out[other]) > 1} for name, near in out.items()
-        }
-        back = {name: {other: out[other][name] for other in near} for name, near in inner.items()}
+        self._in_links: dict[str, dict[str, int]] = {name: {} for name in out}
+        for name, near in out.items():
+            for other, link in near.items():
+                self._in_links[other][name] = link
+        forwarding = {name for name in out if len(out[name].keys() | self._in_links[name].keys()) > 1}
+        inner, back = (
+            {name: {other: link for other, link in near.items() if other in forwarding} for name, near in links.items()}
+            for links in (out, self._in_links)
+        )
         cache_size = max(16, _MAX_CACHED_NODES // max(1, len(out)))
         self._search_from = functools.lru_cache(cache_size)(lambda name: _BreadthFirstSearch(name, inner, cost))
         self._search_to = functools.lru_cache(cache_size)(lambda name: _BreadthFirstSearch(name, back, cost))
@@ -111,9 +115,9 @@ class ShortestRoutes:
         if len(neighbours) == 1:
             [(through, link)] = neighbours.items()
             return (link, *self.route(through, dst))
-        if len(self._out_links[dst]) == 1:
-            [through] = self._out_links[dst]
-            return (*self.route(src, through), self._out_links[through][dst])
+        if len(self._in_links[dst]) == 1:
+            [(through, link)] = self._in_links[dst].items()
+            return (*self.route(src, through), link)
         return self._join_searches(self._search_from(src), self._search_to(dst), src, dst)
 
     def _join_searches(

@@ -230,3 +230,17 @@ def test_networkx_is_imported_only_where_a_file_is_read(tmp_path):
     )
     ended = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert ended.stdout.split() == ["False", "True"]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_one_way_links_give_the_shortest_routes(tmp_path, seed):
+    graph = nx.gnm_random_graph(8, seed, seed=seed, directed=True)
+    nx.add_cycle(graph, range(6))  # the other two switches may be dead ends, or out of reach
+    nodes = [(f"n{i}", "host" if i < 4 else "switch") for i in graph]
+    edges = [(f"n{src}", f"n{dst}", {"bandwidth": "1 Gbit/s", "latency": "1 ms"}) for src, dst in graph.edges]
+    file = write(tmp_path / "directed.graphml", graphml(nodes, edges, 'edgedefault="directed"'))
+    topology = built({"kind": "custom", "file": file})
+    for src, dst in permutations(range(4), 2):
+        links = [topology.links[link] for link in topology.route(src, dst)]
+        assert [f"n{src}", *(link.dst for link in links)] == [*(link.src for link in links), f"n{dst}"]
+        assert len(links) == nx.shortest_path_length(graph, src, dst)
