@@ -164,12 +164,10 @@ def _try_faster_engines(
         gc.collect()  # free the abandoned run's deferred computations and arrays before the next run starts
         if journal is not None:
             journal.discard_results()
-    if (saved := experiment.resumed) is not None and (
-        is_vectorized_checkpoint(saved) or arrivals_first.wrote_checkpoint(saved)
-    ):
-        experiment = _drop_checkpoint(
-            experiment, journal, "the engine that wrote the checkpoint cannot continue this run"
-        )
+    saved = experiment.resumed
+    if saved is not None and (is_vectorized_checkpoint(saved) or arrivals_first.wrote_checkpoint(saved)):
+        reason = "the engine that wrote the checkpoint cannot continue this run"
+        experiment = _drop_checkpoint(experiment, journal, reason)
     return _EventDrivenFallback(experiment, abandoned_engine=engine, failure=failure)
 
 

@@ -56,9 +56,8 @@ def _choose_backend(experiment: Experiment, *, is_vectorized: bool) -> ValueBack
     task = experiment.task
     if is_vectorized:
         return VectorizedBackend(experiment.world_size, smallest_chunk(task))
-    if not fast_paths.SIDE_BY_SIDE.applies(experiment):
-        return EagerBackend()
-    if task.model.own_round is not None:  # an announced round already runs in the background
+    # An announced round already runs in the background.
+    if not fast_paths.SIDE_BY_SIDE.applies(experiment) or task.model.own_round is not None:
         return EagerBackend()
     num = min(num_processes(task.model.host), experiment.world_size)
     return AsyncTorchBackend(num) if num > 1 else ParallelBackend()

@@ -5,14 +5,14 @@ from __future__ import annotations
 import zlib
 from typing import Any, Final, Literal, NamedTuple
 
-from psgdsim.core.wire.layout import MAX_TAG_BYTES
-
 RequestKind = Literal["regroup", "commit", "watch", "watch_group"]
 
 FAILED: Final = "failed"
 COMMITTED: Final = "committed"
 CHANGING: Final = "changing"
 """The answers to `commit`: the step must be repeated; it counts; or it counts, and a new view follows."""
+
+_TAG_NBYTES: Final = 32
 
 
 class View(NamedTuple):
@@ -72,7 +72,7 @@ def tag_with_view(view: int, tag: str, spare: int = 0) -> str:
         'gradient 7.3'
     """
     full = f"{tag}.{view}"
-    return full if len(full.encode()) + spare <= MAX_TAG_BYTES else f"{zlib.crc32(tag.encode()):08x}.{view}"
+    return full if len(full.encode()) + spare <= _TAG_NBYTES else f"{zlib.crc32(tag.encode()):08x}.{view}"
 
 
 def is_from_older_view(view: int, tag: str) -> bool:

@@ -14,7 +14,6 @@ from psgdsim.base.types import PyTree
 from psgdsim.core.task import Task
 from psgdsim.strategies.capabilities import Shard
 from psgdsim.strategies.common.master_copies import (
-    array_nbytes,
     float32_nbytes,
     low_precision_params,
     master_copy_nbytes,

@@ -205,10 +205,9 @@ class ArrivalLoop:
     def _receive_push(self, worker: int, now: float) -> None:
         """Handle a worker's request or gradient at the server, and reply."""
         version = self._version[worker]
-        timeline = self._timeline
         self._replied_at[worker] = now
-        if timeline is not None:
-            self._record_push(timeline, worker, now)
+        if self._timeline is not None:
+            self._record_push(self._timeline, worker, now)
         if version == _REQUESTING:
             self._version[worker] = self.num_updates
         elif self._is_over:

@@ -76,15 +76,12 @@ class AnalyticAllToAll(AnalyticCollective):
         node = member.node
         position = member.position
         tag = self._fallback_tag
+        others = self._other_positions(member)
         if self._has_sent[position]:
             sends = [self._await_in_flight(member)]
         else:
-            sends = [
-                self._send(member, dst, tag, self._stage.frames[position, dst]) for dst in self._other_positions(member)
-            ]
-        awaited = [
-            self.exchange.ranks[src] for src in self._other_positions(member) if not self._has_arrived[src, position]
-        ]
+            sends = [self._send(member, dst, tag, self._stage.frames[position, dst]) for dst in others]
+        awaited = [self.exchange.ranks[src] for src in others if not self._has_arrived[src, position]]
         await node.gather(*sends, *(node.recv(src, tag=tag) for src in awaited))
         if node.thaw is not None:  # a kernel comes next
             await node.sleep_until(node.thaw)

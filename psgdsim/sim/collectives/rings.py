@@ -30,16 +30,11 @@ class _BaseAnalyticRing(AnalyticCollective):
     """A ring along `ring_routes`; if that is None, the ring uses simulated messages from the start."""
 
     def __init__(
-        self,
-        run: SimContext,
-        routes: GroupRouteCache,
-        exchange: CollectiveSpec,
-        tag: str,
-        ring_routes: RingRoutes | None,
+        self, run: SimContext, routes: GroupRouteCache, exchange: CollectiveSpec, tag: str, hops: RingRoutes | None
     ) -> None:
         super().__init__(run, routes, exchange, tag)
-        self.has_fallen_back = ring_routes is None
-        self._ring_routes = cast(RingRoutes, ring_routes)
+        self.has_fallen_back = hops is None
+        self._ring_routes = cast(RingRoutes, hops)
 
     def uses_link(self, link: int) -> bool:
         return link in self._ring_routes.links
@@ -63,14 +58,9 @@ class AnalyticRing(_BaseAnalyticRing):
     """A ring that forwards whole parts."""
 
     def __init__(
-        self,
-        run: SimContext,
-        routes: GroupRouteCache,
-        exchange: CollectiveSpec,
-        tag: str,
-        ring_routes: RingRoutes | None,
+        self, run: SimContext, routes: GroupRouteCache, exchange: CollectiveSpec, tag: str, hops: RingRoutes | None
     ) -> None:
-        super().__init__(run, routes, exchange, tag, ring_routes)
+        super().__init__(run, routes, exchange, tag, hops)
         self._num_begun = [0] * self._num_members  # each member's messages before the fallback
         self._num_arrived = [0] * self._num_members
 
@@ -133,14 +123,9 @@ class AnalyticChunkedRing(_BaseAnalyticRing):
     """
 
     def __init__(
-        self,
-        run: SimContext,
-        routes: GroupRouteCache,
-        exchange: CollectiveSpec,
-        tag: str,
-        ring_routes: RingRoutes | None,
+        self, run: SimContext, routes: GroupRouteCache, exchange: CollectiveSpec, tag: str, hops: RingRoutes | None
     ) -> None:
-        super().__init__(run, routes, exchange, tag, ring_routes)
+        super().__init__(run, routes, exchange, tag, hops)
         self._send_starts: Floats | None = None  # by member [s]; None if the ring fell back before all entered
         self._full_at = 0.0
         self._num_streaming = self._num_members

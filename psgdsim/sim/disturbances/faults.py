@@ -118,10 +118,9 @@ class SimFaultInjector:
 
     def next_step(self, ranks: Container[int]) -> float:
         """Return the first step at whose start a fault will strike one of these ranks; infinite if there is none."""
-        nodes = self._cluster.nodes
         first = math.inf
         for step, triggers in self._step_triggers.items():
-            if any(rank in ranks and nodes[rank].step < step for _, rank in triggers):
+            if any(rank in ranks and self._cluster.nodes[rank].step < step for _, rank in triggers):
                 first = min(first, step)
         return first
 

@@ -122,10 +122,8 @@ class PartitionTracker:
         affected = self._affected_ranks(down)
         ordered = sorted(affected)
         for rank in ranks:
-            if rank in affected:
-                yield from ((rank, other) for other in ranks[rank + 1 :])
-            else:
-                yield from ((rank, other) for other in ordered[bisect(ordered, rank) :])
+            others = ranks[rank + 1 :] if rank in affected else ordered[bisect(ordered, rank) :]
+            yield from ((rank, other) for other in others)
 
     def _affected_ranks(self, down: set[int]) -> set[int]:
         """Return ranks such that each message that crosses one of these links is from or to one of them."""

@@ -100,8 +100,7 @@ class WorkerClocks:
 
     async def compute(self, times: Floats, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> Floats:
         """Run a kernel that the workers call at `times`, and return each worker's end time [s]."""
-        cluster = self._cluster
-        is_free = cluster.kernel_times.is_free(kernel)
+        is_free = self._cluster.kernel_times.is_free(kernel)
         if is_free or kernel.is_concurrent:
             times = await self.wait_for_thaw(times)
         if kernel.is_concurrent:
@@ -109,7 +108,7 @@ class WorkerClocks:
         # Only a job's kernel can find the CPU busy, and its turn among the others may differ between workers.
         is_queued = times is not self._cpu_free_at and bool((self._cpu_free_at > times).any())
         if is_queued:
-            cluster.on_estimate(None)
+            self._cluster.on_estimate(None)
             times = np.maximum(times, self._cpu_free_at)
         elif is_free:
             return times

@@ -92,5 +92,4 @@ class AggregateFlow(Flow):
 
     def members(self) -> list[Flow]:
         """Return a flow for each message."""
-        batch = self.owner.batch
-        return [Flow(path, self.nbits, BatchDelivery(batch, (i,))) for i, path in enumerate(self.paths)]
+        return [Flow(path, self.nbits, BatchDelivery(self.owner.batch, (i,))) for i, path in enumerate(self.paths)]

@@ -12,6 +12,7 @@ import simpy
 from simpy.events import EventPriority
 
 from psgdsim.base.units import horizon
+from psgdsim.sim.clock import ImmediateEvent
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.fluid import FluidLinks
 from psgdsim.sim.network.link_stats import LinkOccupancy
@@ -127,11 +128,10 @@ class FluidCarrier(FlowCarrier):
             self._wake_at(next_finish)
         elif not self._has_pending_update:
             self._has_pending_update = True
-            late = self.env.event()
+            late = ImmediateEvent(self.env)
             late.callbacks.append(self._update_rates)
             # `succeed` would schedule the event with the ordinary priority.
-            late._ok = True  # noqa: SLF001
-            late._value = None  # noqa: SLF001
+            late.mark_triggered()
             self.env.schedule(late, LATE_PRIORITY)
 
     def _update_rates(self, _: simpy.Event) -> None:

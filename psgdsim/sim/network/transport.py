@@ -161,9 +161,8 @@ class SimTransport:
 
     def _send_relay_copy(self, original: InFlightMessage, dst: int) -> None:
         """Send a copy from the relay to one receiver."""
-        message = original.message
         nbytes = original.nbytes
-        copy = InFlightMessage(RELAY, [dst], message, nbytes, self._env.now, self._env.event(), is_group=True)
+        copy = InFlightMessage(RELAY, [dst], original.message, nbytes, self._env.now, self._env.event(), is_group=True)
         route = self._routes(copy, (dst,)).relay_route(self._nodes[dst].host, False)
         self._start(copy, lambda: self._network.send_over_links(route, nbytes), (dst,))
 

@@ -29,12 +29,8 @@ class SimLiveResults:
         self._archive = archive
         self._evaluations = evaluations
         self._is_untraced = is_untraced
-        self._state = state
+        self.state = state
         self._num_reported: dict[BaseSimNode, int] = {}  # the number of rows already reported, per node
-
-    def state(self) -> dict[str, Any]:
-        """Return the run's progress."""
-        return self._state()
 
     def evals(self) -> Sequence[dict[str, Any]]:
         """Return the rows of all evaluations whose models have been computed."""

@@ -99,9 +99,8 @@ def _fast_path_names(run: _OutcomeContext) -> list[str]:
         used.add(fast_paths.NO_VALUES)
     if run.experiment.large is not None:
         used.add(fast_paths.TIMED_AS)
-    if isinstance(run.values, AsyncTorchBackend) or (
-        isinstance(run.values, ParallelBackend) and run.values.is_parallel
-    ):
+    values = run.values
+    if isinstance(values, AsyncTorchBackend) or (isinstance(values, ParallelBackend) and values.is_parallel):
         used.add(fast_paths.SIDE_BY_SIDE)
     return fast_paths.ordered_names(used)
 

@@ -162,10 +162,7 @@ class ProgramSupervisor:
         node.restart()
         run.cluster.transport.restart(rank)
         run.cluster.partitions.restart_timeouts()
-        if run.restarts.is_pending:
-            self._start(node, self._run_from_checkpoint(node))
-        else:
-            self._start(node, self._launch(node, 1))
+        self._start(node, self._run_from_checkpoint(node) if run.restarts.is_pending else self._launch(node, 1))
         if run.restarts.is_pending:  # the new program itself may have met a loss
             run.restarts.request_ready_check()
         else:
@@ -190,9 +187,7 @@ class ProgramSupervisor:
         if run.env.peek() <= run.env.now:
             return False
         self.must_look = False
-        if run.members.is_paused or run.restarts.is_pending:
-            return False
-        if run.cluster.transport.is_busy or run.meetings.is_busy:
+        if run.members.is_paused or run.restarts.is_pending or run.cluster.transport.is_busy or run.meetings.is_busy:
             return False
         if any(node.is_returning for node in run.nodes):
             return False

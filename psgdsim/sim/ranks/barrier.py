@@ -81,8 +81,7 @@ class StepBarrier:
 
     def record_end(self, ranks: Sequence[int]) -> None:
         """Record that the program of these ranks has ended."""
-        counting_ranks = self._experiment.counting_ranks
-        counting = [rank for rank in ranks if rank in counting_ranks]
+        counting = [rank for rank in ranks if rank in self._experiment.counting_ranks]
         if counting:
             self._ended_ranks += counting
             self._open_if_complete()

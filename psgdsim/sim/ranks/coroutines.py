@@ -106,6 +106,12 @@ class CoroutineRunner:
         del self._on_end, self._callback, self._coroutine
         on_end(self)
 
+    def result_or_raise(self) -> Any:
+        """Return the coroutine's result, or raise the error that ended it."""
+        if self.error is not None:
+            raise self.error
+        return self.result
+
     def cancel(self) -> None:
         """Cancel the coroutine at its current `await` and run its `finally` blocks; do nothing if it has ended.
 
@@ -176,10 +182,7 @@ async def gather(env: simpy.Environment, coroutines: Sequence[Coroutine[Any, Any
     finally:
         for job in jobs:
             job.cancel()
-    for job in jobs:
-        if job.error is not None:
-            raise job.error
-    return [job.result for job in jobs]
+    return [job.result_or_raise() for job in jobs]
 
 
 class SimJob:
@@ -232,6 +235,4 @@ class SimJob:
         finally:
             self._num_waiters -= 1
             self._report_unhandled()
-        if self._runner.error is not None:
-            raise self._runner.error
-        return self._runner.result
+        return self._runner.result_or_raise()

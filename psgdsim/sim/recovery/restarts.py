@@ -69,8 +69,7 @@ class RestartManager:
 
     @property
     def _can_restart(self) -> bool:
-        experiment = self._run.experiment
-        if experiment.may_restart:
+        if self._run.experiment.may_restart:
             return self._run.saving.has_states
         if self.absence_known_at is None:
             return False

@@ -21,7 +21,7 @@ from psgdsim.core.views.protocol import MembershipRequest
 from psgdsim.sim.clock import ImmediateEvent
 from psgdsim.sim.node.services import NodeContext
 from psgdsim.sim.node.sim_node import SimNode
-from psgdsim.sim.ranks.coroutines import CoroutineRunner, wait
+from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.frame_sizes import FrameSizeCache, MessageSizes
 from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.recovery.saving import TimedAsState
@@ -237,7 +237,7 @@ class _ReplayFollower(FollowerNode):
                 self.raise_divergence("the end of an exchange", "a wait for ranks that have not begun it")
         finally:
             job.cancel()
-        return _job_result(job)
+        return job.result_or_raise()
 
     def stop(self) -> None:
         super().stop()
@@ -299,14 +299,14 @@ class _ReplayFollower(FollowerNode):
         finally:
             for job in jobs:
                 job.cancel()
-        return [_job_result(job) for job in jobs]
+        return [job.result_or_raise() for job in jobs]
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
         job = self.start(coroutine)
 
         async def result() -> Any:
             await self._await_outcome(self._expect_call("wait"))
-            return _job_result(job)
+            return job.result_or_raise()
 
         return _CallbackJob(job.cancel, result)
 
@@ -326,9 +326,3 @@ class _ReplayFollower(FollowerNode):
         call = self._expect_call("checkpoint")
         self.step_results.append(FollowerStepResult(self._take_recorded(), models, snapshot(state)))
         return await self._await_outcome(call)
-
-
-def _job_result(job: CoroutineRunner) -> Any:
-    if job.error is not None:
-        raise job.error
-    return job.result

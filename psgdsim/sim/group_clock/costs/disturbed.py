@@ -67,12 +67,11 @@ class RoughMessages:
 
     def arrivals(self, begins: Floats, conditions: CollectiveConditions, shares: Floats | float = 1.0) -> Floats:
         """Return when `shares` of the messages arrive [s]; each keeps its initial latency and window."""
-        flows = self.flows
         minimum = conditions.values_at(begins, self.window_seconds)
         if (delays := conditions.delays) is not None:
             begins = begins + delays.draw(self.effects(delays).pools, 1)[0]
             minimum = np.maximum(minimum, self.loss_seconds(delays))
-        factor = shares if conditions.stretch is None else shares * conditions.stretch[flows.src]
+        factor = shares if conditions.stretch is None else shares * conditions.stretch[self.flows.src]
         enters = begins + conditions.values_at(begins, self.delay)
         return conditions.finish_times(enters, lambda state: factor * np.maximum(self.seconds(state), minimum))
 

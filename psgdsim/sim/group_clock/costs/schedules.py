@@ -70,10 +70,7 @@ def schedule_rounds(exchange: CollectiveSpec, frames: PayloadSizes) -> list[Mess
         case CollectivePattern.LEADER_ALL_REDUCE:
             return _leader_rounds(num, exchange.group_size, frames)
         case CollectivePattern.PIPELINED_TREE_ALL_REDUCE:
-            return [
-                *_pipeline_rounds(num, 0, exchange.segments, frames),
-                *_pipeline_rounds(num, 1, exchange.segments, frames),
-            ]
+            return [step for lane in (0, 1) for step in _pipeline_rounds(num, lane, exchange.segments, frames)]
         case CollectivePattern.RECURSIVE_DOUBLING_ALL_REDUCE:
             return _add_folding(num, _doubling_rounds(_core_members(num), frames), frames)
     halving = _halving_rounds(_core_members(num), frames)

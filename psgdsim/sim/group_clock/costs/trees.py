@@ -63,9 +63,8 @@ def scheduled_cost_model(
     """Return the cost model of a collective with one of the patterns in `SCHEDULED_PATTERNS`."""
     if exchange.pattern is CollectivePattern.BROADCAST and groups.members[0, 0] and frames.payload is None:
         raise EngineNotApplicable("strategy (only the root of a broadcast knows its size)")
-    if exchange.pattern is CollectivePattern.LEADER_ALL_REDUCE and not _has_few_leaders(
-        groups.members[:: exchange.group_size]
-    ):
+    has_leaders = exchange.pattern is CollectivePattern.LEADER_ALL_REDUCE
+    if has_leaders and not _has_few_leaders(groups.members[:: exchange.group_size]):
         return LeaderRingCost(network, connect, groups, exchange.group_size, frames)
     cost = ScheduledCostModel(network, connect, groups, schedule_rounds(exchange, frames))
     # Each round has whole vectors of all members, so early ones take much of the links from late ones.
@@ -96,9 +95,8 @@ class ScheduledCostModel(CollectiveCostModel):
         numbers = np.repeat(np.arange(len(rounds)), counts)
         order = MessageOrder(numbers, lanes + self._src, lanes + dst, self._num_lanes * members.size)
         self._traffic = ScheduledTraffic(flows, flow, network.nbits(self._frames[:, 0]), order)
-        self._last_check: tuple[Floats, MessageTimes | None] | None = (
-            None  # `is_exact` gets the same starts as `timing`
-        )
+        # `is_exact` gets the same starts as `timing`.
+        self._last_check: tuple[Floats, MessageTimes | None] | None = None
         self.has_shared_rounds = flows.has_sharing
         self.sent = self._sent_by_worker(self._frames)
         self._summarize(np.split(np.arange(len(flow)), np.cumsum(counts)[:-1]))
