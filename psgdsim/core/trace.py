@@ -553,6 +553,7 @@ class Outcome:
         links: one per link of the simulated network, in its order.
         link_bins: the link statistics over time, bin by bin.
         network_events: the network's events in a simulation.
+        dropped_network_events: the number of further network events, beyond the limit.
         engine: the engine that simulated it; None for a real run.
         ways: the names of the fast paths that the simulation used besides plain events.
         warnings: messages for the user, one line each.
@@ -583,6 +584,7 @@ class Outcome:
     links: list[LinkReport] = field(default_factory=list)
     link_bins: list[LinkBin] = field(default_factory=list)
     network_events: list[TraceEvent] = field(default_factory=list)
+    dropped_network_events: int = field(default=0, kw_only=True)
     engine: EngineName | None = None
     ways: list[str] = field(default_factory=list)
     warnings: list[Diagnostic] = field(default_factory=list)

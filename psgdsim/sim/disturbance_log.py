@@ -43,7 +43,7 @@ class DisturbanceLog:
             return
         if len(self.network_events) < self._max_events:
             self.network_events.append(TraceEvent(kind, name, start, self._clock(), 0))
-        else:
+        elif self._max_events:
             self.num_dropped += 1
 
     def end_all(self) -> None:

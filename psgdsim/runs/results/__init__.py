@@ -111,6 +111,7 @@ def _writers(
             TraceEvent("change", f"without {format_rank_list(ranks)}", start, end, 0) for start, end, ranks in absences
         ]
         trace = chrome_trace(outcome.reports, [*outcome.network_events, *views], summary["world_size"])
+        trace["otherData"]["dropped_events"] += outcome.dropped_network_events
         write_atomically(path, lambda file: file.writelines(piece.encode() for piece in json_chunks(trace)))
 
     def write_log(path: Path) -> None:

@@ -97,10 +97,10 @@ class LinkChangeHistory:
         bandwidth = np.array([link.bandwidth for link in topology.links], float)
         self.nominal = NetworkState(bandwidth, np.array([link.latency for link in topology.links], float))
         self._env = VirtualClock()
-        self._event_log = DisturbanceLog(lambda: self._env.now, experiment.max_events)
+        self.event_log = DisturbanceLog(lambda: self._env.now, experiment.max_events)
         self._effects = _LinkEffects(self.nominal)
         self._interned = lru_cache(cache_size)(_state_from_bytes)
-        schedules = LinkScheduler(self._env, topology, self._effects, self._event_log, lambda: None)
+        schedules = LinkScheduler(self._env, topology, self._effects, self.event_log, lambda: None)
         for i, change in enumerate(experiment.changes):
             if isinstance(change, LinkSchedule):
                 schedules.start(i, change)
@@ -130,5 +130,5 @@ class LinkChangeHistory:
         """Return the changes up to a time [s], and any later ones that were read ahead."""
         self.interval_at(end)
         self._env.restart_at(max(end, self._env.now))
-        self._event_log.end_all()
-        return self._event_log.network_events
+        self.event_log.end_all()
+        return self.event_log.network_events

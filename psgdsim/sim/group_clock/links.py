@@ -44,6 +44,7 @@ class NetworkTimeline:
         self._experiment = experiment
         self._states = LinkChangeHistory(experiment, topology, self.cache_size)
         self.nominal = self._states.nominal
+        self.event_log = self._states.event_log
         self._applied = self.nominal
         self._checked_until = 0.0  # no link is down for too long before this time [s]
         self._combined = lru_cache(self.cache_size)(self._combine)

@@ -153,6 +153,7 @@ class GroupClockRun:
             end, reports, [], [], self._failure.located_error(), ways=fast_paths.ordered_names(self._fast_paths)
         )
         outcome.network_events = cluster.links.events(end)
+        outcome.dropped_network_events = cluster.links.event_log.num_dropped
         outcome.membership = self._members.history
         if keeps_series:
             cluster.count_background(end)

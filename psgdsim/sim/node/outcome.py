@@ -45,6 +45,7 @@ def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
         models=[],
         links=run.cluster.link_stats.reports(run.env.now),
         network_events=run.cluster.event_log.network_events,
+        dropped_network_events=run.cluster.event_log.num_dropped,
         membership=run.members.history,
         downtimes=list(run.cluster.downtimes),
         ways=_fast_path_names(run),
