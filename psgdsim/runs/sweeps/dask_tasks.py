@@ -98,10 +98,12 @@ class DaskWorker:
         if process.returncode:
             last_line = process.stderr.strip().rpartition("\n")[2]
             return f"its process ended with exit code {process.returncode}: {last_line}"
-        if not staging.is_dir():
+        reply = RunReply(**json.loads(process.stdout))
+        if staging.is_dir():
+            staging.rename(out)
+        elif reply.has_results:  # a rejected job writes no folder
             return f"its machine does not share the folder {self._lock.parent}"
-        staging.rename(out)
-        return RunReply(**json.loads(process.stdout)).error
+        return reply.error
 
     def stop(self) -> None:
         """Cancel the task; the current job is lost."""
