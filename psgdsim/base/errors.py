@@ -275,6 +275,21 @@ def format_list(names: Sequence[object], num: int = 10, separator: str = ", ") -
     return f"{first} and {len(names) - num:,} more" if len(names) > num else first
 
 
+def plural(noun: str, num: int) -> str:
+    """Return a regular noun in the form that fits a count."""
+    return noun if num == 1 else f"{noun}s"
+
+
+def format_count(num: int, noun: str) -> str:
+    """Return a count with its noun, such as `1 run` or `2 runs`."""
+    return f"{num} {plural(noun, num)}"
+
+
+def first_line(message: BaseException | str) -> str:
+    """Return the first line of an error or a message."""
+    return str(message).strip().partition("\n")[0]
+
+
 def format_value(value: object) -> str:
     """Format a value for an error message: in YAML notation, shortened, without control characters.
 

@@ -116,8 +116,8 @@ def server(
         scenario |= {"topology": _REAL_NETWORK, "real": real}
     else:
         scenario |= _SIMULATED_CLUSTER
-        _, text = _first_valid_scenario(scenario, counts, changes)
-        _print_assumptions(text, has_address=(ip, working_ports) != (_HOST, _PORT))
+        _, written = _first_valid_scenario(scenario, counts, changes)
+        _print_assumptions(written, has_address=(ip, working_ports) != (_HOST, _PORT))
     if len(counts) > 1:
         _run_sweep(scenario, counts, mode, changes, out, is_json=as_json)
     else:
@@ -137,22 +137,22 @@ def _node_counts(text: str) -> list[int]:
     return [int(value) for value in values]
 
 
-def _first_valid_scenario(scenario: dict[str, Any], counts: list[int], changes: list[str]) -> tuple[Scenario, str]:
+def _first_valid_scenario(
+    scenario: dict[str, Any], counts: list[int], changes: list[str]
+) -> tuple[Scenario, dict[str, Any]]:
     """Return the scenario and its YAML for the first number of clients that fits, or raise the last one's error."""
-    from psgdsim.scenario.load import read_as_written
+    from psgdsim.scenario.load import read_with_data
 
     for count in counts[:-1]:
         with contextlib.suppress(ScenarioError):
-            return read_as_written(scenario | {"world_size": count}, changes)
-    return read_as_written(scenario | {"world_size": counts[-1]}, changes)
+            return read_with_data(scenario | {"world_size": count}, changes)
+    return read_with_data(scenario | {"world_size": counts[-1]}, changes)
 
 
-def _print_assumptions(text: str, *, has_address: bool) -> None:
+def _print_assumptions(written: dict[str, Any], *, has_address: bool) -> None:
     """Print the network and the machines in a scenario's YAML, as the overrides that change them."""
-    from psgdsim.scenario.yaml.reader import parse
     from psgdsim.scenario.yaml.writer import as_yaml
 
-    written = parse(text, "the flags").data
     output.print_message("the simulated times assume these settings, which you can change:")
     for key in _SIMULATED_CLUSTER:
         output.print_message("  --set " + shell.quote(f"{key}={as_yaml(written.get(key))}"))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, format_count
 from psgdsim.base.output.display import TextTable
 from psgdsim.base.output.text_tables import StyledText
 from psgdsim.base.system.platforms import require_unix
@@ -93,7 +93,7 @@ def _check_gpus(*, as_json: bool) -> None:
             "this machine has no NVIDIA GPU that this process may use, so nothing was checked; if it should have one, "
             "see nvidia-smi and CUDA_VISIBLE_DEVICES"
         )
-    output.show(f"training small models on {num_gpus} GPU{'s' if num_gpus > 1 else ''}, for about a minute", err=True)
+    output.show(f"training small models on {format_count(num_gpus, 'GPU')}, for about a minute", err=True)
     verdicts = []
     table = output.StreamingTable((), (NAME_WIDTH, 7, max(20, output.page().width - NAME_WIDTH - 11)))
     for verdict in chain([checks.check_packages()], checks.check_trials(checks.trials_on("cuda", "nccl"), num_gpus)):
@@ -109,7 +109,7 @@ def _check_gpus(*, as_json: bool) -> None:
 
 def _fail_if_any(num: int) -> None:
     if num:
-        raise PsgdsimError(f"{num} problem{'s' if num > 1 else ''} found")
+        raise PsgdsimError(f"{format_count(num, 'problem')} found")
 
 
 def _reports_json(reports: Sequence[HostReport], problems: Sequence[ClusterProblem]) -> dict[str, Any]:

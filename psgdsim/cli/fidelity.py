@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, format_count
 from psgdsim.base.output.display import TextTable
 from psgdsim.cli.output import StreamingTable, page, print_json, print_message, show
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, OverridesOption
@@ -150,7 +150,7 @@ def _print_comparison(comparison: Comparison) -> None:
     rows = [
         (name, *_quantity_cells(quantity), verdicts.get(name, "")) for name, quantity in comparison.quantities.items()
     ]
-    show(f"a simulation beside {num} real run{'s' if num > 1 else ''}, {_EMULATION_PHRASES[comparison.emulation]}", "")
+    show(f"a simulation beside {format_count(num, 'real run')}, {_EMULATION_PHRASES[comparison.emulation]}", "")
     show(_numeric_table(("", "simulated", "real", "error", "spread", ""), rows))
     if _bytes_verdict(comparison) != "equal" and not comparison.is_lock_step:
         show("ranks run freely here: how many messages there are depends on who comes first")

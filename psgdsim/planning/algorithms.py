@@ -13,6 +13,7 @@ from psgdsim.planning.trials import AlgorithmChoice, TrialRunner
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.spec import specs_in
 from psgdsim.scenario.sweep import Setting
+from psgdsim.scenario.warnings.slow_broadcast import shard_group_size
 from psgdsim.strategies.common.averaging import AllReduceAlgorithm
 
 SLOWDOWN_TOLERANCE: Final = 1.02
@@ -58,7 +59,7 @@ def choose_exchanges(trials: TrialRunner, variant: MethodVariant, among: Collect
 def _library_options(scenario: Scenario) -> tuple[str, ...]:
     """Return the options that stand for a library's algorithms; torchft sums between islands, not over all ranks."""
     names = library_algorithms(scenario)
-    size = _replicas(scenario) // _shard_size(scenario)
+    size = _replicas(scenario) // shard_group_size(scenario)
     return (_grouped_name("hierarchical", size),) if names and size > 1 else names
 
 
@@ -130,7 +131,7 @@ def _group_sizes(scenario: Scenario) -> list[int]:
         _replicas(scenario),
         *(size for level in group_sizes_by_level(scenario) for size in (math.gcd(*level), level[0])),
     ]
-    return sorted({size // _shard_size(scenario) for size in sizes} - {0, 1}, reverse=True)
+    return sorted({size // shard_group_size(scenario) for size in sizes} - {0, 1}, reverse=True)
 
 
 def _grouped_name(algorithm: str, size: int) -> str:
@@ -139,8 +140,3 @@ def _grouped_name(algorithm: str, size: int) -> str:
 
 def _replicas(scenario: Scenario) -> int:
     return int(scenario.strategy.parameters.get("replicas") or 1)
-
-
-def _shard_size(scenario: Scenario) -> int:
-    shard = scenario.strategy.build().models.shard
-    return 1 if shard is None else shard.group_size(scenario.world_size)

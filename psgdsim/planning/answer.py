@@ -116,6 +116,7 @@ def _build_point(search: MethodSearch, arm: SearchArm, index: int) -> CandidateP
         library=library_of(search.trials.scenario(arm.variant, index)),
         algorithm=exchange.name,
         library_algorithm=exchange.library_algorithm,
+        variant=arm.variant.name,
         library_factor=search.library_factor(arm, index),
     )
 

@@ -8,7 +8,7 @@ from typing import Any, Final, SupportsFloat
 
 from psgdsim import scenario
 from psgdsim.base import units
-from psgdsim.base.errors import ScenarioError, name_hint
+from psgdsim.base.errors import ScenarioError, first_line, name_hint
 from psgdsim.core.metrics.base import STANDARD_GOALS, MetricCriterion, metrics
 from psgdsim.planning.axis import PlanAxis, read_axis
 from psgdsim.planning.large_models import check_trainable
@@ -63,7 +63,7 @@ def check_axis(source: ScenarioSource, baseline: Mapping[str, str], axis: PlanAx
         for index in range(len(axis.values)):
             scenario.read(source, as_assignments(merge_settings(baseline, axis.setting(index))))
     except ScenarioError as error:
-        why = str(error).partition("\n")[0]
+        why = first_line(error)
         raise ScenarioError(why.replace(override_label(axis.key), f"over {axis.key}") if axis.key else why) from None
 
 

@@ -24,7 +24,7 @@ from psgdsim.planning.answer import Plan, PlanRuns, first_per_method, missed_poi
 from psgdsim.planning.candidates import PlanVariants
 from psgdsim.planning.long_search import LargeModelSearch
 from psgdsim.planning.meter import PlanProgress
-from psgdsim.planning.methods import MethodVariant, merge_settings, value_at
+from psgdsim.planning.methods import MethodVariant, merge_settings
 from psgdsim.planning.networks import network_notes
 from psgdsim.planning.search import MAX_FINALISTS, MethodSearch, Objective
 from psgdsim.planning.trials import PlanRunStore, Trial, TrialRunner
@@ -36,13 +36,14 @@ from psgdsim.runs.sweeps.executors import choose_executor, use_executor
 from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
 from psgdsim.runs.sweeps.run import sweep_session
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.load import read_with_data
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.diagnostics import override_label
+from psgdsim.scenario.reading.keys import value_at
 from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, wrap_objects
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.reading.spelling import standard_setting
 from psgdsim.scenario.sweep import read_assignments
-from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
 
 SEARCH_SHARE: Final = 0.7
@@ -240,7 +241,7 @@ def _build_plan(search: MethodSearch, base: Scenario, folder: Path) -> Plan:
         missed=tuple(missed_points(search, index) for index in search.indices),
         candidates=tuple({point.name: point for _, point in pairs} for pairs in reached),
         is_timed=base.timed_as is not None,
-        own=axis.nearest(value_at(base.model_dump(mode="json"), axis.key)),
+        own=axis.nearest(value_at(tuple(axis.key.split(".")), base.model_dump(mode="json"))),
     )
 
 
@@ -280,8 +281,8 @@ def _write_results(result: Plan, source: ScenarioSource, listing: PlanListing) -
     write_text(result.folder / "plan.csv", dicts_to_csv([], list(text.rows(result))))
     listing.write(result.folder)
     if winner := next(iter(result.points[result.own].values()), None):
-        _, written = scenario.read_as_written(source, as_assignments(winner.setting))
-        keys = {key: value for key, value in parse(written, "").data.items() if value is not None}
+        _, written = read_with_data(source, as_assignments(winner.setting))
+        keys = {key: value for key, value in written.items() if value is not None}
         title = "the first of several that may win" if result.undecided(result.own) else "the winner"
         comment = f"# {text.long_name(winner.name)}: {title} for {result.target}"
         write_text(result.folder / "winner.yaml", f"{comment}\n{write(keys)}")

@@ -24,7 +24,7 @@ def table(plan: PlanStandings) -> list[list[str]]:
     for index in indices:
         for method in plan.methods(index):
             point = plan.point(method, index)
-            rows.setdefault((point.name.partition(", rate ")[0], method, point.steps), []).append(index)
+            rows.setdefault((point.variant, method, point.steps), []).append(index)
     body = [
         [
             name,
@@ -89,7 +89,7 @@ def sentences(plan: PlanStandings) -> Iterator[str]:
                 else _break_even_sentence(plan, index, first, rival)
             )
     all_points = [point for points in (*plan.points, *plan.missed) for point in points.values()]
-    named = {point.name.partition(", rate ")[0]: point.compression for point in all_points}
+    named = {point.variant: point.compression for point in all_points}
     if ratios := [f"{name}: {pair[0]:.3g} and {pair[1]:.3g}" for name, pair in named.items() if pair]:
         how = " (ranks grow with the width)" if any(scales_rank(point.setting) for point in all_points) else ""
         yield f"compression of the small and the large model{how}: {'; '.join(ratios)}"

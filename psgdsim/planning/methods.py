@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base.errors import ScenarioError, format_value
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY
 from psgdsim.report.units import parse_magnitude
+from psgdsim.scenario.reading.keys import value_at
 from psgdsim.scenario.sweep import Setting, combinations, distinguishing_keys, is_label
 from psgdsim.scenario.sweep_section import Sweep
 
@@ -37,13 +38,6 @@ KNOBS: Final = (
     TunedParameter("strategy.server_optimizer.learning_rate", "server rate"),
     TunedParameter("strategy.proximal", "proximal", (0.001, 0.01, 0.1, 1.0), is_local=True),
 )
-
-
-def value_at(document: Any, key: str) -> Any:
-    """Return the value of a key such as `strategy.period` in a scenario's document; None if it has none."""
-    for name in key.split("."):
-        document = document.get(name) if isinstance(document, dict) else None
-    return document
 
 
 @dataclass(frozen=True)
@@ -81,9 +75,11 @@ class MethodVariant:
 
     def knobs(self, document: Any) -> tuple[tuple[TunedParameter, float], ...]:
         """Return the settings to tune besides the learning rate, with their values in the variant's scenario."""
-        if value_at(document, "strategy.outer_optimizer"):  # it replaces the outer rate and momentum
+        if value_at(("strategy", "outer_optimizer"), document):  # it replaces the outer rate and momentum
             return ()
-        values = ((knob, value_at(document, knob.key)) for knob in KNOBS if knob.key not in self.fixed)
+        values = (
+            (knob, value_at(tuple(knob.key.split(".")), document)) for knob in KNOBS if knob.key not in self.fixed
+        )
         return tuple((knob, value) for knob, value in values if value or value in knob.ladder)
 
 

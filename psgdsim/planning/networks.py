@@ -13,7 +13,7 @@ from psgdsim.planning.search import MethodSearch
 from psgdsim.planning.sites import clusters, site_sizes
 from psgdsim.planning.tcp import tcp_notes
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.experiment import placed_topology
+from psgdsim.scenario.experiment import build_network
 from psgdsim.scenario.yaml.writer import write_flow
 
 
@@ -42,7 +42,7 @@ def site_notes(scenario: Scenario) -> Iterator[str]:
 
 def _reordering_advice(scenario: Scenario, order: Sequence[int]) -> str:
     """Return advice on how to list the hosts so that the ranks are in `order`."""
-    topology = placed_topology(scenario).build(scenario.num_ranks)
+    topology = build_network(scenario)
     names = dict.fromkeys(topology.hosts[topology.host_of(rank)] for rank in order)
     if scenario.topology.kind != "custom":
         return f"reorder the topology's lists and matrices so that near hosts follow each other: {', '.join(names)}"

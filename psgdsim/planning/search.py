@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from statistics import fmean
 from typing import Final, Literal, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, first_line
 from psgdsim.planning.algorithms import choose_exchanges
 from psgdsim.planning.methods import MethodVariant
 from psgdsim.planning.trials import SearchArm, Trial, TrialResult, TrialRunner
@@ -157,7 +157,7 @@ class MethodSearch:
                 for index in self.indices:
                     self.trials.scenario(variant, index)
             except PsgdsimError as error:
-                self.left_out[variant] = str(error).partition("\n")[0]
+                self.left_out[variant] = first_line(error)
             else:
                 valid.append(variant)
         self.variants += valid

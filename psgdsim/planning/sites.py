@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.experiment import placed_topology
+from psgdsim.scenario.experiment import build_network
 from psgdsim.topologies.base import Topology
 
 SITE_GAP_RATIO: Final = 1.4
@@ -29,7 +29,7 @@ MAX_HOSTS: Final = 256
 
 def group_sizes_by_level(scenario: Scenario) -> list[tuple[int, ...]]:
     """Return the workers per group at each level of the network, such as hosts and sites; the clearest level first."""
-    topology = placed_topology(scenario).build(scenario.num_ranks)
+    topology = build_network(scenario)
     lengths = [_route_length(topology, rank, rank + 1) for rank in range(scenario.world_size - 1)]
     return [sizes for sizes in _levels(lengths) if min(sizes) > 1]
 
@@ -51,7 +51,7 @@ def clusters(scenario: Scenario) -> list[list[int]]:
     firsts = workers[::per_host]
     if len(firsts) > MAX_HOSTS:
         return []
-    order, lengths = _spanning_tree_order(placed_topology(scenario).build(scenario.num_ranks), firsts)
+    order, lengths = _spanning_tree_order(build_network(scenario), firsts)
     sizes = next((level for level in _levels(lengths) if sum(size > 1 for size in level) > 1), ())
     bounds = itertools.pairwise(itertools.accumulate(sizes, initial=0))
     hosts = [workers[first : first + per_host] for first in order]

@@ -49,6 +49,8 @@ class CandidatePoint(NamedTuple):
     algorithm: str = ""
     library_algorithm: str = ""
     library_factor: float = 1.0
+    variant: str = ""
+    """The name without the tuned values."""
 
     def of(self, objective: Objective) -> tuple[float, ...]:
         """Return the times or the bytes."""

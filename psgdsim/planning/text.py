@@ -144,7 +144,7 @@ def _library_lines(plan: PlanStandings) -> Iterator[str]:
 
     def name(index: int) -> str:
         point = plan.shipped(index)
-        return f"{point.name.partition(', rate ')[0]} ({point.library})" if point else "none reaches the target"
+        return f"{point.variant} ({point.library})" if point else "none reaches the target"
 
     for best, same in itertools.groupby((i for i, points in enumerate(plan.points) if points), name):
         indices = [*same]

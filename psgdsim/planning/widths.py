@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from psgdsim import scenario
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError, first_line
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.planning.methods import merge_settings
 from psgdsim.planning.trials import Trial, TrialRunner
@@ -30,7 +30,7 @@ def read_wider(
     try:
         scenario.read(source, as_assignments(merge_settings(common, changes)))
     except ScenarioError as error:
-        raise ScenarioError(str(error).partition("\n")[0].replace(override_label(""), "wider ")) from None
+        raise ScenarioError(first_line(error).replace(override_label(""), "wider ")) from None
     return changes
 
 

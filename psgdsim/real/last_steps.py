@@ -37,7 +37,7 @@ LARGE_NBYTES: Final = 2**27
 
 def total_nbytes(arrays: Iterable[Any]) -> int:
     """Return the total size of the arrays [byte]."""
-    return sum(array.size * array.dtype.itemsize for array in arrays)
+    return sum(array.size * array.dtype.itemsize for array in arrays if hasattr(array, "dtype"))
 
 
 class RecentStates:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, format_count, plural
 from psgdsim.base.output.display import DisplayBlock, TextTable
 from psgdsim.base.output.terminal import TextStyle
 from psgdsim.base.output.text_tables import StyledText, VerbatimText
@@ -127,7 +127,7 @@ def _format_workers(summary: Mapping[str, Any]) -> str | None:
     workers = f"{summary['world_size']:,}"
     if not num:
         return workers
-    return f"{workers}, and {num} server{'s' if num > 1 else ''}"
+    return f"{workers}, and {format_count(num, 'server')}"
 
 
 def _format_network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, has_own_clock: bool) -> str | None:
@@ -226,11 +226,11 @@ def _format_devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
         first, *others = group
         spans.setdefault(name, []).append(f"{first}-{others[-1]}" if others else str(first))
     if is_by_rank and sum(map(len, spans.values())) <= MAX_RANK_RANGES:
-        nouns = {name: "ranks" if names.count(name) > 1 else "rank" for name in spans}
+        nouns = {name: plural("rank", names.count(name)) for name in spans}
         return "; ".join(f"{name}: {nouns[name]} {', '.join(spans[name])}" for name in spans)
     models = Counter(re.sub(r" \S+ \(", " (", name, count=1) for name in names)
     unit = "rank" if is_by_rank else "device"
-    return "; ".join(f"{model}: {num} {unit}{'s' if num > 1 else ''}" for model, num in models.items())
+    return "; ".join(f"{model}: {format_count(num, unit)}" for model, num in models.items())
 
 
 def _privacy_rows(privacy: Mapping[str, Any] | None) -> dict[str, str]:

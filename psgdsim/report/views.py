@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, format_count
 from psgdsim.base.output.display import DisplayBlock, TextTable
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.report.compare.formats import mean_text, setting_names
@@ -84,7 +85,7 @@ def _format_run_counts(sweep: StoredSweep) -> str:
         "skipped as invalid": len(sweep.refused),
     }
     counts = [f"{count} {state}" for state, count in others.items() if count > 0]
-    return ", ".join([f"{num} run" if num == 1 else f"{num} runs", *counts])
+    return ", ".join([format_count(num, "run"), *counts])
 
 
 def _load_if_completed(sweep: StoredSweep, name: str, status: str) -> StoredRun | None:
@@ -101,7 +102,7 @@ def _result_columns(runs: Sequence[StoredRun | None]) -> list[list[str]]:
         cells["models"] = lambda run: str(num_models(run))
     cells |= {header: _cell_formatter(name, (MEASURES | STEP_MEASURES)[name]) for name, header in _HEADERS.items()}
     cells |= {
-        name: _cell_formatter(name, _final_value_measure(name))
+        name: _cell_formatter(name, partial(metric_value, metric=name))
         for run in runs
         if run
         for name in _extra_metrics(run.summary)
@@ -114,10 +115,6 @@ def _extra_metrics(summary: Mapping[str, Any]) -> list[str]:
     """Return the metrics that a scenario has added, and the training loss if there is no other."""
     names = [name for name in summary.get("metrics", ()) if not name.endswith(STATISTIC_SUFFIXES)]
     return ["train_loss", *names] if summary["final"]["test_loss"] is None else names
-
-
-def _final_value_measure(metric: str) -> Callable[[StoredRun], float]:
-    return lambda run: metric_value(run, metric)
 
 
 def _cell_formatter(name: str, measure: Callable[[StoredRun], float]) -> Callable[[StoredRun], str]:

@@ -24,7 +24,7 @@ def is_needed(scenario: Scenario) -> bool:
         and not (strategy.check_task or strategy.needs.plain_ring or scenario.plugins or scenario.timed_as)
         and not scenario.strategy.parameters.get("drop_last")
         and all(spec.build().outages is None for spec in scenario.faults)
-        and all(spec.part.module.startswith("psgdsim.") for spec in parts)
+        and all(spec.part.is_built_in for spec in parts)
         and not (scenario.codec.build().is_structured or scenario.optimizer.build().is_structured)
     )
     return not is_plain or broadcast_may_be_slow(scenario) or any(idle_key_warnings(scenario))

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import PsgdsimError, ScenarioError, first_line
 from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.system.streams import reserve_stdout
@@ -150,7 +150,7 @@ def _main() -> None:
     try:
         answer: object = _import_and_hash(**question)
     except PsgdsimError as error:
-        answer = str(error).partition("\n")[0]
+        answer = first_line(error)
     pipe.write(json.dumps(answer) + "\n")
 
 

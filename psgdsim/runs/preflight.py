@@ -44,13 +44,18 @@ def check(
     return _choose_folder(resolved.name, mode, out), machines
 
 
+def hosts_for_mode(path: str | os.PathLike[str] | HostsFile, mode: str) -> HostsFile:
+    """Read a hosts file, which only real mode accepts."""
+    if mode != "real":
+        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add {real_mode_advice()}")
+    return path if isinstance(path, HostsFile) else find_hosts(path)
+
+
 def read_hosts(path: str | os.PathLike[str] | HostsFile | None, mode: Mode, resolved: Scenario) -> HostsFile | None:
     """Return the machines of a hosts file, if given; raise if they cannot hold all ranks."""
     if path is None:
         return None
-    if mode != "real":
-        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add {real_mode_advice()}")
-    machines = path if isinstance(path, HostsFile) else find_hosts(path)
+    machines = hosts_for_mode(path, mode)
     placement.place_ranks(resolved, machines)
     return machines
 

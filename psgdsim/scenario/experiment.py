@@ -46,7 +46,7 @@ from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.symmetric import Symmetric
-from psgdsim.topologies.base import TopologyPart
+from psgdsim.topologies.base import Topology, TopologyPart
 
 MAX_FULL_TRACE_RANKS: Final = 64
 """Runs with at most this many ranks record events by default."""
@@ -464,7 +464,7 @@ def read_files(scenario: Scenario) -> None:
 
 def _load_changes(scenario: Scenario) -> tuple[NetworkChange, ...]:
     changes: tuple[NetworkChange, ...] = tuple(spec.build() for spec in scenario.changes)
-    topology = placed_topology(scenario).build(scenario.num_ranks) if changes else None
+    topology = build_network(scenario) if changes else None
     for i, change in enumerate(changes):
         try:
             if topology is not None:
@@ -482,6 +482,11 @@ def _load_faults(scenario: Scenario) -> tuple[Fault, ...]:
         except ValueError as error:
             raise ScenarioError(f"faults.{i}.{error}") from None
     return tuple(faults)
+
+
+def build_network(scenario: Scenario) -> Topology:
+    """Build the scenario's network for all ranks."""
+    return placed_topology(scenario).build(scenario.num_ranks)
 
 
 def placed_topology(scenario: Scenario) -> TopologyPart:

@@ -19,7 +19,7 @@ from pydantic import (
 )
 
 from psgdsim.base import units
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, format_count
 from psgdsim.base.parts.aliases import RejectedAlias, UnitAlias, also_called
 from psgdsim.base.parts.settings import Count, DataPath, Section, Share
 from psgdsim.base.units import Duration, Size, Throughput
@@ -56,7 +56,7 @@ class Interval(BaseModel):
     unit: Literal["epoch", "step"]
 
     def __str__(self) -> str:
-        return f"{self.count} {self.unit}{'' if self.count == 1 else 's'}"
+        return format_count(self.count, self.unit)
 
 
 def _read_span(value: object) -> object:
@@ -304,7 +304,7 @@ class RealMode(Section):
         description="obey the scenario's links, compute times and faults: in user space, or with the kernel's links",
     )
     record: Literal["order", "hashes"] | None = Field(
-        default=None, description="for `psgdsim replay`: keep the order of events, or hashes of all results as well,"
+        default=None, description="for `psgdsim replay`: keep the order of events, or hashes of all results as well"
     )
 
     @property

@@ -117,6 +117,12 @@ def read(source: Source | SourceWithObjects, overrides: Sequence[str] = ()) -> S
     return load(Path(source), overrides=overrides)
 
 
+def read_with_data(source: Source | SourceWithObjects, overrides: Sequence[str]) -> tuple[Scenario, dict[str, Any]]:
+    """Return the same as `read_as_written`, with plain data instead of YAML."""
+    scenario, text = read_as_written(source, overrides)
+    return scenario, dict(parse(text, "<scenario>").data)
+
+
 def read_as_written(source: Source | SourceWithObjects, overrides: Sequence[str] = ()) -> tuple[Scenario, str]:
     """Return a scenario as `read` does, and its YAML with includes and overrides applied but no default filled in.
 

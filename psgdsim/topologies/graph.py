@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal, NotRequired
 from pydantic import ConfigDict, Field, with_config
 from typing_extensions import TypedDict
 
-from psgdsim.base.errors import format_value, name_hint
+from psgdsim.base.errors import closest_name, format_value, name_hint
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link
 from psgdsim.topologies.cables import LinkRow, pair_into_cables
@@ -144,7 +144,7 @@ def _link_cost(link: Link) -> int:
 
 def suggest_name(wrong: str, names: Collection[str]) -> str:
     """Return a hint at the intended name; if there are many names, mention only the closest."""
-    text = name_hint(wrong, names)
     if len(names) <= _MAX_LISTED_NAMES:
-        return text
-    return text.split(" (")[0] if text.startswith("did you") else f"none of {len(names)} names is like it"
+        return name_hint(wrong, names)
+    close = closest_name(wrong, names)
+    return f"none of {len(names)} names is like it" if close is None else f"did you mean {close!r}?"

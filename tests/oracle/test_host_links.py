@@ -56,7 +56,7 @@ def test_a_relay_counts_its_copies_and_is_named_if_it_binds(links, binds, trace,
     counts = [run.summary["bytes"][key] / GRADIENT for key in ("total", "relay_total", "link_total")]
     assert counts == pytest.approx([4, 12, 16], rel=1e-3)
     assert "with the copies of multicasts that the relay made" in " ".join(str(run).split())
-    limit = main_bottleneck(run)
+    _, limit = main_bottleneck(run)
     assert (limit.what == "copies of the relay on host4") == binds
     assert ("topology.multicast=unicast" in limit.advice) == binds
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import codecs
+import json
 import os
 import re
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from psgdsim.base.system.files import read_error_reason
 
@@ -50,6 +51,14 @@ def read_text(path: str | os.PathLike[str], limit: int) -> str:
         return decode(data)
     except ValueError as error:
         raise ValueError(f"{path}:{error}") from None
+
+
+def read_json_object(path: Path) -> dict[str, Any]:
+    """Return the JSON object in a file; empty if the file is missing or damaged."""
+    try:
+        return dict(json.loads(path.read_bytes()))
+    except (OSError, TypeError, ValueError):
+        return {}
 
 
 def decode(data: bytes) -> str:

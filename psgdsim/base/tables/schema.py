@@ -124,6 +124,10 @@ def parse_table(text: str, columns: Sequence[ColumnSpec], max_rows: int, source:
     yield from parse_one_of(text, {"": columns}, max_rows, source)[2]
 
 
+class MissingHeaderError(ValueError):
+    """A table begins with neither the expected header nor a row of values."""
+
+
 def parse_one_of(
     text: str, forms: Mapping[str, Sequence[ColumnSpec]], max_rows: int, source: str
 ) -> tuple[str, tuple[str, ...], Iterator[ParsedRow]]:
@@ -138,7 +142,8 @@ def parse_one_of(
         name = max(forms, key=lambda name: _schema_score(dialects[name], forms[name]))
         layout = _locate_columns(dialects[name], forms[name])
     except ValueError as error:
-        raise ValueError(f"{source}:{error}") from None
+        kind = MissingHeaderError if isinstance(error, MissingHeaderError) else ValueError
+        raise kind(f"{source}:{error}") from None
     return name, layout.units, parse_rows(lines, dialects[name], forms[name], layout, max_rows, source)
 
 
@@ -264,7 +269,7 @@ def _locate_columns(dialect: TableDialect, columns: Sequence[ColumnSpec]) -> Col
     if not dialect.head or not _is_data(dialect.head[0], columns):
         names = ",".join(column.name for column in columns if column.is_required)
         got = format_value(",".join(dialect.head[0].cells)) if dialect.head else "an empty table"
-        raise ValueError(f"1: expected the header {names!r}; got {got}")
+        raise MissingHeaderError(f"1: expected the header {names!r}; got {got}")
     return ColumnPositions(0, len(columns), tuple(range(len(columns))), tuple(column.unit for column in columns))
 
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Any, cast
 
 from psgdsim import scenario
-from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
+from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError, first_line
 from psgdsim.base.output.log import log_progress
 from psgdsim.planning.arguments import read_over
 from psgdsim.planning.axis import PlanAxis
@@ -248,4 +248,4 @@ def _noting_failure(method: EstimateMethod, left_out: dict[str, str]) -> Iterato
     except Interrupted:
         raise
     except PsgdsimError as error:
-        left_out[method.name] = str(error).partition("\n")[0]
+        left_out[method.name] = first_line(error)

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim import scenario
 from psgdsim.base.errors import format_value
 from psgdsim.data.synthetic import MAX_SAMPLES
 from psgdsim.planning.estimates.arguments import argument_error, option, read_positive_int
@@ -20,12 +19,11 @@ from psgdsim.planning.sites import island_size
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.flops import tokens_per_step
 from psgdsim.scenario.examples import examples
-from psgdsim.scenario.experiment import Experiment, build, placed_topology
-from psgdsim.scenario.load import Source
+from psgdsim.scenario.experiment import Experiment, build, build_network
+from psgdsim.scenario.load import Source, read_with_data
 from psgdsim.scenario.schema import TIME_KEYS
 from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.warnings.long_links import MIN_WAN_ROUND_TRIP, longest_route
-from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write_flow
 
 DEFAULT_CONTEXT: Final = 4096
@@ -197,7 +195,7 @@ def _site_size(resolved: Scenario) -> int:
 
 def long_latency(resolved: Scenario) -> float | None:
     """Return the latency from the first worker to the last [s]; None if they are within a data centre."""
-    topology = placed_topology(resolved).build(resolved.num_ranks)
+    topology = build_network(resolved)
     latency = topology.latency(topology.route(topology.host_of(0), topology.host_of(resolved.world_size - 1)))
     return latency if 2 * latency >= MIN_WAN_ROUND_TRIP else None
 
@@ -205,8 +203,8 @@ def long_latency(resolved: Scenario) -> float | None:
 def read_with_keys(source: Source, overrides: Sequence[str]) -> tuple[Scenario, dict[str, Any]]:
     """Return a scenario, and its keys without defaults."""
     # Any override makes the text that of the data, whose paths no longer depend on the file's folder.
-    resolved, text = scenario.read_as_written(source, [*overrides, "sweep=null"])
-    return resolved, {key: value for key, value in parse(text, "<scenario>").data.items() if key != "sweep"}
+    resolved, data = read_with_data(source, [*overrides, "sweep=null"])
+    return resolved, {key: value for key, value in data.items() if key != "sweep"}
 
 
 def _as_text(value: Any) -> str:

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base.errors import format_value
 from psgdsim.base.units import SIZE
 from psgdsim.core.backward import FORWARD_SHARE
+from psgdsim.planning.candidates import DDP_BUCKET_NBYTES
 from psgdsim.planning.estimates.arguments import argument_error, option, read_positive_int
 from psgdsim.planning.estimates.job import EstimateJob, long_latency, read_with_keys
 from psgdsim.scenario.experiment import Experiment
@@ -26,8 +27,6 @@ _ROWS: Final = {entry.estimate.name or entry.title: (entry, entry.estimate) for 
 EXACT_METHODS: Final = [name for name, (_, settings) in _ROWS.items() if settings.is_exact]
 """The methods that compute what one large GPU would."""
 
-DDP_BUCKET_NBYTES: Final = 25 * 2**20
-"""The default of PyTorch's DDP [byte]."""
 
 MAX_MEMORY_SHARE: Final = 0.5
 """The share of a GPU's memory that a default island may fill with the model's state."""

@@ -15,6 +15,7 @@ from psgdsim.planning.estimates.job import EstimateJob
 from psgdsim.planning.estimates.methods import EXACT_METHODS, EstimateMethod
 from psgdsim.planning.libraries import library_of
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.warnings.slow_broadcast import shard_group_size
 from psgdsim.sim.step_time import SteadyStep, StepTimer
 
 DAY: Final = 86_400
@@ -106,10 +107,8 @@ def compute_row(
 
 def _memory_nbytes(experiment: Experiment) -> int:
     copies = sum(STATE_COPIES.get(part.kind, 0) for part in (experiment.scenario.strategy, experiment.scenario.codec))
-    shard = experiment.strategy.models.shard
-    group = 1 if shard is None else shard.group_size(experiment.world_size)
     trained = sum(int(leaf.size) for leaf in jax.tree.leaves(experiment.task.backward.shapes))
-    return experiment.memory.total + 4 * copies * trained // group
+    return experiment.memory.total + 4 * copies * trained // shard_group_size(experiment.scenario)
 
 
 def fits_in_memory(experiment: Experiment, nbytes: int) -> bool | None:

@@ -12,6 +12,9 @@ from psgdsim.real.control.emulation import Notice
 from psgdsim.real.net.connection import Connection, cancel_tasks
 
 HEARTBEAT_INTERVAL: Final = 0.25
+INITIAL_TIMEOUT: Final = 10.0
+"""How long the coordinator may be silent until its welcome sets the run's timeout [s]."""
+
 _FLUSH_TIMEOUT = 1.0
 
 
@@ -28,7 +31,7 @@ class ControlChannel:
         on_notice: takes the notices of an emulated run as they come; `receive` does not return them.
     """
 
-    def __init__(self, connection: Connection, timeout: float) -> None:
+    def __init__(self, connection: Connection, timeout: float = INITIAL_TIMEOUT) -> None:
         self._connection = connection
         self.timeout = timeout
         self.heartbeat: Callable[[], messages.Heartbeat] = messages.Heartbeat

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import socket
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
@@ -20,7 +19,7 @@ from psgdsim.real.launchers.reboots import KnownMachines
 from psgdsim.real.launchers.ssh import MachineConnection, is_this_machine
 from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.net.tasks import gather
-from psgdsim.real.net.tcp import format_address, is_loopback, is_unspecified, local_address
+from psgdsim.real.net.tcp import format_address, is_loopback, is_unspecified, local_address, wildcard_address
 from psgdsim.scenario.cluster.hosts import Host
 
 LaunchCommands = tuple[Sequence[str], Sequence[str]]
@@ -71,7 +70,7 @@ class ProcessManager:
         are_local = await gather([asyncio.to_thread(is_this_machine, host) for host in self._hosts.values()])
         self._local_hosts = {name for name, is_local in zip(self._hosts, are_local, strict=True) if is_local}
         if is_loopback(self._layout.settings.host) and not all(are_local):
-            return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - joining requires the token
+            return wildcard_address()
         return self._layout.settings.host
 
     def start(self, commands: LaunchCommands, host: str, port: int) -> None:

@@ -47,8 +47,6 @@ from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.cluster.relay import relay_machine
 from psgdsim.scenario.experiment import Experiment
 
-PAUSED: Final = "paused"
-
 MIN_MESSAGE_NBYTES: Final = 2**31
 MODELS_PER_MESSAGE: Final = 16
 """The default of `real.max_message` is their sum; a state with an optimizer and error feedback has several models."""
@@ -165,7 +163,7 @@ def _max_frame_nbytes(experiment: Experiment) -> int:
 def _paused_stage(num_needed: int, missing: Sequence[int]) -> str:
     """Return the stage of a run that waits for some of its missing ranks."""
     quantity = f"{num_needed} of " if 0 < num_needed < len(missing) else ""
-    return f"{PAUSED}: waiting for {quantity}{describe_ranks(missing)}"
+    return f"paused: waiting for {quantity}{describe_ranks(missing)}"
 
 
 def _run_in_a_loop(run: Callable[[], Coroutine[Any, Any, Outcome]]) -> Outcome:
@@ -214,6 +212,7 @@ class Coordinator:
         self._schedule = experiment.task.schedule
         self._restarts, self._is_restarted = restarts, restarts is not None and restarts.last_failure is not None
         self._signum, self._stage = 0, ""
+        self._is_paused = False
         self._relay_machine = relay_machine(experiment.scenario, hosts)
         layout = _plan_layout(experiment, hosts, restarts)
         self._group = make_group(layout, token=token, output=output, on_heartbeat=self._on_heartbeat)
@@ -328,9 +327,10 @@ class Coordinator:
         stage = _paused_stage(num_needed, awaited)
         if awaited and stage != self._stage:
             logger.info(stage)
-        if awaited or self._stage.startswith(PAUSED):
+        if awaited or self._is_paused:
             self._enter_stage(stage if awaited else "training")
-        return bool(awaited)
+        self._is_paused = bool(awaited)
+        return self._is_paused
 
     def _on_heartbeat(self, member: Member) -> None:
         """Report the counting rank's progress, and check for a deadlock.

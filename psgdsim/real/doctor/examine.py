@@ -19,12 +19,12 @@ from psgdsim.real.control.messages import Address
 from psgdsim.real.doctor import probe
 from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe, BackendReport, BackendUse, gloo_may_connect
 from psgdsim.real.doctor.facts import Facts
-from psgdsim.real.doctor.reachability import WILDCARD_ADDRESS, ConnectResult, ReachabilityServer
+from psgdsim.real.doctor.reachability import ConnectResult, ReachabilityServer
 from psgdsim.real.launchers import launch, ssh
 from psgdsim.real.net import tls
 from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.net.tasks import gather
-from psgdsim.real.net.tcp import TcpListener, is_loopback, is_unspecified, local_address
+from psgdsim.real.net.tcp import TcpListener, is_loopback, is_unspecified, local_address, wildcard_address
 from psgdsim.scenario.cluster.hosts import Host
 from psgdsim.topologies.roles import RELAY
 
@@ -145,7 +145,7 @@ class ClusterExamination:
         for report, is_local in zip(self.reports, are_local, strict=True):
             report.is_here = is_local
         if is_loopback(self._host) and not all(are_local):
-            self._host = WILDCARD_ADDRESS
+            self._host = wildcard_address()
         server = ReachabilityServer(TcpListener(self._host, self._port), len(self.reports), self._secret.encode())
         try:
             await gather([self._examine_host(number, server.port) for number in range(len(self.reports))])

@@ -19,9 +19,10 @@ from psgdsim.real.control.messages import Address
 from psgdsim.real.control.peering import listen_near
 from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe
 from psgdsim.real.doctor.facts import collect_facts, scenario_load_error
-from psgdsim.real.doctor.reachability import WILDCARD_ADDRESS, ConnectResult, ReachabilityClient, ReachabilityServer
+from psgdsim.real.doctor.reachability import ConnectResult, ReachabilityClient, ReachabilityServer
 from psgdsim.real.launchers.launch import TOKEN_VARIABLE
 from psgdsim.real.net.tasks import gather
+from psgdsim.real.net.tcp import wildcard_address
 
 
 class Begin(msgspec.Struct, tag=True):
@@ -94,7 +95,7 @@ class HostProbe:
             names = dict(enumerate(request.names))
             self._client = ReachabilityClient(request.number, self._secret, names)
             self._backend = BackendProbe(request.number, self._secret, names)
-            host = "127.0.0.1" if request.is_alone else WILDCARD_ADDRESS
+            host = "127.0.0.1" if request.is_alone else wildcard_address()
             listener = listen_near(host, request.port, request.port if request.is_here else None)
             self._server = ReachabilityServer(listener, request.number, self._secret)
             return self._server.port

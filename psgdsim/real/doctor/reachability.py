@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Mapping
 from typing import Final, Literal
 
@@ -13,6 +12,7 @@ from psgdsim.base.errors import ProtocolError
 from psgdsim.real.control.messages import Address
 from psgdsim.real.net.connection import Connection, ConnectionEnded
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.seal import CertificateError
 from psgdsim.real.net.tcp import (
     ConnectRefused,
     ConnectTimeout,
@@ -22,15 +22,12 @@ from psgdsim.real.net.tcp import (
     format_address,
     is_loopback,
 )
-from psgdsim.real.net.tls import CERTS_VARIABLE
 
 CHECK_TIMEOUT: Final = 7.0
 """How long to wait for a peer that accepts a connection but stays silent [s]."""
 
 NUM_ROUND_TRIPS: Final = 5
 
-WILDCARD_ADDRESS: Final = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - clients must know the secret
-"""The wildcard address."""
 
 MEASURE_SECONDS: Final = 0.05
 """The minimum duration of a transfer that measures bandwidth [s]."""
@@ -134,13 +131,10 @@ class ReachabilityClient:
             result = ConnectResult("wrong host", f"the listener at {where} says nothing")
         except (NotThere, ConnectionEnded) as error:
             result = ConnectResult("failed", str(error))
-        except ProtocolError as error:
-            is_untrusted = CERTS_VARIABLE in str(error)
-            result = (
-                ConnectResult("untrusted", str(error))
-                if is_untrusted
-                else ConnectResult("wrong host", f"something else answers at {where}")
-            )
+        except CertificateError as error:
+            result = ConnectResult("untrusted", str(error))
+        except ProtocolError:
+            result = ConnectResult("wrong host", f"something else answers at {where}")
         return result
 
     async def _connect_and_ping(self, number: int, address: Address) -> ConnectResult:

@@ -9,7 +9,7 @@ from datetime import timedelta
 from importlib import import_module
 from typing import Any, Final
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, first_line
 from psgdsim.base.libraries.torch_store import serve_store
 from psgdsim.models.pytorch.tensors import torch
 from psgdsim.real.control.messages import Address
@@ -140,8 +140,3 @@ def _gloo_options(host: str) -> Any:
     options._devices = devices  # noqa: SLF001
     options._timeout = CONNECT_TIMEOUT  # noqa: SLF001
     return options
-
-
-def first_line(error: BaseException | str) -> str:
-    """Return an error's message without the C++ stack that PyTorch may add."""
-    return str(error).strip().partition("\n")[0]

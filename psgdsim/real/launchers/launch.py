@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Final
 
+from psgdsim.base.errors import format_count
 from psgdsim.base.system import signals
 from psgdsim.base.system.children import AsyncProcess, spawn
 from psgdsim.base.system.event_loop import MAX_PEERS_ON_WINDOWS
@@ -108,8 +109,7 @@ class Child:
             self._write_line(rest)
 
     def _write_line(self, line: bytes) -> None:
-        text = line[:_MAX_LINE].decode(errors="replace").rstrip()
-        text = "".join(letter if letter.isprintable() else " " for letter in text)
+        text = printable_text(line[:_MAX_LINE].decode(errors="replace").rstrip())
         self._last_line = text.strip() or self._last_line
         self._on_output(self, text)
 
@@ -176,6 +176,11 @@ class Launcher:
             self._forks.close()
 
 
+def printable_text(text: str) -> str:
+    """Replace the control characters in a process's output with spaces."""
+    return "".join(letter if letter.isprintable() else " " for letter in text)
+
+
 def check_system(num_ranks: int = 1) -> None:
     """Raise `ScenarioError` if this system cannot connect that many ranks."""
     if num_ranks > MAX_PEERS_ON_WINDOWS:
@@ -237,5 +242,5 @@ def join_instructions(world_size: int, host: str, port: int, num_servers: int = 
     as_client = f"psgdsim client --ip {host} --port {port}"
     who = f"{world_size} workers"
     if num_servers:
-        who += f" and {num_servers} server{'s' if num_servers > 1 else ''}, the last to join"
+        who += f" and {format_count(num_servers, 'server')}, the last to join"
     return f"waiting for {who}: {as_client}, or psgdsim worker --connect {format_address(host, port)}"

@@ -145,7 +145,8 @@ class AgentConnection(ABC):
 
     def _down_reason(self, code: int) -> str:
         """Return the last login's message that the machine is down; empty after any other failure."""
-        return _printable(reboots.down_reason(self._stderr) or "") if code in (SSH_FAILED, NO_LOGINS) else ""
+        reason = launch.printable_text(reboots.down_reason(self._stderr) or "").strip()
+        return reason if code in (SSH_FAILED, NO_LOGINS) else ""
 
     def _pause_while_up(self, code: int, pauses: Iterator[float]) -> float | None:
         """Return the pause after a failed login to a machine that answers [s]; None if no other one follows."""
@@ -183,7 +184,7 @@ class AgentConnection(ABC):
             self._log_line(line)
 
     def _log_line(self, line: bytes) -> None:
-        text = _printable(line.decode(errors="replace"))
+        text = launch.printable_text(line.decode(errors="replace")).strip()
         if text:
             self._last_line = text
             if self._python or not self._is_known:  # or every failed login would repeat its lines
@@ -400,10 +401,6 @@ def _explain_login_failure(host: Host, code: int, last_line: str, stderr: str) -
         python, advice = message.partition(":")[0], "name the Python that has it in the hosts file"
         return f"{python} there has no psgdsim {__version__}; install it, or {advice}"
     return message
-
-
-def _printable(text: str) -> str:
-    return "".join(letter if letter.isprintable() else " " for letter in text).strip()
 
 
 def _failure_text(code: int, last_line: str) -> str:

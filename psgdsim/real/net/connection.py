@@ -173,7 +173,7 @@ class Connection:
             return await self._read_sealed(self.seal, view)
         except BrokenSeal as error:
             self.abort(str(error))
-            raise ConnectionNotAuthentic(str(error)) from None
+            raise ConnectionNotAuthentic(*error.args) from None
         except OSError as error:
             raise self._ended_error(error) from None
 

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from psgdsim.base.errors import ProtocolError
-from psgdsim.real.net.seal import TokenSeal
+from psgdsim.real.net.seal import CertificateError, TokenSeal
 
 PROTOCOL_VERSION: Final = 6
 """The version of real mode's protocol, excluding payloads."""
@@ -170,7 +170,7 @@ class HandshakeInitiator:
             raise ProtocolError(f"it asks for an unknown protection, {requested}")
         if (requested == ProtectionLevel.TLS) != (self._protection == ProtectionLevel.TLS):
             who = "it asks" if requested == ProtectionLevel.TLS else "only this side asks"
-            raise ProtocolError(f"{who} for certificates: set PSGDSIM_CERTS on both sides, or on neither")
+            raise CertificateError(f"{who} for certificates: set PSGDSIM_CERTS on both sides, or on neither")
         self._protection = max(self._protection, requested)
         if self._protection == ProtectionLevel.TOKEN and not self._secret:
             raise ProtocolError("no token, and it is another machine: set PSGDSIM_TOKEN to the same text on both sides")

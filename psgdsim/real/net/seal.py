@@ -17,6 +17,7 @@ import struct
 from collections.abc import Sequence
 from typing import Final, Protocol
 
+from psgdsim.base.errors import ProtocolError
 from psgdsim.real.net.pipe import SocketPipe
 
 RECORD_NBYTES: Final = 2**20
@@ -31,6 +32,10 @@ _JOINED_NBYTES: Final = 2**16
 """A smaller record is copied behind its head, which saves a packet."""
 
 _TAMPERED_MESSAGE: Final = "a message was changed on its way, or is not from that process"
+
+
+class CertificateError(ProtocolError):
+    """The certificates of one side are missing, damaged or refused."""
 
 
 class BrokenSeal(Exception):

@@ -18,6 +18,7 @@ from psgdsim.base.system.interfaces import interface_names
 from psgdsim.real.net import handshake, tls
 from psgdsim.real.net.connection import Connection, ConnectionNotAuthentic, cancel_tasks
 from psgdsim.real.net.handshake import HandshakeAcceptor, HandshakeInitiator, IdentityClaim, ProtectionLevel
+from psgdsim.real.net.seal import CertificateError
 
 HANDSHAKE_TIMEOUT: Final = 5.0
 """How long an accepted connection may take to authenticate [s]."""
@@ -75,6 +76,11 @@ def is_unspecified(host: str) -> bool:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:
         return False
+
+
+def wildcard_address() -> str:
+    """Return the address that stands for all interfaces of this machine."""
+    return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - clients must know the secret
 
 
 def local_address(host: str) -> str:
@@ -275,6 +281,9 @@ async def connect(host: str, port: int, secret: bytes, claim: IdentityClaim) -> 
     except (TimeoutError, OSError, ProtocolError) as error:
         await connection.close()
         kind = ProtocolError if isinstance(error, ProtocolError | ConnectionNotAuthentic) else NotThere
+        # With TLS 1.3, the refusal of this side's certificate arrives as a broken seal, whose argument is the cause.
+        if any(isinstance(cause, CertificateError) for cause in (error, *error.args)):
+            kind = CertificateError
         raise kind(f"{where}: {str(error) or 'no answer'}") from None
     return connection
 
@@ -326,17 +335,14 @@ async def connect_with_retry(
 async def _connect_socket(host: str, port: int) -> socket.socket:
     """Connect to the first address of a host that answers."""
     errors: list[OSError] = []
-    for family, kind, proto, _, address in await _resolve(host, port):
+    places = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    for family, kind, proto, _, address in places:
         try:
             async with asyncio.timeout(_ATTEMPT_TIMEOUT):
                 return await _try_address(socket.socket(family, kind, proto), address)
         except OSError as error:
             errors.append(error)
     raise errors[0]
-
-
-async def _resolve(host: str, port: int) -> list[Any]:
-    return list(await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM))
 
 
 async def _try_address(sock: socket.socket, address: Any) -> socket.socket:

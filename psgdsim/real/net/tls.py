@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from psgdsim.base.errors import ProtocolError
 from psgdsim.real.net.connection import Connection
 from psgdsim.real.net.pipe import SocketPipe
-from psgdsim.real.net.seal import BrokenSeal, split_buffer
+from psgdsim.real.net.seal import BrokenSeal, CertificateError, split_buffer
 
 if TYPE_CHECKING:
     from psgdsim.scenario.cluster.hosts import Host
@@ -50,7 +50,7 @@ def load_context(*, is_acceptor: bool) -> ssl.SSLContext | None:
     authority, certificate, key = files = [folder / name for name in CERT_FILES]
     expected = f"{CERTS_VARIABLE}={folder}: expected a folder with {', '.join(CERT_FILES)}, as `psgdsim certs` makes it"
     if missing := [file.name for file in files if not os.access(file, os.R_OK)]:
-        raise ProtocolError(f"{expected}; cannot read {missing[0]}")
+        raise CertificateError(f"{expected}; cannot read {missing[0]}")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_acceptor else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname, context.verify_mode = False, ssl.CERT_REQUIRED
@@ -60,7 +60,9 @@ def load_context(*, is_acceptor: bool) -> ssl.SSLContext | None:
         context.load_verify_locations(authority)
         context.load_cert_chain(certificate, key, password="")  # otherwise OpenSSL prompts, possibly unattended
     except OSError:
-        raise ProtocolError(f"{expected}; one is damaged, has a password, or does not belong to the others") from None
+        raise CertificateError(
+            f"{expected}; one is damaged, has a password, or does not belong to the others"
+        ) from None
     return context
 
 
@@ -105,7 +107,7 @@ class TlsSeal:
         except ssl.SSLWantReadError:
             return False
         except ssl.SSLError as error:
-            raise ProtocolError(_explain_ssl_error(error)) from None
+            raise _explain_ssl_error(error) from None
         finally:
             await connection.write([self._outgoing.read()], "control")
         return True
@@ -142,11 +144,11 @@ class TlsSeal:
         raise BrokenSeal("it has ended TLS")
 
 
-def _explain_ssl_error(error: ssl.SSLError) -> str:
+def _explain_ssl_error(error: ssl.SSLError) -> ProtocolError:
     advice = f"{CERTS_VARIABLE} has to name valid certificates of one authority on both sides"
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate is refused ({error.verify_message}): {advice}"
+        return CertificateError(f"its certificate is refused ({error.verify_message}): {advice}")
     reason = (error.reason or "error").lower().replace("_", " ")
     if "alert " in reason:
-        return f"it refuses the certificate of this side ({reason.partition('alert ')[2]}): {advice}"
-    return f"TLS: {reason}"
+        return CertificateError(f"it refuses the certificate of this side ({reason.partition('alert ')[2]}): {advice}")
+    return ProtocolError(f"TLS: {reason}")

@@ -13,6 +13,7 @@ from psgdsim.core.metrics.base import EvaluationRow
 from psgdsim.core.stop_rules import EvaluationTimer, Schedule
 from psgdsim.core.trace import RankLog
 from psgdsim.real.control import messages
+from psgdsim.real.last_steps import total_nbytes
 from psgdsim.real.worker.deadline import RankDeadline, WaitingNode
 
 MAX_SNAPSHOTS: Final = 64
@@ -76,11 +77,6 @@ class PendingEvalSnapshot:
     time: float
     models: Sequence[Params]
 
-    @property
-    def nbytes(self) -> int:
-        """The size of the models [byte]."""
-        return sum(getattr(leaf, "nbytes", 0) for leaf in jax.tree.leaves(self.models))
-
 
 class DeferredEvaluations:
     """The deferred evaluations of the first counting rank in an asynchronous run, or of a leading server.
@@ -106,7 +102,11 @@ class DeferredEvaluations:
     async def submit(self, snapshot: PendingEvalSnapshot) -> EvalRows:
         """Keep a snapshot, or evaluate it at once; return its rows if they are known."""
         num = len(self._snapshots) + 1
-        if not self._is_urgent and num <= MAX_SNAPSHOTS and num * snapshot.nbytes <= MAX_SNAPSHOT_NBYTES:
+        if (
+            not self._is_urgent
+            and num <= MAX_SNAPSHOTS
+            and num * total_nbytes(jax.tree.leaves(snapshot.models)) <= MAX_SNAPSHOT_NBYTES
+        ):
             self._snapshots.append(snapshot)
             return []
         return await self._evaluate_deferred(snapshot)

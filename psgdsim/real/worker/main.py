@@ -35,9 +35,6 @@ from psgdsim.real.worker.lifecycle import BuildExperiment, RankSession
 from psgdsim.real.worker.reconnect import CoordinatorLost, NotReconnected, reconnect
 from psgdsim.scenario.experiment import Experiment
 
-HEARTBEAT_TIMEOUT: Final = 10.0
-"""The heartbeat timeout until the scenario, which may override it, has been received [s]."""
-
 CONNECT_TIMEOUT: Final = 1800.0
 """How long a worker waits for a coordinator that does not listen yet [s]."""
 
@@ -120,7 +117,7 @@ async def _run_session(
     preferred = 0 if is_alone else port  # within one machine, any free port will do
     taken = port if is_same_machine(connection) else None
     listener = _listen(connection.local_host, preferred, taken)
-    channel = ControlChannel(connection, HEARTBEAT_TIMEOUT)
+    channel = ControlChannel(connection)
     start_up = contextlib.ExitStack()
     attempt = contextlib.ExitStack()
     built = list[Experiment]()

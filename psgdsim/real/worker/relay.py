@@ -28,7 +28,6 @@ from psgdsim.real.net.mesh import MAX_GROUPS, TRAINING, keep_alive
 from psgdsim.real.net.tcp import TcpListener, connect
 from psgdsim.real.worker import console
 
-HEARTBEAT_TIMEOUT: Final = 10.0
 OUTBOX_NBYTES: Final = 2**26
 """The queue limit per receiver, above which senders block [byte]; a single frame is always accepted."""
 
@@ -202,7 +201,7 @@ async def run_relay(host: str, port: int, token: str) -> int:
     secret = token.encode()
     connection = await connect(host, port, secret, IdentityClaim(ConnectionRole.RELAY))
     listener = TcpListener(connection.local_host, 0, level=logging.WARNING)
-    channel = ControlChannel(connection, HEARTBEAT_TIMEOUT)
+    channel = ControlChannel(connection)
     try:
         hello = messages.Hello(__version__, os.getpid(), listener.port, socket.gethostname(), launch.requested_rank())
         await channel.send(hello)

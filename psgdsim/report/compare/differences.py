@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import re
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.io.files import read_json_object
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import RunIdentity, read_identity
 from psgdsim.runs.sweeps.table import RECORD_FILE, unquote_labels
@@ -130,10 +130,8 @@ def _keep_varying_keys(per_run: Sequence[Settings]) -> list[Settings]:
 
 def swept_settings(folder: Path) -> Settings | None:
     """Return the settings that a sweep gave the run, or None if the run is not part of a sweep."""
-    try:
-        return unquote_labels(json.loads((folder / RECORD_FILE).read_text(encoding="utf-8"))["settings"])
-    except (OSError, ValueError, LookupError):
-        return None
+    settings = read_json_object(folder / RECORD_FILE).get("settings")
+    return None if settings is None else unquote_labels(settings)
 
 
 def settings_after_resume(settings: Mapping[str, str], folder: Path) -> Settings:

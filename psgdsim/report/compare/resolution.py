@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from statistics import fmean
 from typing import Final, NamedTuple
 
+from psgdsim.base.errors import format_count
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.report.compare.ranking import GroupRanking, format_setting_names
 from psgdsim.report.compare.statistics import cost_to_target
@@ -84,7 +85,7 @@ def _remedy(ranking: GroupRanking, groups: Sequence[SeedGroup]) -> str:
         crossing.step for group in groups for crossing in _target_crossings(ranking, group) if crossing.is_coarse
     )
     every = max(1, first // ADVISED_EVALUATIONS)
-    interval = f"{every} {'step' if every == 1 else 'steps'}"
+    interval = format_count(every, "step")
     if ranking.metric != "train_loss" and all("script" in group.runs[0].summary for group in groups):
         return f"let the script call psgdsim.log every {interval}"
     return f"set evaluate.every to '{interval}'"

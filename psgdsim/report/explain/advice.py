@@ -135,8 +135,8 @@ def _bottleneck_kind(headline: str, goal: str) -> _FindingKind:
     """Return the kind of finding for runs to which `explain` gives advice with this goal."""
 
     def detect(run: StoredRun) -> _RunSymptom | None:
-        limit = main_bottleneck(run)
-        if limit is None or not limit.advice.startswith(goal):
+        limit_goal, limit = main_bottleneck(run) or (None, None)
+        if limit is None or limit_goal != goal:
             return None
         text = f"The run waits {100 * limit.part:.0f} % of its time for {limit.what}"
         text += "".join(f", most of all in the {wait}" for wait in script_waits(run.summary)[:1])

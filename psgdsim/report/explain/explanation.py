@@ -16,7 +16,7 @@ from statistics import fmean as mean
 from statistics import median
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, plural
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
@@ -443,10 +443,13 @@ def _format_cause(kind: str, owners: Sequence[str]) -> str:
         return f"{label} on {owners[0]}"
     if kind == LINK:
         names = sorted(owners, key=lambda name: (len(name), name))  # host2 before host10
-        return f"{label}{'s' if len(names) > 1 else ''} {_format_names(names)}"
+        return f"{plural(label, len(names))} {_format_names(names)}"
     ranks = sorted((owner.removeprefix("rank ") for owner in owners), key=int)
-    noun = "ranks" if len(ranks) > 1 else "rank"
-    who = f"{noun} {_format_names(ranks)}" if len(ranks) <= MAX_NAMED else f"{len(ranks)} ranks {IN_TURN}"
+    who = (
+        f"{plural('rank', len(ranks))} {_format_names(ranks)}"
+        if len(ranks) <= MAX_NAMED
+        else f"{len(ranks)} ranks {IN_TURN}"
+    )
     return f"{label} {'from' if kind == MESSAGES else 'of'} {who}"
 
 

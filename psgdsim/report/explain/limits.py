@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -30,15 +31,16 @@ MIN_DOMINANT_SHARE: Final = 0.5
 
 MAX_CACHED: Final = 1024
 
-_limits: dict[tuple[Path, int, int], Bound | None] = {}
+_limits: dict[tuple[Path, int, int], tuple[str, Bound] | None] = {}
 
 
-def main_bottleneck(run: StoredRun) -> Bound | None:
-    """Return a run's main bottleneck, from its critical path or, without a timeline, from its summary's totals."""
+def main_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
+    """Return the goal of the advice and the main bottleneck, from a run's critical path or else from its totals."""
     with suppress(PsgdsimError, OSError):
         return _traced_bottleneck(run)
     largest = max(_estimate_bottlenecks(run), key=lambda bound: bound.part)
-    return largest._replace(advice=_advice(run, largest.advice)) if largest.part > MIN_DOMINANT_SHARE else None
+    goal = largest.advice
+    return (goal, largest._replace(advice=_advice(run, goal))) if largest.part > MIN_DOMINANT_SHARE else None
 
 
 def _advice(run: StoredRun, goal: str) -> str:
@@ -47,14 +49,16 @@ def _advice(run: StoredRun, goal: str) -> str:
     return advice_text(goal)
 
 
-def _traced_bottleneck(run: StoredRun) -> Bound | None:
+def _traced_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
     """Return the critical path's bottleneck, cached. Reuses the tables of `run`, which are slow to read."""
     key = run.folder.absolute(), (run.folder / TRACE_FILE).stat().st_mtime_ns, run.summary["steps"]
     with suppress(KeyError):
         return _limits[key]
     if len(_limits) >= MAX_CACHED:
         _limits.clear()
-    return _limits.setdefault(key, explain(read_run_trace(run)).limit)
+    trace = read_run_trace(run)
+    limit = explain(replace(trace, advice=lambda goal: goal)).limit
+    return _limits.setdefault(key, limit and (limit.advice, limit._replace(advice=trace.advice(limit.advice))))
 
 
 def _link_bottleneck(run: StoredRun, name: str, part: float) -> Bound:

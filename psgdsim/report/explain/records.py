@@ -21,7 +21,7 @@ from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.progress import is_emulated
 from psgdsim.runs.results.summary import redundancy_of
-from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, placed_topology
+from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, build_network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import SourceWithObjects, UserObjects
@@ -156,9 +156,7 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
         warn("out-of-time", warning)
     events = {report.rank: report.events for report in outcome.reports if report.events}
     steps = [StepEnd(row["rank"], row["time"]) for row in outcome.rows]
-    links = NetworkAttribution(
-        placed_topology(changed).build(changed.num_ranks), {link.name: link.utilisation for link in outcome.links}
-    )
+    links = NetworkAttribution(build_network(changed), {link.name: link.utilisation for link in outcome.links})
     is_cut = any(report.dropped_events for report in outcome.reports)
     servers = range(experiment.world_size, experiment.num_ranks)
     membership = None if outcome.membership is None else outcome.membership.summary()

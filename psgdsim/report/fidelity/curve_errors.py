@@ -13,6 +13,7 @@ from pathlib import Path
 from statistics import fmean, median
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from psgdsim.base.errors import format_count
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.output.text_tables import VerbatimText
@@ -204,8 +205,8 @@ class CurveComparison(DisplayableResult):
 
     def _verdict(self) -> Iterator[str]:
         worst = max(self.measured, key=lambda point: abs(point.error))
-        largest = f"largest {worst.error:+.1%} ({worst.method}, {_format_count(worst.world_size, 'worker')})"
-        yield f"{_format_count(len(self.measured), 'point')} measured: median error {self.median_error:.1%}, {largest}"
+        largest = f"largest {worst.error:+.1%} ({worst.method}, {format_count(worst.world_size, 'worker')})"
+        yield f"{format_count(len(self.measured), 'point')} measured: median error {self.median_error:.1%}, {largest}"
         if abs(self.baseline.error) > abs(worst.error):
             yield f"the single worker is {self.baseline.error:+.1%} off; both modes' speed-ups use its measured time"
         if num := len(self.ordered_pairs):
@@ -215,10 +216,6 @@ class CurveComparison(DisplayableResult):
                 "uncertain-time",
                 f"warning: {faster.method} beat {slower.method} on {faster.world_size} workers only in real mode",
             )
-
-
-def _format_count(num: int, thing: str) -> str:
-    return f"{num} {thing}{'' if num == 1 else 's'}"
 
 
 def _baseline_runs(method: str, runs: _Runs) -> list[StoredRun]:

@@ -9,7 +9,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, format_count
 from psgdsim.report.compare.differences import differences
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.runs.results import load_run
@@ -116,7 +116,7 @@ def _run_progress(folder: Path, changed: float) -> FolderProgress:
     mode, stage = "simulated" if summary["mode"] == "sim" else "over TCP", summary.get("stage", "")
     return FolderProgress(
         status,
-        what=f"{summary['world_size']} worker{'s' if summary['world_size'] > 1 else ''}, {mode}",
+        what=f"{format_count(summary['world_size'], 'worker')}, {mode}",
         detail=str(
             summary.get("error", {}).get("message") or (stage if not part or stage.startswith("paused") else "")
         ),

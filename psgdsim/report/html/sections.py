@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from psgdsim.base.errors import format_count
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.report.compare.brief import shorten_run_labels
@@ -61,12 +62,11 @@ def run_sections(run: StoredRun, warnings: Sequence[str] = ()) -> Iterator[str]:
 def _describe_run(summary: dict[str, Any]) -> str:
     mode = "Simulated" if summary["mode"] == "sim" else "Run over TCP"
     num = summary.get("num_servers", 0)
-    noun = "servers" if num > 1 else "server"
-    servers = f" and {num} {noun}" if num else ""
+    servers = f" and {format_count(num, 'server')}" if num else ""
     state = {"completed": "", "running": "; still running"} | {
         status: f"; {status} before its end" for status in ("stopped", "killed")
     }
-    workers = f"{summary['world_size']} worker{'s' if summary['world_size'] > 1 else ''}"
+    workers = format_count(summary["world_size"], "worker")
     return f"{mode} with {workers}{servers}{state.get(summary['status'], '; failed')}."
 
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from psgdsim.base.errors import format_count
 from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.report.plots.colours import COLOURS, STYLES
 from psgdsim.report.plots.network_layout import DrawnCable, Point, cables, node_positions, shared_media
@@ -134,7 +135,7 @@ def _draw_cables(axes: Axes, topology: Topology, points: Mapping[str, Point]) ->
         if len(group) == 1 and len(points) <= MAX_LABELLED:
             _label_cable(axes, group[0], points, style["color"])
         elif i < _MAX_KINDS:
-            links = f"{len(group)} link{'s' if len(group) > 1 else ''}"
+            links = format_count(len(group), "link")
             axes.plot([], [], linewidth=1.8, label=f"{links}: {_link_text(*kind)}", **style)
         bent = [cable for cable in group if cable.is_one_way or cable.lane or _crosses_node(points, cable)]
         straight = [(points[cable.src], points[cable.dst]) for cable in group if cable not in bent]

@@ -14,7 +14,7 @@ from psgdsim.base.lazy import jax, np
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.types import Params
 from psgdsim.real.launchers import cuda_packages, devices
-from psgdsim.runs.gpu_check.trials import WORLD_SIZE, GpuTrial, TrainedParams, train
+from psgdsim.runs.gpu_check.trials import WORLD_SIZE, GpuTrial, TrainedParams, UnusableDeviceError, train
 
 TOLERANCE: Final = 1e-3
 """The largest difference from the CPU that rounding explains, relative to the largest parameter."""
@@ -111,15 +111,14 @@ def _trial_result(trial: GpuTrial, run: Future[TrainedParams], reference: Future
     try:
         return compare(trial, run.result(), expected)
     except PsgdsimError as error:
-        return GpuCheckResult(_trial_name(trial), "fails", str(error), _advice(trial, str(error)))
+        library = trial.library if isinstance(error, UnusableDeviceError) else None
+        return GpuCheckResult(_trial_name(trial), "fails", str(error), _advice(trial, library))
 
 
 def compare(trial: GpuTrial, actual: TrainedParams, expected: TrainedParams | None) -> GpuCheckResult:
     """Return the verdict on a trial that has completed; one without a reference has checked its own results."""
     if trial.device != "cpu" and "cpu" in actual.devices:
-        return GpuCheckResult(
-            _trial_name(trial), "fails", "it has computed on the CPU", _advice(trial, "jax cannot use")
-        )
+        return GpuCheckResult(_trial_name(trial), "fails", "it has computed on the CPU", _advice(trial, "jax"))
     where = ", ".join(actual.devices)
     if expected is None:
         return GpuCheckResult(_trial_name(trial), "works", f"on {where}, exact at odd lengths")
@@ -138,14 +137,12 @@ def _relative_difference(params: Params, expected: Params) -> float:
     return float(np.abs(actual - reference).max() / np.abs(reference).max())
 
 
-def _advice(trial: GpuTrial, cause: str) -> str:
+def _advice(trial: GpuTrial, library_without_gpu: str | None) -> str:
     """Return the likeliest fix for a trial that has failed."""
     if cuda_packages.clashing_packages():
         return "repair the CUDA packages first"
-    if "jax cannot use" in cause:
-        return devices.advice_for_jax()
-    if "PyTorch cannot use" in cause:
-        return devices.advice_for_torch()
+    if library_without_gpu is not None:
+        return devices.advice_for_torch() if library_without_gpu == "PyTorch" else devices.advice_for_jax()
     if trial.engine == "nccl":
         return "NCCL_DEBUG=INFO makes NCCL say more; real.collectives: tcp does without it"
     return "check with nvidia-smi that the GPU has free memory, and that the driver fits the packages' CUDA version"

@@ -12,11 +12,13 @@ import sys
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, first_line
+from psgdsim.base.lazy import jax
 from psgdsim.base.system import signals
 from psgdsim.base.system.lifetime import end_with_parent
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.types import Params
+from psgdsim.models.pytorch.tensors import torch
 from psgdsim.real.launchers.devices import environments
 from psgdsim.runs.results import load_run
 
@@ -33,6 +35,7 @@ _FULL_PRECISION: Final = {"JAX_DEFAULT_MATMUL_PRECISION": "highest", "NVIDIA_TF3
 
 _SCENARIO_FILE: Final = "scenario.yaml"
 _RUN_FOLDER: Final = "run"
+_UNUSABLE_DEVICE_EXIT: Final = 69
 
 
 class GpuTrial(NamedTuple):
@@ -75,6 +78,10 @@ class GpuTrial(NamedTuple):
         }
 
 
+class UnusableDeviceError(PsgdsimError):
+    """A trial has failed, and its library cannot use the trial's device."""
+
+
 class TrainedParams(NamedTuple):
     """The final parameters of a trial, and the devices that have computed them."""
 
@@ -94,9 +101,12 @@ def train(trial: GpuTrial, folder: Path) -> TrainedParams:
     log = folder / "output.txt"
     with log.open("wb") as output:  # a pipe would stay open as long as any rank lives
         streams: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
-        code = _wait_or_kill(start_module(__name__, trial.mode, folder, variables=variables, **streams))
+        code = _wait_or_kill(
+            start_module(__name__, folder, trial.library, trial.mode, trial.device, variables=variables, **streams)
+        )
     if code:
-        raise PsgdsimError(_failure_cause(code, log.read_text(encoding="utf-8", errors="replace")))
+        kind = UnusableDeviceError if code == _UNUSABLE_DEVICE_EXIT else PsgdsimError
+        raise kind(_failure_cause(code, log.read_text(encoding="utf-8", errors="replace")))
     run = load_run(folder / _RUN_FOLDER)
     return TrainedParams(run.params, sorted(set(run.summary["devices"])))
 
@@ -119,7 +129,16 @@ def _failure_cause(code: int, output: str) -> str:
     return "; ".join([*death, *lines[-1:]]) or f"exit code {code}"
 
 
-def _main(mode: Any, folder: Path) -> None:
+def _can_use_gpu(library: str) -> bool:
+    try:
+        if library == "PyTorch":
+            return bool(torch.empty(0, device="cuda").is_cuda)
+        return bool(jax.default_backend() != "cpu")
+    except Exception:  # each backend has its own
+        return False
+
+
+def _main(folder: Path, library: str, mode: Any, device: str) -> None:
     from psgdsim.runs.run import run
 
     end_with_parent()
@@ -127,8 +146,10 @@ def _main(mode: Any, folder: Path) -> None:
     try:
         run(folder / _SCENARIO_FILE, mode=mode, out=folder / _RUN_FOLDER, quiet=True)
     except PsgdsimError as error:
-        sys.exit(str(error).partition("\n")[0])
+        code = 1 if device == "cpu" or _can_use_gpu(library) else _UNUSABLE_DEVICE_EXIT
+        sys.stderr.write(f"{first_line(error)}\n")
+        sys.exit(code)
 
 
 if __name__ == "__main__":
-    _main(sys.argv[1], Path(sys.argv[2]))
+    _main(Path(sys.argv[1]), *sys.argv[2:])

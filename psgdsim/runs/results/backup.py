@@ -6,7 +6,6 @@ to which attempt.
 
 from __future__ import annotations
 
-import json
 import shutil
 from collections.abc import Mapping
 from contextlib import suppress
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.files import read_json_object
 from psgdsim.base.system import files
 from psgdsim.runs.results import identity
 
@@ -133,10 +133,7 @@ def _loses_progress(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
 
 def read_summary(folder: Path) -> dict[str, Any]:
     """Return the summary in a folder; empty if it is missing or damaged."""
-    try:
-        return dict(json.loads((folder / SUMMARY).read_bytes()))
-    except (OSError, ValueError):
-        return {}
+    return read_json_object(folder / SUMMARY)
 
 
 def _restore(folder: Path) -> None:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 
 from psgdsim._version import LAST_CORRECTION
-from psgdsim.base.errors import format_list
+from psgdsim.base.errors import format_count, format_list
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.compat.summaries import EARLY_RELEASE, is_of_early_release
@@ -67,7 +67,7 @@ def _version_label(run: StoredRun) -> str:
 def count_versions(runs: Iterable[StoredRun]) -> str:
     """Return the number of runs of each version, such as `0.1.0 (2 runs), 0.2.0 (1 run)`."""
     counts = Counter(filter(None, map(_version_label, runs)))
-    return ", ".join(f"{label} ({num} run{'s' if num > 1 else ''})" for label, num in sorted(counts.items()))
+    return ", ".join(f"{label} ({format_count(num, 'run')})" for label, num in sorted(counts.items()))
 
 
 def mixed_versions_warning(runs: Iterable[StoredRun]) -> str | None:

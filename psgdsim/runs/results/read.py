@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -323,3 +324,10 @@ def load_run(folder: str | os.PathLike[str]) -> StoredRun:
             f"; if a run was killed as it started, {cli_or_python('`psgdsim resume`', 'psgdsim.resume')} continues it"
         )
     raise PsgdsimError(damage or f"{path}: no run here: expected a folder with summary.json{hint}")
+
+
+def load_existing_runs(folders: Iterable[Path]) -> Iterator[StoredRun]:
+    """Open the runs in some folders, and skip the folders that have no results."""
+    for folder in folders:
+        with suppress(PsgdsimError):
+            yield load_run(folder)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from psgdsim.base.errors import format_list
+from psgdsim.base.errors import format_list, plural
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.script_runs.clock import TimedRecord
@@ -80,8 +80,7 @@ def _rank_notes(record: ScriptRecord) -> Iterator[str]:
         yield f"script: its ranks made {record.num_steps} to {longest} steps; the run has those that all have made"
     if len(record.ranks) < record.world_size:
         ranks = format_list([str(recorded.rank) for recorded in record.ranks])
-        noun = "ranks" if len(record.ranks) > 1 else "rank"
-        yield f"script.values: the other ranks are taken for copies of {noun} {ranks}"
+        yield f"script.values: the other ranks are taken for copies of {plural('rank', len(record.ranks))} {ranks}"
     alone = not any(recorded.groups for recorded in record.ranks)
     if alone and record.world_size > 1:
         yield f"script: its {record.world_size} ranks never communicate, so each trains alone"

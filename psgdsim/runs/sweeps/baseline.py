@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError, first_line
 from psgdsim.base.output.log import log_progress, warn
 from psgdsim.runs.sweeps.plan import SweepJob, name_jobs
 from psgdsim.runs.sweeps.result import StoredSweep
@@ -85,7 +85,7 @@ def _plan_baselines(
                 known[key] = make_job(setting)
             baselines[job.name] = known[key]
         except ScenarioError as error:
-            problem = problem or str(error).partition("\n")[0]
+            problem = problem or first_line(error)
     if problem is not None:
         warn("no-baseline", f"no baseline for speed-ups, because one worker cannot run this scenario: {problem}")
     return baselines

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from psgdsim.base.errors import format_list
+from psgdsim.base.errors import format_count, format_list
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.remarks import read_remarks
@@ -45,8 +45,7 @@ def refused_names(valid: Iterable[Setting], refused: Sequence[Refused]) -> list[
 
 def left_out_line(names: Sequence[str]) -> str:
     """Return the line that counts and names the invalid combinations of a sweep."""
-    noun = "settings" if len(names) > 1 else "setting"
-    return f"left out {len(names)} invalid {noun}: {format_list(names, separator='; ')}"
+    return f"left out {format_count(len(names), 'invalid setting')}: {format_list(names, separator='; ')}"
 
 
 def failure_lines(result: StoredSweep) -> Iterator[str]:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from psgdsim._version import LAST_CORRECTION
-from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.output.wording import cli_or_python
-from psgdsim.runs.results import StoredRun, load_run
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.provenance import count_versions, is_outdated
+from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.sweeps.plan import reserve_name
 
 FOLDER: Final = "outdated"
@@ -20,11 +19,7 @@ FOLDER: Final = "outdated"
 
 def outdated_runs(folders: Iterable[Path]) -> list[StoredRun]:
     """Return the outdated runs among the given run folders."""
-    runs = []
-    for folder in folders:
-        with suppress(PsgdsimError):  # without results, there is nothing to correct
-            runs.append(load_run(folder))
-    return list(filter(is_outdated, runs))
+    return list(filter(is_outdated, load_existing_runs(folders)))
 
 
 def reuse_warning(runs: Sequence[StoredRun]) -> str:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError, first_line
 from psgdsim.runs.preflight import workload_of
 from psgdsim.runs.results.identity import identify, settings_of
 from psgdsim.runs.reused_run import ReusedRun, values_key
@@ -134,7 +134,7 @@ def plan(
             for job in _seeded_jobs(resolved, written, setting, range(seeds or section.seeds), key_mode):
                 jobs[job.key, *job.settings.values()] = job  # deduplicate, in case the seed is also a setting
         except ScenarioError as error:
-            refused.append(Refused(setting, str(error).partition("\n")[0]))
+            refused.append(Refused(setting, first_line(error)))
     if not jobs:
         raise _all_invalid_error(reason for _, reason in refused)
     return list(name_jobs(list(jobs.values()))), refused
@@ -154,7 +154,7 @@ def validate(
         try:
             valid.append(_read_variant(source, section, setting))
         except ScenarioError as error:
-            refused.append(Refused(setting, str(error).partition("\n")[0]))
+            refused.append(Refused(setting, first_line(error)))
     if len(refused) == len(settings):
         raise _all_invalid_error(reason for _, reason in refused)
     return valid, refused, len(settings)
@@ -211,7 +211,7 @@ def _read_section(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> 
             errors.append(error)
         else:
             return resolved.sweep or Sweep()
-    raise errors[0] if len(errors) == 1 else _all_invalid_error(str(error).partition("\n")[0] for error in errors)
+    raise errors[0] if len(errors) == 1 else _all_invalid_error(first_line(error) for error in errors)
 
 
 def _all_invalid_error(reasons: Iterable[str]) -> ScenarioError:

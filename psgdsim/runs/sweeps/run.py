@@ -17,17 +17,17 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any, Final, Literal, NamedTuple, Protocol, TextIO
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import PsgdsimError, ScenarioError, first_line, format_count
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import log_progress, logger, warn
-from psgdsim.base.output.wording import cli_or_python, real_mode_advice
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system.locks import try_lock
 from psgdsim.base.system.pid import describe_process
 from psgdsim.base.system.signals import route_interrupts
 from psgdsim.base.units import time_left_text
 from psgdsim.models.base import Model
-from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.console import console
+from psgdsim.runs.preflight import hosts_for_mode
 from psgdsim.runs.results import liveness
 from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.sweeps import baseline as baselines
@@ -235,12 +235,10 @@ def sweep_session(
 
 
 def _read_hosts(path: str | os.PathLike[str], mode: str, executor: str) -> HostsFile:
-    if mode != "real":
-        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add {real_mode_advice()}")
-    if executor != "local":
+    if mode == "real" and executor != "local":
         both = cli_or_python(f"--hosts or --executor {executor}", f"hosts= or executor={executor!r}")
         raise ScenarioError(f"hosts {path}: expected either {both}, which chooses machines")
-    return find_hosts(path)
+    return hosts_for_mode(path, mode)
 
 
 @contextmanager
@@ -332,8 +330,7 @@ def _run_missing(
         say(f"{len(reused)} of {len(jobs)} runs are there already")
     if num_others := sum(record.error is None and record.folder.name not in reused for record in read_records(folder)):
         reason = "with other settings, code, data, mode or device"
-        noun = "runs" if num_others > 1 else "run"
-        say(f"{TABLE_FILE} leaves out {num_others} earlier {noun} {reason}; nothing is deleted")
+        say(f"{TABLE_FILE} leaves out {format_count(num_others, 'earlier run')} {reason}; nothing is deleted")
     for name in [RUNNING_FOLDER, *(job.name for job in missing)]:
         if (folder / name).is_dir():  # `match_finished_runs` gives a job no folder that holds anything of value
             shutil.rmtree(folder / name, ignore_errors=name == RUNNING_FOLDER)
@@ -356,7 +353,7 @@ def _run_missing(
         num = next(num_done)
         latest.append(seconds)
         left = time_left_text(fmean(latest) * (len(missing) - num) / at_once)
-        verdict = f"failed: {error.partition(chr(10))[0]}" if error else "completed"
+        verdict = f"failed: {first_line(error)}" if error else "completed"
         where = "" if job.hosts is None else f" on {','.join(host.name for host in job.hosts.hosts)}"
         show(f"{num}/{len(missing)}  {job.name}{where}  {verdict}  {left} left")
 

@@ -12,18 +12,22 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import dicts_to_csv, read_lines, unescape_formula
+from psgdsim.base.io.files import read_json_object
 from psgdsim.base.io.numbered_copies import newest_version, write_or_copy
 from psgdsim.base.lazy import np
 from psgdsim.base.output.log import warn
-from psgdsim.runs.results import StoredRun, load_run, write_text
+from psgdsim.runs.results import StoredRun, write_text
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.frames import write_parquet
+from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.results.summary import FINAL_METRICS
 from psgdsim.scenario.sweep import is_label
+
+T = TypeVar("T")
 
 RECORD_FILE: Final = "sweep.json"
 """The file in each run folder of a sweep that holds the run's settings and lookup key."""
@@ -132,35 +136,31 @@ def write_planned(folder: Path, num: int, added: Sequence[str]) -> None:
     write_text(folder / PLAN_FILE, json.dumps(planned) + "\n")
 
 
+def _plan_entry(folder: Path, key: str, default: T) -> T:
+    value = read_json_object(folder / PLAN_FILE).get(key)
+    return value if isinstance(value, type(default)) else default
+
+
 def num_planned(folder: Path) -> int:
     """Return the planned number of runs of a sweep, or 0 if unknown."""
-    try:
-        return int(json.loads((folder / PLAN_FILE).read_text(encoding="utf-8"))["runs"])
-    except (OSError, ValueError, LookupError, TypeError):
-        return 0
+    return _plan_entry(folder, "runs", 0)
 
 
 def read_added(folder: Path) -> set[str]:
     """Return the names of the runs that later calls have added to a sweep."""
-    try:
-        return set(json.loads((folder / PLAN_FILE).read_text(encoding="utf-8"))["added"])
-    except (OSError, ValueError, LookupError, TypeError):
-        return set()
+    return set(_plan_entry(folder, "added", list[str]()))
 
 
 def write_left_out(folder: Path, names: Sequence[str]) -> None:
     """Add the names of the invalid settings, if there are any, to the file that `write_planned` has written."""
     if names:
-        planned = json.loads((folder / PLAN_FILE).read_text(encoding="utf-8"))
+        planned = read_json_object(folder / PLAN_FILE)
         write_text(folder / PLAN_FILE, json.dumps(planned | {"left_out": list(dict.fromkeys(names))}) + "\n")
 
 
 def read_left_out(folder: Path) -> list[str]:
     """Return the names of the invalid settings that a sweep has left out."""
-    try:
-        return list(json.loads((folder / PLAN_FILE).read_text(encoding="utf-8"))["left_out"])
-    except (OSError, ValueError, LookupError, TypeError):
-        return []
+    return _plan_entry(folder, "left_out", [])
 
 
 def text_columns(columns: Iterable[str]) -> list[str]:
@@ -221,9 +221,8 @@ def unquote_labels(settings: Mapping[str, str]) -> dict[str, str]:
 
 def read_records(folder: Path) -> Iterator[SweepRecord]:
     """Yield the runs in a sweep's folder that have ended."""
-    for file in sorted(folder.glob(f"*/{RECORD_FILE}")):
-        if (record := read_record(file.parent)) is not None:
-            yield record
+    files = sorted(folder.glob(f"*/{RECORD_FILE}"))
+    return filter(None, (read_record(file.parent) for file in files))
 
 
 def read_record(folder: Path) -> SweepRecord | None:
@@ -241,11 +240,7 @@ def added_baselines(runs: Iterable[StoredRun]) -> list[StoredRun]:
     folders = [
         record.folder.resolve().parent / BASELINE_FOLDER / record.baseline for record in records if record.baseline
     ]
-    baselines = []
-    for folder in dict.fromkeys(folders):
-        with suppress(PsgdsimError):  # it has failed before it began, or was removed
-            baselines.append(load_run(folder))
-    return [run for run in baselines if run.summary["status"] == "completed"]
+    return [run for run in load_existing_runs(dict.fromkeys(folders)) if run.summary["status"] == "completed"]
 
 
 def row_of(record: SweepRecord) -> dict[str, Any]:

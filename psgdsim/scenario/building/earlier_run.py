@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, first_line
+from psgdsim.base.io.files import read_json_object
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.models import weights
 from psgdsim.models.base import Model, models
@@ -40,14 +40,14 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: ModelBuilder) -> Tun
     folder = None if tuning.legacy_loading else weights.run_folder_of(tuning.weights)
     if folder is None:
         return tuning
-    counts, has_frozen = _read_json(folder / "summary.json").get("parameters", {}), True
+    counts, has_frozen = read_json_object(folder / "summary.json").get("parameters", {}), True
     try:
         data = parse((folder / weights.SCENARIO_FILE).read_text(encoding="utf-8"), weights.SCENARIO_FILE).data
         keys = {"legacy_loading": True, **data["model"]}  # only runs of 0.4 and earlier lack the key
         has_frozen = bool(counts.get("frozen") or keys.get("lora") or keys.get("trainable"))
         if not has_frozen and spec.build().setup.prepare is None:  # no buffers of its own
             return tuning
-        hashes = _read_json(folder / "fingerprint.json").get("inputs", {})
+        hashes = read_json_object(folder / "fingerprint.json").get("inputs", {})
         stored = _stored_model_spec(keys, spec, hashes)
         if not has_frozen and keys.get("weights") is None and is_pretrained(stored):  # its buffers are the checkpoint's
             return tuning
@@ -58,7 +58,7 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: ModelBuilder) -> Tun
     except (OSError, LookupError, TypeError, ValueError, PsgdsimError) as error:
         if not has_frozen:  # at most constant buffers are missing, and the run lists them
             return tuning
-        reason = str(error).partition("\n")[0]
+        reason = first_line(error)
         raise ValueError(
             f"weights: {folder}: cannot restore the frozen parameters of that run: {reason}; give the file of "
             f"{cli_or_python('`psgdsim export RUN --to safetensors`', 'psgdsim.save_model')} instead"
@@ -107,10 +107,3 @@ def _check_counts(model: Model, counts: dict[str, int]) -> None:
         had, got = (counts["trained"], counts["frozen"]), (prepared.num_trained, prepared.num_frozen)
         if had != got:
             raise ValueError(f"it had {had[0]:,} trained and {had[1]:,} frozen ones, not {got[0]:,} and {got[1]:,}")
-
-
-def _read_json(file: Path) -> dict[str, Any]:
-    try:
-        return dict(json.loads(file.read_bytes()))
-    except (OSError, TypeError, ValueError):
-        return {}

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 from psgdsim.base.errors import ScenarioError, name_hint
 from psgdsim.scenario.cluster.hosts import Host, HostsFile
+from psgdsim.scenario.experiment import build_network
 from psgdsim.scenario.schema import Scenario
-from psgdsim.topologies import Topology
 from psgdsim.topologies.roles import SERVER, WORKER
 
 
@@ -44,7 +44,7 @@ def placement_warnings(scenario: Scenario, hosts: HostsFile) -> Iterator[str]:
     """Yield warnings about differences in placement that may make real times differ from simulated ones."""
     yield from (f"{hosts.source}: {guess}" for guess in hosts.guesses)
     real = [host.name for host in place_ranks(scenario, hosts)]
-    simulated = list(map(_network(scenario).by_host.host_of, range(scenario.num_ranks)))
+    simulated = list(map(build_network(scenario).by_host.host_of, range(scenario.num_ranks)))
     advice = "compare `hosts` in the scenario"
     if pair := _first_split_pair(real, simulated):
         yield (
@@ -72,10 +72,6 @@ def _describe_split(pair: tuple[int, int], names: Sequence[str]) -> str:
     return f"ranks {pair[0]} and {pair[1]} are on {names[pair[0]]} and {names[pair[1]]}"
 
 
-def _network(scenario: Scenario) -> Topology:
-    return scenario.hosts.place(scenario.topology.build(), scenario.num_servers).build(scenario.num_ranks)
-
-
 def _group_size(scenario: Scenario) -> int:
     size = scenario.strategy.parameters.get("group_size")
     return size if isinstance(size, int) and size > 0 else 1
@@ -97,7 +93,7 @@ def _place_groups(scenario: Scenario, hosts: HostsFile, num_servers: int) -> tup
 
 def _resolve_stands_for(scenario: Scenario, hosts: HostsFile) -> Iterator[Host]:
     """Yield the machines; a machine with `stands_for` gets the ranks of those simulated hosts."""
-    network = _network(scenario)
+    network = build_network(scenario)
     taken = {rank: host.name for host in hosts.hosts if isinstance(host.ranks, tuple) for rank in host.ranks}
     for host in hosts.hosts:
         where = f"{hosts.source}: {host.name}: stands_for"

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
 
+from psgdsim.base.errors import plural
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.units import TIME
@@ -250,7 +251,7 @@ class Fault:
     def _ranks_text(self) -> str:
         if not self.ranks:
             return "ranks"
-        return f"rank{'s' if len(self.ranks) > 1 else ''} {', '.join(map(str, self.ranks))}"
+        return f"{plural('rank', len(self.ranks))} {', '.join(map(str, self.ranks))}"
 
     def __str__(self) -> str:
         return f"{self.kind} of {', '.join(self.links) or self._ranks_text} {self.when}"

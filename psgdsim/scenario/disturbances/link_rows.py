@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 from typing import Final, Literal, NoReturn
 
-from psgdsim.base.errors import format_value, name_hint
+from psgdsim.base.errors import closest_name, format_value, name_hint
 from psgdsim.base.tables.schema import ColumnSpec, read_table
 from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.topologies.base import Topology
@@ -73,9 +73,9 @@ def _raise_no_match(key: str, pattern: str, names: Sequence[str], noun: str) -> 
 
 
 def _short_hint(wrong: str, names: Sequence[str]) -> str:
-    close, pattern = name_hint(wrong, names), f"{names[0].split('.')[0]}.*"
+    close, pattern = closest_name(wrong, names), f"{names[0].split('.')[0]}.*"
     listed = f"valid: {', '.join(itertools.islice(names, _MAX_LISTED))}, ... or a pattern such as {pattern}"
-    return f"{close.split(' (')[0]} ({listed})" if close.startswith("did you") else listed
+    return listed if close is None else f"did you mean {close!r}? ({listed})"
 
 
 def links_matching(key: str, patterns: Iterable[str], topology: Topology) -> tuple[int, ...]:

@@ -63,7 +63,7 @@ def plugin_folders(scenario: Scenario) -> dict[str, str]:
 
 def _path_parameters(spec: PartSpec) -> Iterator[str]:
     """Yield the parameters of a part that name files; a plugin's data set may use any parameter name."""
-    is_foreign_data = isinstance(spec, DataSpec) and not spec.part.module.startswith("psgdsim.")
+    is_foreign_data = isinstance(spec, DataSpec) and not spec.part.is_built_in
     for key, value in spec.parameters.items():
         for item in value if isinstance(value, list | tuple) else [value]:
             is_text = isinstance(item, str | Path) and str(item)

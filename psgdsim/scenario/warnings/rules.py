@@ -449,16 +449,18 @@ def _unused_codec_rate(experiment: Experiment, outcome: Outcome) -> str | None:
 def late_event_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn about events scheduled after the end of the run, such as a trace with absolute timestamps."""
     late = [
-        f"{place} ({spec.kind}) {'has no row that holds' if math.isinf(begin) else f'begins at {begin:.12g} s'}"
-        for place, spec, begin in _scheduled_parts(experiment)
-        if begin > horizon(outcome.time)
+        (place, spec, begin) for place, spec, begin in _scheduled_parts(experiment) if begin > horizon(outcome.time)
     ]
     if not late or not outcome.engine:  # real mode ignores all of these
         return None
-    listed = "; ".join(late[:MAX_LISTED])
+    listed = "; ".join(
+        f"{place} ({spec.kind}) {'has no row that holds' if math.isinf(begin) else f'begins at {begin:.12g} s'}"
+        for place, spec, begin in late[:MAX_LISTED]
+    )
     if len(late) > MAX_LISTED:
         listed += "; ..."
-    advice = "; a trace with the times of a clock needs from_first_row: true" if "trace" in listed else ""
+    has_trace = any("trace" in spec.kind for _, spec, _ in late[:MAX_LISTED])
+    advice = "; a trace with the times of a clock needs from_first_row: true" if has_trace else ""
     return f"the run ended at {outcome.time:.6g} s, so this has changed nothing: {listed}{advice}"
 
 
@@ -510,7 +512,7 @@ def _simultaneous_uploads(experiment: Experiment, outcome: Outcome) -> str | Non
 
 def _renamed_columns(experiment: Experiment, outcome: Outcome) -> str | None:
     """Name the columns that were renamed because a user's strategy recorded a reserved name."""
-    if experiment.scenario.strategy.part.module.startswith("psgdsim."):  # spares reading millions of rows
+    if experiment.scenario.strategy.part.is_built_in:  # spares reading millions of rows
         return None
     columns = {name for row in outcome.rows for name in row}
     moved = [

@@ -30,10 +30,10 @@ def broadcast_may_be_slow(scenario: Scenario) -> bool:
     """Whether `auto` has chosen `broadcast`, and that sends over `MIN_SPEEDUP` times the bytes of `direct`."""
     strategy = scenario.strategy
     is_chosen = "algorithm" in strategy.chosen and strategy.parameters["algorithm"] == "broadcast"
-    return is_chosen and scenario.world_size > 2 * MIN_SPEEDUP * _group_size(scenario)
+    return is_chosen and scenario.world_size > 2 * MIN_SPEEDUP * shard_group_size(scenario)
 
 
-def _group_size(scenario: Scenario) -> int:
+def shard_group_size(scenario: Scenario) -> int:
     """Return the number of ranks that divide a model; each exchanges its shard with one rank of every other group."""
     shard = scenario.strategy.build().models.shard
     return 1 if shard is None else int(shard.group_size(scenario.world_size))
@@ -59,7 +59,7 @@ def slow_broadcast_warning(experiment: Experiment) -> str | None:
 
 def _exchange_seconds(experiment: Experiment) -> tuple[float, float]:
     """Estimate an exchange's time with `broadcast` and with `direct` [s]."""
-    group, topology = _group_size(experiment.scenario), experiment.topology.build(experiment.num_ranks)
+    group, topology = shard_group_size(experiment.scenario), experiment.topology.build(experiment.num_ranks)
     num = experiment.world_size // group  # the shards of a group share its links, like one whole model
     num_sampled = min(num, MAX_SAMPLED_RANKS)
     hosts = [topology.host_of(i * num // num_sampled * group) for i in range(num_sampled)]

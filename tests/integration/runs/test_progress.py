@@ -59,7 +59,7 @@ def test_only_a_slow_rank_is_called_slow_and_its_marks_can_be_drawn(tmp_path):
     run = psgdsim.run({**SCENARIO, "strategy": strategy, "compute": SLOW}, out=tmp_path)
     found = explain(tmp_path)
     assert [bound.what.partition(",")[0] for bound in found.bounds] == ["gradients of rank 1", "gradients"]
-    assert main_bottleneck(run) == found.limit == found.bounds[0]
+    assert main_bottleneck(run)[1] == found.limit == found.bounds[0]
     mark_critical_path(tmp_path, found.marks)
     axes = plot_timeline(run)
     plt.close(axes.figure)

@@ -99,7 +99,7 @@ def test_a_federated_run_gets_its_advice_in_explain_and_in_the_report(tiny, tmp_
 def test_hierarchical_all_reduce_is_advised_for_two_sites_and_is_faster(tiny, tmp_path, trace):
     tiny |= {"world_size": 8, "topology": TWO_SITES, "trace": trace}
     tiny |= {"model": {"kind": "sized", "parameters": 100_000}, "data": {"kind": "none"}}
-    first = remedies(main_bottleneck(psgdsim.run(tiny, out=tmp_path / "run")).advice)[0]
+    first = remedies(main_bottleneck(psgdsim.run(tiny, out=tmp_path / "run"))[1].advice)[0]
     assert first == ["strategy.algorithm=hierarchical", "strategy.group_size=4"]
     changed = what_if(tmp_path / "run", [*first, "trace=full"])
     assert changed.seconds < 0.7 * changed.seconds_before
@@ -111,7 +111,7 @@ def test_groups_of_shards_count_as_sums_within_a_site(tiny, tmp_path, group, siz
     tiny |= {"world_size": 8, "topology": TWO_SITES, "max_steps": 1}
     tiny |= {"model": {"kind": "sized", "parameters": 100_000}, "data": {"kind": "none"}}
     tiny["strategy"] = {"kind": "all_reduce", "shard": {"stage": 3, "group": group}}
-    advice = main_bottleneck(psgdsim.run(tiny, out=tmp_path / "run")).advice
+    advice = main_bottleneck(psgdsim.run(tiny, out=tmp_path / "run"))[1].advice
     assert f"strategy.group_size={size}" in advice if size else "hierarchical" not in advice
 
 

@@ -24,7 +24,7 @@ def run_with(tiny, tmp_path):
 @pytest.mark.parametrize("trace", ["full", "steps"])
 @pytest.mark.parametrize("strategy", [CCDC, CODING, COPIES])
 def test_two_of_three_copies_are_redundant(run_with, strategy, trace):
-    limit = main_bottleneck(run_with(strategy=strategy, trace=trace))
+    _, limit = main_bottleneck(run_with(strategy=strategy, trace=trace))
     assert limit.what == REDUNDANCY
     assert limit.advice.startswith(COMPUTE_LESS)
     assert limit.part == pytest.approx(2 / 3, abs=1e-3)

@@ -324,7 +324,10 @@ def test_a_candidate_continues_while_it_is_ahead_on_the_clock(seconds, gain, len
 
 def plan_of(*values):
     points = [
-        {name: CandidatePoint(f"{name}, rate 1", {}, each, (1e9,) * len(each)) for name, each in at.items()}
+        {
+            name: CandidatePoint(f"{name}, rate 1", {}, each, (1e9,) * len(each), variant=name)
+            for name, each in at.items()
+        }
         for at in values
     ]
     axis = read_axis("topology.bandwidth", [f"{10**i} Mbit/s" for i in range(len(values))])
@@ -398,9 +401,17 @@ def timed_plan(seconds, wider):
     """All-reduce needs 100 steps of 3.1 s; PowerSGD 130 of the given seconds, or `wider` with the second model."""
     points = {
         "PowerSGD": CandidatePoint(
-            "PowerSGD, rank 4, rate 1", {}, (130 * seconds,), (1.0,), (130,), (), wider, (5.7, 7.3)
+            "PowerSGD, rank 4, rate 1",
+            {},
+            (130 * seconds,),
+            (1.0,),
+            (130,),
+            (),
+            wider,
+            (5.7, 7.3),
+            variant="PowerSGD, rank 4",
         ),
-        "all-reduce": CandidatePoint("all-reduce, rate 1", {}, (310.0,), (9.0,), (100,)),
+        "all-reduce": CandidatePoint("all-reduce, rate 1", {}, (310.0,), (9.0,), (100,), variant="all-reduce"),
     }
     return replace(plan_of({}), points=(points,), missed=({},), is_timed=True)
 
@@ -428,7 +439,9 @@ def test_a_plan_warns_that_faults_are_in_its_times_per_step(tiny):
 def test_a_candidate_has_one_row_although_the_baselines_steps_differ():
     plan = timed_plan(1.0, 190)
     other = plan.points[0] | {
-        "all-reduce": CandidatePoint("all-reduce, your keys, rate 1", {}, (260.0,), (9.0,), (130,))
+        "all-reduce": CandidatePoint(
+            "all-reduce, your keys, rate 1", {}, (260.0,), (9.0,), (130,), variant="all-reduce, your keys"
+        )
     }
     plan = replace(plan, axis=plan_of({}, {}).axis, points=(plan.points[0], other), missed=({}, {}))
     assert "PowerSGD, rank 4 1.00 to 1.90 short run 1 s (3.1) 1 s (2)" in [

@@ -19,6 +19,7 @@ from psgdsim.real.net import tcp, tls
 from psgdsim.real.net.certificates import make_certificates
 from psgdsim.real.net.connection import ConnectionEnded, ConnectionNotAuthentic, coalesce
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.seal import CertificateError
 from psgdsim.real.net.tcp import TcpListener, connect, connect_with_retry
 
 
@@ -356,7 +357,7 @@ def test_both_sides_need_a_valid_certificate_of_one_authority(accepting, connect
         monkeypatch.setenv("PSGDSIM_CERTS", accepting)
         async with server() as serving:
             monkeypatch.setenv("PSGDSIM_CERTS", connecting)
-            with pytest.raises(ProtocolError, match=error), messages_to(pytest.fail, logging.DEBUG):
+            with pytest.raises(CertificateError, match=error), messages_to(pytest.fail, logging.DEBUG):
                 await connect_with_retry(
                     "127.0.0.1", serving.port, b"secret", IdentityClaim(ConnectionRole.WORKER), timeout=60
                 )

@@ -16,11 +16,11 @@ from psgdsim.report.fidelity.job.notes import fit_notes
 from psgdsim.report.fidelity.job.result import FittedRow, StepFit
 from psgdsim.report.fidelity.job.solver import StepTimeSolver
 from psgdsim.report.fidelity.job.steps import Steps, read_steps
-from psgdsim.report.fidelity.job.timing import TIMING_OVERRIDES, RowTimer, Values, overrides_of, scenario_as_written
+from psgdsim.report.fidelity.job.timing import TIMING_OVERRIDES, RowTimer, Values, overrides_of
 from psgdsim.report.fidelity.job.unknowns import FitParameter
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.load import Source
+from psgdsim.scenario.load import Source, read_with_data
 from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.yaml.writer import write_flow
 
@@ -96,7 +96,7 @@ def fit_steps(source: Source, steps: Steps, *, overrides: Sequence[str] = (), le
     timer = RowTimer(source, changes)
     fit = _best_fit(timer, rows, scenario.read(source, changes))
     fitted = [*changes, *overrides_of(fit.values)]
-    written = scenario_as_written(source, fitted)
+    _, written = read_with_data(source, fitted)
     sections = dict.fromkeys(override.partition("=")[0].partition(".")[0] for override in fitted[len(overrides) :])
     left_out = fit.left_out if leave_out else {}
     table = [FittedRow(row, rows[row], timer(row, fit.values, digits=4), left_out.get(row)) for row in rows]

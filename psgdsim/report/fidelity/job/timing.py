@@ -9,8 +9,7 @@ from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.report.fidelity.job.unknowns import FitParameter
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.load import Source
-from psgdsim.scenario.yaml.reader import parse
+from psgdsim.scenario.load import Source, read_with_data
 from psgdsim.sim.step_time import StepTimer
 
 Values = Mapping[FitParameter, float]
@@ -26,16 +25,11 @@ def overrides_of(values: Values, digits: int = 4) -> list[str]:
     return [override for unknown, value in values.items() for override in unknown.overrides(value, digits)]
 
 
-def scenario_as_written(source: Source, overrides: Sequence[str]) -> dict[str, Any]:
-    """Return a scenario as plain data, without defaults, and with `auto` still open for each number of workers."""
-    return dict(parse(scenario.read_as_written(source, overrides)[1], "<scenario>").data)
-
-
 class RowTimer:
     """Times the scenario of each row, and remembers the results."""
 
     def __init__(self, source: Source, overrides: Sequence[str]) -> None:
-        self._settings = scenario_as_written(source, [*overrides, *TIMING_OVERRIDES])
+        _, self._settings = read_with_data(source, [*overrides, *TIMING_OVERRIDES])
         self._timer = StepTimer()
         self._scenario = scenario.read(self._settings)
         has_epochs = self._scenario.strategy.build().steps.has_epochs  # the data then sets the length of a round

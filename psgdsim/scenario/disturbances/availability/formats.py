@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from psgdsim.base.errors import format_value
 from psgdsim.base.io.files import read_text
-from psgdsim.base.tables.schema import ColumnSpec, parse_one_of
+from psgdsim.base.tables.schema import ColumnSpec, MissingHeaderError, parse_one_of
 from psgdsim.base.units import TIME
 from psgdsim.scenario.disturbances.availability import named_columns
 from psgdsim.scenario.disturbances.availability.named_columns import TraceSelection
@@ -82,10 +82,10 @@ def _read_table(text: str, path: str, unit: str | None, selection: TraceSelectio
     if not (selection.columns or selection.where):
         try:
             return _read_plain_table(text, path, unit)
+        except MissingHeaderError as error:
+            problem = f"{error}{_OTHER_HEADERS}"
         except ValueError as error:
             problem = str(error)
-            if "expected the header" in problem:
-                problem += _OTHER_HEADERS
     records = named_columns.find_records(text, path, selection)
     if records is None:
         raise ValueError(problem)
