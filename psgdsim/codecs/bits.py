@@ -139,8 +139,7 @@ class BitReader:
         if len(ones) < count:
             raise CodecError(f"{self._name}: truncated or damaged: expected {count} numbers in unary; got {len(ones)}")
         self._advance(int(ones[-1]) + 1 if count else 0)
-        counts: IntArray = np.diff(ones, prepend=-1) - 1
-        return counts
+        return np.diff(ones, prepend=-1) - 1
 
     def read_fields(self, widths: Any, count: int | None = None) -> IntArray:
         """Return one integer for each width.

@@ -32,8 +32,7 @@ def bit_lengths(values: Any) -> IntArray:
         >>> bit_lengths([0, 1, 2, 255, 256]).tolist()
         [0, 1, 2, 8, 9]
     """
-    lengths: IntArray = np.frexp(np.asarray(values, np.float64))[1].astype(np.int64)
-    return lengths
+    return np.frexp(np.asarray(values, np.float64))[1].astype(np.int64)
 
 
 def _check_range(numbers: Any) -> IntArray:

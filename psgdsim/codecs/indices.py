@@ -94,8 +94,7 @@ def _from_varints(data: IntArray, count: int) -> IntArray:
         raise CodecError(f"{_FIELD_NAME}: damaged: expected numbers of at most {_MAX_DIGITS} bytes")
     places = np.arange(len(data)) - np.repeat(starts, ends - starts)
     digits = (data & 127).astype(np.int64) << _DIGIT_BITS * places
-    numbers: IntArray = np.add.reduceat(digits, starts) if count else digits
-    return numbers
+    return np.add.reduceat(digits, starts) if count else digits
 
 
 def unpack_indices(data: Any, count: int, size: int, coding: IndexCoding) -> IntArray:
@@ -141,5 +140,4 @@ def _decode(data: IntArray, count: int, size: int, coding: str) -> IntArray:
     reader = BitReader(data, _FIELD_NAME)
     gaps = read_rice(reader, count, rice_parameter(count / size)) if count else np.zeros(0, np.int64)
     reader.finish()
-    indices: IntArray = np.cumsum(gaps) - 1
-    return indices
+    return np.cumsum(gaps) - 1

@@ -65,8 +65,7 @@ def row_norm(rows: jax.Array, norm: Norm) -> jax.Array:
     if norm == "max":
         return largest
     shares = rows / safe_divisor(largest)[:, None]
-    norms: jax.Array = largest * jnp.sqrt(_reduce_rows(shares * shares, jnp.add, jnp.sum))
-    return norms
+    return largest * jnp.sqrt(_reduce_rows(shares * shares, jnp.add, jnp.sum))
 
 
 def safe_divisor(scales: jax.Array) -> jax.Array:

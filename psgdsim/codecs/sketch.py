@@ -53,15 +53,13 @@ class Sketch(NamedTuple):
             estimates: jax.Array = signs * indexed_row[1][buckets]
             return estimates
 
-        medians: jax.Array = jnp.median(jax.lax.map(row, (_row_numbers(self.rows), sketch)), axis=0)
-        return medians
+        return jnp.median(jax.lax.map(row, (_row_numbers(self.rows), sketch)), axis=0)
 
     def recover_top_k(self, sketch: jax.Array, like: jax.Array) -> jax.Array:
         """Return a vector with the k largest estimates at their indices and zeros elsewhere."""
         estimates = self.estimates(sketch, like)
         indices = top_k_indices(estimates, num_kept(self.ratio, like.size))
-        sparse: jax.Array = jnp.zeros_like(like).at[indices].set(estimates[indices], indices_are_sorted=True)
-        return sparse
+        return jnp.zeros_like(like).at[indices].set(estimates[indices], indices_are_sorted=True)
 
     def _hash(self, row: jax.Array, like: jax.Array) -> tuple[Any, Any]:
         """Return the bucket of each value in one row, and its sign."""

@@ -55,8 +55,7 @@ def max_pool(images: jax.Array) -> jax.Array:
     """Halve height and width by the maximum of 2 x 2 pixels; an odd last row or column is left out."""
     rows, height, width, channels = images.shape
     windows = images[:, : height // 2 * 2, : width // 2 * 2].reshape(rows, height // 2, 2, width // 2, 2, channels)
-    pooled: jax.Array = windows.max(axis=(2, 4)) if _USES_REFERENCE.get() else _window_maximum()(windows)
-    return pooled
+    return windows.max(axis=(2, 4)) if _USES_REFERENCE.get() else _window_maximum()(windows)
 
 
 @functools.cache

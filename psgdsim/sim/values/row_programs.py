@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, PyTree
 from psgdsim.base.xla.products import matmul
-from psgdsim.sim.values.handles import replace_leaves
+from psgdsim.sim.values.handles import DType, replace_leaves
 
 if TYPE_CHECKING:
     from psgdsim.core.task import Task
     from psgdsim.sim.values.devices import DeviceMesh
-    from psgdsim.sim.values.handles import DType
     from psgdsim.sim.values.tracing import TracedKernel
 
 CHUNK_NBYTES: Final = 8 << 20

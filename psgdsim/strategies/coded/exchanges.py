@@ -58,12 +58,9 @@ class _BitExchange(ABC):
 
     async def __call__(self, node: Node, gradients: list[Params], shares: list[float], step: int) -> list[Any]:
         placement = self.placement
+        weights = np.asarray(shares, np.float32)
         values = await node.compute(
-            kernels.SPLIT_VALUES,
-            gradients,
-            np.asarray(shares, np.float32),
-            placement.num_functions,
-            placement.redundancy,
+            kernels.SPLIT_VALUES, gradients, weights, placement.num_functions, placement.redundancy
         )
         arrived, sent = await self.exchange(node, values, step)
         shards = [await node.compute(kernels.REDUCE, values, self.function, arrived, *self.reduce_tables)]

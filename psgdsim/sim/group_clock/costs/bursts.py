@@ -83,8 +83,7 @@ class MessageBurst:
         if flows.are_disjoint or self.is_even or not len(self._queue):
             return enters + self.contended_seconds
         drained = flows.max_per_flow(self._drain_times(enters)[self._queue], enters + self._solo_seconds)
-        arrivals: Floats = np.minimum(drained, enters + self.contended_seconds)
-        return arrivals
+        return np.minimum(drained, enters + self.contended_seconds)
 
     @cached_property
     def rough_model(self) -> QueuedMessages:

@@ -107,8 +107,7 @@ class FlowArrays:
             ends[is_live] = finish
             left[is_live] = np.maximum(finish - next_event, 0.0) / bit_time
             now = next_event
-        mean: Floats = np.maximum((ends - self.delay) / nbits, self.solo_bit_time)
-        return mean
+        return np.maximum((ends - self.delay) / nbits, self.solo_bit_time)
 
     def _shared_bit_time(self, is_live: Bools) -> Floats:
         weight = self._coefficient / self.penalty[self.flow]

@@ -20,8 +20,7 @@ from psgdsim.sim.network.max_min import Floats
 def distinct_stay_times(stay: Floats) -> Floats:
     """Return the distinct times of a stay, except for rounding [s]."""
     times = np.unique(stay)
-    kinds: Floats = times[np.r_[True, np.diff(times) > 1e-10 * times[1:]]]
-    return kinds
+    return times[np.r_[True, np.diff(times) > 1e-10 * times[1:]]]
 
 
 class LongestPath:

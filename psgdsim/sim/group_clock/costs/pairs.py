@@ -84,5 +84,4 @@ class LinkBundles:
         num = max(2, int(is_hashed.sum()))
         sigmas = NormalDist().inv_cdf((num - 0.375) / (num + 0.25))  # Blom's estimate of the largest of `num` values
         variance = np.divide(1 - 1 / self.width, num_routes, out=np.zeros_like(num_routes), where=is_hashed)
-        imbalance: Floats = 1 + sigmas * np.sqrt(variance)
-        return imbalance
+        return 1 + sigmas * np.sqrt(variance)

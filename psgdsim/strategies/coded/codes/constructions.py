@@ -97,5 +97,4 @@ def _harmonics(num: int, size: int) -> np.ndarray:
     """
     frequencies = np.arange(size) - (size - 1) / 2
     angles = 2 * np.pi / num * np.outer(np.arange(num), frequencies)
-    waves: np.ndarray = np.cos(angles) + np.sin(angles)
-    return waves
+    return np.cos(angles) + np.sin(angles)
