@@ -12,7 +12,8 @@ from __future__ import annotations
 import math
 import re
 import traceback
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -175,6 +176,15 @@ class Standstill(SimulationError):
     """A run keeps taking steps without advancing time, although only a time limit can end it."""
 
 
+@contextmanager
+def explain_os_error(problem: str) -> Iterator[None]:
+    """Turn an `OSError` of a block into a `PsgdsimError` that states the problem and the system's reason."""
+    try:
+        yield
+    except OSError as error:
+        raise PsgdsimError(f"{problem}: {error.strerror}") from None
+
+
 def name_hint(name: object, valid: Iterable[str]) -> str:
     """Return a hint that names the closest valid name, or the valid names.
 
@@ -273,6 +283,11 @@ def format_list(names: Sequence[object], num: int = 10, separator: str = ", ") -
     texts = (str(name)[:MAX_NAME_LENGTH] for name in names[:num])
     first = separator.join(text if text.isprintable() else repr(text) for text in texts)
     return f"{first} and {len(names) - num:,} more" if len(names) > num else first
+
+
+def join_with_and(names: Sequence[str]) -> str:
+    """Return names in the form `a, b and c`."""
+    return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))
 
 
 def plural(noun: str, num: int) -> str:

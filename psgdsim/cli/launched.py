@@ -134,8 +134,7 @@ def join_group(file: Path, changes: list[str], restarts: int, stack: contextlib.
         return []
     refuse_launched_script(file, group.launcher)
     if group.rank > 0:
-        code = run_task_rank(group)
-        raise typer.Exit(code)
+        raise typer.Exit(run_task_rank(group))
     if restarts:
         raise ScenarioError(f"--restarts: {group.launcher} has started the ranks, and has to start them again")
     from psgdsim import scenario

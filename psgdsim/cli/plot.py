@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -60,9 +60,6 @@ def plot(
     from psgdsim.base.output.log import messages_to
     from psgdsim.base.units import TIME
     from psgdsim.cli.output import check_target
-    from psgdsim.report.compare.groups import read_named_runs
-    from psgdsim.report.compare.plans import single_plan_listing
-    from psgdsim.report.plots.dispatch import default_kind
     from psgdsim.report.plots.dispatch import plot as draw
     from psgdsim.report.plots.files import save_plot
 
@@ -77,10 +74,19 @@ def plot(
             until=end, size=size, csv=csv, all_models=all_models,
         )  # fmt: skip
     if out is None and kind is None:
-        runs = read_named_runs(folders).runs
-        kind = default_kind(runs, target=target, x=x, y=y, best_of=best_of, all_models=all_models)
-        kind = "target" if single_plan_listing(folders) and not any((x, y, best_of)) else kind
-        kind = y if y and kind == "accuracy" else kind
+        kind = _default_name(folders, target=target, x=x, y=y, best_of=best_of, all_models=all_models)
     file = out or Path(f"{kind}.svg")
     save_plot(axes, file)
     typer.echo(file)
+
+
+def _default_name(folders: list[Path], *, x: str | None, y: str | None, best_of: str | None, **options: Any) -> str:
+    """Return the file name, without its suffix, of a plot whose kind the user has not chosen."""
+    from psgdsim.report.compare.groups import read_named_runs
+    from psgdsim.report.compare.plans import single_plan_listing
+    from psgdsim.report.plots.dispatch import default_kind
+
+    if single_plan_listing(folders) and not any((x, y, best_of)):
+        return "target"
+    kind = default_kind(read_named_runs(folders).runs, x=x, y=y, best_of=best_of, **options)
+    return y if y and kind == "accuracy" else kind

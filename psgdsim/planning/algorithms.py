@@ -112,14 +112,10 @@ def _algorithm_options(scenario: Scenario) -> Iterator[tuple[str, Setting]]:
             keys = {"strategy.algorithm": name, "strategy.group_size": str(size)}
             yield _grouped_name(name, size), cleared | keys
     skipped = {"auto", *_GROUPED, *(_ALL_TO_ALL if scenario.world_size > MAX_PEERS else ())}
-    if (
-        scenario.faults and scenario.strategy.parameters.get("on_peer_loss") == "drop"
-    ):  # they slow down once a worker is lost
-        skipped.update(_FOR_POWERS_OF_TWO)
-    if (
-        scenario.codec.build().reduction is not None
-    ):  # PowerSGD of each gradient is another method than that of their sum
-        skipped.add("broadcast")
+    if scenario.faults and scenario.strategy.parameters.get("on_peer_loss") == "drop":
+        skipped.update(_FOR_POWERS_OF_TWO)  # they slow down once a worker is lost
+    if scenario.codec.build().reduction is not None:
+        skipped.add("broadcast")  # PowerSGD of each gradient is another method than that of their sum
     for name in sorted(get_args(AllReduceAlgorithm), key="broadcast".__eq__):
         if name not in skipped:
             yield name, cleared | {"strategy.algorithm": name}

@@ -178,9 +178,8 @@ class PlanVariants:
         """Return the variant that equals the scenario's method; if there is none, add one."""
         base, baseline = self._base, self.variants[0]
         for i, variant in enumerate(self.variants):
-            if (resolved := self._try_read(variant.setting_at(0))) and _method_signature(resolved) == _method_signature(
-                base
-            ):
+            resolved = self._try_read(variant.setting_at(0))
+            if resolved and _method_signature(resolved) == _method_signature(base):
                 self.variants[i] = replace(variant, is_reserve=False)
                 return self.variants[i]
         kinds = [kind for kind in (base.strategy.kind, base.codec.kind) if kind != "identity"]

@@ -35,11 +35,8 @@ def table(plan: PlanStandings) -> list[list[str]]:
         for (name, method, _), row_indices in rows.items()
     ]
     body.sort(key=lambda row: (not row[0].startswith(plan.baseline), row[0].lower()))
-    return (
-        [["candidate", "steps", "rounds trained", *(plan.axis.values[index] for index in indices)], *body]
-        if indices
-        else []
-    )
+    head = ["candidate", "steps", "rounds trained", *(plan.axis.values[index] for index in indices)]
+    return [head, *body] if indices else []
 
 
 def caption(plan: PlanStandings) -> str:
@@ -83,11 +80,8 @@ def sentences(plan: PlanStandings) -> Iterator[str]:
         if index == plan.own and plan.baseline in points and first != plan.baseline:
             rivals = [*dict.fromkeys([plan.baseline, *rivals])]
         for rival in rivals:
-            yield at + (
-                _break_even_sentence(plan, index, rival, first)
-                if first == plan.baseline
-                else _break_even_sentence(plan, index, first, rival)
-            )
+            pair = (rival, first) if first == plan.baseline else (first, rival)
+            yield at + _break_even_sentence(plan, index, *pair)
     all_points = [point for points in (*plan.points, *plan.missed) for point in points.values()]
     named = {point.variant: point.compression for point in all_points}
     if ratios := [f"{name}: {pair[0]:.3g} and {pair[1]:.3g}" for name, pair in named.items() if pair]:

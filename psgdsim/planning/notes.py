@@ -54,12 +54,10 @@ def winner_warnings(plan: Plan, search: MethodSearch) -> Iterator[str]:
     insensitive = [variant for variant in search.variants if _ignores_rate(trials, variant)]
     if insensitive:
         names = ", ".join(dict.fromkeys(variant.method for variant in insensitive))
-        yield (
-            Diagnostic(
-                "untuned-setting",
-                f"warning: optimizer.learning_rate has no effect on {names}, so its step size is not tuned; "
-                "step with task.apply, or read task.optimizer.learning_rate",
-            )
+        yield Diagnostic(
+            "untuned-setting",
+            f"warning: optimizer.learning_rate has no effect on {names}, so its step size is not tuned; "
+            "step with task.apply, or read task.optimizer.learning_rate",
         )
     for arm in dict.fromkeys(
         trial.arm
@@ -177,9 +175,5 @@ def effort_notes(search: MethodSearch, seconds: float) -> Iterator[str]:
     folders = search.trials.runs.folders
     if old := outdated_runs(folders.values()):
         yield reuse_warning(old)
-    cut_short = (
-        "; the budget cut the search short: repeat the command with a larger one to continue it"
-        if search.was_cut_short
-        else ""
-    )
-    yield f"effort: {len(folders)} runs in {time_text(seconds)}{cut_short}"
+    advice = "; the budget cut the search short: repeat the command with a larger one to continue it"
+    yield f"effort: {len(folders)} runs in {time_text(seconds)}{advice if search.was_cut_short else ''}"

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import ScenarioError, first_line
 from psgdsim.core.metrics.base import MetricCriterion
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.meter import PlanProgress
@@ -21,11 +21,12 @@ from psgdsim.planning.methods import MethodVariant, TunedParameter, merge_settin
 from psgdsim.planning.step_times import StepTimeCache
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY
 from psgdsim.report.metrics import metric_over
-from psgdsim.runs.results import StoredRun, load_run
+from psgdsim.runs.results import StoredRun
+from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.retiming import is_timing_independent
 from psgdsim.runs.reused_run import ReusedRun
 from psgdsim.runs.sweeps.plan import ScenarioSource, SweepJob, as_assignments, name_jobs, simulation_job
-from psgdsim.runs.sweeps.table import read_records
+from psgdsim.runs.sweeps.table import read_record
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import noise_depends_on_rounds
 from psgdsim.scenario.yaml.writer import as_yaml
@@ -281,10 +282,8 @@ class TrialRunner:
         tuned = {key: setting[key] for key in (LEARNING_RATE_KEY, *(knob.key for knob, _ in arm.knobs))}
         labels = {"method": arm.variant.name, **tuned, **self.axis.setting(trial.place), "max_steps": str(length)}
         if is_probe and resolved.checkpoint is None and not self.has_decay(arm.variant):
-            setting["checkpoint"], before = (
-                as_yaml(_FINAL_CHECKPOINT | {"restart": not resolved.faults}),
-                self[trial].run,
-            )
+            setting["checkpoint"] = as_yaml(_FINAL_CHECKPOINT | {"restart": not resolved.faults})
+            before = self[trial].run
         if (
             is_probe
             and resolved.timed_as is not None
@@ -298,10 +297,7 @@ class TrialRunner:
         return job._replace(reused_run=ReusedRun(source, may_skip))
 
     def _read_result(self, trial: Trial, folder: Path, length: int) -> TrialResult:
-        try:
-            run = load_run(folder)
-        except PsgdsimError:
-            run = None
+        run = next(load_existing_runs([folder]), None)
         if run is not None and "values_from" not in run.summary:
             before = self[trial].run if "continued_from" in run.summary else None
             self.runs.samples += (run.summary.get("samples") or 0) - (before.summary["samples"] if before else 0)
@@ -309,10 +305,8 @@ class TrialRunner:
             self.errors[trial] = _read_error(folder)
             return TrialResult()
         summary, steps = run.summary, run.summary["steps"]
-        merit, cost = (
-            self.merit(run),
-            TrialCost(summary["time_s"], summary["bytes"]["total"]) if length else TrialCost(),
-        )
+        merit = self.merit(run)
+        cost = TrialCost(summary["time_s"], summary["bytes"]["total"]) if length else TrialCost()
         gain = merit - self.merit(run, steps / 2)
         return TrialResult(steps, summary["ended_by"] == "target", merit, cost, run, length, gain)
 
@@ -335,5 +329,5 @@ def needless_keys(base: Scenario) -> list[str]:
 
 
 def _read_error(folder: Path) -> str:
-    record = next((entry for entry in read_records(folder.parent) if entry.folder == folder), None)
-    return ((record and record.error) or "it left no results").partition("\n")[0]
+    record = read_record(folder)
+    return first_line((record and record.error) or "it left no results")

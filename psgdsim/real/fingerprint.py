@@ -41,9 +41,8 @@ def fingerprint() -> str:
         product = x @ x.T
         return product, jnp.tanh(x * x + x), jnp.exp(x).sum(axis=0), product.mean()
 
-    numbers = (
-        np.arange(MATRIX_SIZE * MATRIX_SIZE) * 7919 % 10007
-    )  # spread evenly, with no function that may round differently
+    # Spread evenly, with no function that may round differently.
+    numbers = np.arange(MATRIX_SIZE * MATRIX_SIZE) * 7919 % 10007
     results = jax.jit(compute)((numbers / 10007).astype(np.float32).reshape(MATRIX_SIZE, MATRIX_SIZE))
     # Two models of GPU may agree on this sample and still have other kernels for other shapes.
     return f"{backend()} {trees.digest(results)[:16]} {jax.local_devices()[0].device_kind}"

@@ -83,13 +83,8 @@ class RecentStates:
             return 1
         return min(max(2, MAX_NBYTES // nbytes), MAX_STEPS)
 
-    def saving_on_exit(
-        self, on_notice: Callable[[], None] | None = None
-    ) -> contextlib.AbstractAsyncContextManager[None]:
-        """Return a context that saves the steps if its block is interrupted; see `saving_on_exit`."""
-        return saving_on_exit(self.folder, self._save, on_notice)
-
-    def _save(self) -> None:
+    def save(self) -> None:
+        """Write the held states to the rank's file, if the rank has a folder."""
         with contextlib.suppress(CheckpointError):  # must not hide why the run ends; checkpoints remain
             if self.folder is not None and (content := self.file_content()):
                 write_rank_file(self.folder, self._log.rank, content)

@@ -141,11 +141,7 @@ def _process_events(
     for start, end, track, event in _assign_tracks(events):
         if track not in named:
             named.add(track)
-            name = next(
-                kind
-                for kind, first in _FIRST_TRACK_IDS.items()
-                if first == track % 1000 // _TRACKS_PER_BLOCK * _TRACKS_PER_BLOCK
-            )
+            name = next(kind for kind, first in _FIRST_TRACK_IDS.items() if first == _FIRST_TRACK_IDS[event.kind])
             yield {"ph": "M", "pid": pid, "tid": track, "name": "thread_name", "args": {"name": name}}
         yield {
             "ph": "X",
@@ -180,7 +176,6 @@ class _TrackAllocator:
     """The tracks for one kind of event."""
 
     def __init__(self) -> None:
-        self._num_tracks = 0
         self._free: list[int] = []
         self._taken: list[tuple[int, int]] = []  # (end time, track)
 
@@ -188,10 +183,7 @@ class _TrackAllocator:
         """Reserve and return the first track that is free at `start`, until `end`; starts must never decrease."""
         while self._taken and self._taken[0][0] <= start:
             heappush(self._free, heappop(self._taken)[1])
-        if not self._free:
-            self._free.append(self._num_tracks)
-            self._num_tracks += 1
-        row = heappop(self._free)
+        row = heappop(self._free) if self._free else len(self._taken)
         heappush(self._taken, (end, row))
         return row
 

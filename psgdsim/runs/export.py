@@ -157,9 +157,8 @@ def _export_metadata(run: StoredRun, task: Task, to: str, client: int | str | No
         has_units=prepared is not None and to in prepared.formats_with_units,
         stages=run_metadata(run.folder).stages,
     )
-    return (
-        metadata if client is None else metadata.after(TrainingStage(run.summary["steps"]))
-    )  # local parameters get no noise
+    # Local parameters get no noise.
+    return metadata if client is None else metadata.after(TrainingStage(run.summary["steps"]))
 
 
 def _write_metadata(path: Path, metadata: ModelMetadata) -> None:

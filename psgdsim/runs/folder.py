@@ -65,7 +65,10 @@ def create_run_folder(
     stage: Callable[[str], None] | None,
 ) -> LiveResultsWriter:
     """Create the run folder and write the files that are known before the run."""
-    _make_folder(folder)
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
     try:
         recovery.remove_drafts(folder)
         identity.write(folder)
@@ -102,13 +105,6 @@ def _copy_rows(source: Path, folder: Path) -> None:
         shutil.copyfile(original, run_checkpoints.row_file(folder).path)
 
 
-def _make_folder(folder: Path) -> None:
-    try:
-        folder.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
-
-
 def discard_run_folder(live: LiveResultsWriter, *, is_new: bool) -> None:
     """Remove the files of a run that was rejected, and its folder if that was created for it."""
     live.discard()
@@ -122,12 +118,8 @@ def record_device(identity: RunIdentity, outcome: Outcome, live: LiveResultsWrit
     """Record the kind of device that has computed; warn if a resumed run began on another."""
     device = device_kinds(outcome.devices) or identity.device
     if identity.device not in ("", device):
-        outcome.warnings.append(
-            Diagnostic(
-                "changed-machines",
-                f"the run began on {identity.device} and continued on {device}; they round differently",
-            )
-        )
+        text = f"the run began on {identity.device} and continued on {device}; they round differently"
+        outcome.warnings.append(Diagnostic("changed-machines", text))
         logger.info(outcome.warnings[-1])
         device = device_kinds([*identity.device.split(", "), *outcome.devices])
     with suppress(OSError):  # a full disk is reported with the results

@@ -29,6 +29,12 @@ SERVER_ONLY_HINT: Final = (
 )
 
 
+def add_warning(outcome: Outcome, code: str, text: str) -> None:
+    """Add a warning to an outcome whose other warnings are already logged, and log it."""
+    outcome.warnings.append(Diagnostic(code, text))
+    logger.info(outcome.warnings[-1])
+
+
 def check_divergence(experiment: Experiment, outcome: Outcome) -> None:
     """Fail a run that has diverged in updates that were never checked, or in the very last one."""
     if experiment.scenario.on_nonfinite == "fail" and outcome.error is None:
@@ -66,19 +72,16 @@ def _replica_mismatch(experiment: Experiment, mode: Mode, outcome: Outcome) -> S
     differing = [rank for rank, digest in digests.items() if digest != digests[first]]
     if not differing or _is_rounding(experiment, mode, outcome):
         return None
-    rank = (
-        max(differing) if max(differing) >= experiment.world_size else min(differing)
-    )  # a server tells more about the cause
+    # A server tells more about the cause.
+    rank = max(differing) if max(differing) >= experiment.world_size else min(differing)
     size = f", by up to {outcome.drift:.2g} of their size" if 0 < outcome.drift < math.inf else ""
     problem = f"rank {rank} ends with other parameters than rank {first}{size}"
     if experiment.task.schedule.is_stopped(outcome.evals):  # `Node.is_last` cannot tell a program to finish its round
-        outcome.warnings.append(
-            Diagnostic(
-                "different-replicas",
-                f"{problem}; the run has scored the model of rank {first}, and ended within a round",
-            )
+        add_warning(
+            outcome,
+            "different-replicas",
+            f"{problem}; the run has scored the model of rank {first}, and ended within a round",
         )
-        logger.info(outcome.warnings[-1])
         return None
     return StrategyError(
         f"{problem}, but the strategy declares equal replicas; {_mismatch_advice(experiment, outcome, rank)}"
@@ -138,15 +141,13 @@ def _warn_of_stragglers(experiment: Experiment, outcome: Outcome) -> None:
     if experiment.leading_server(outcome.reports) is None and _have_servers_run_ahead(experiment, outcome):
         single = "" if experiment.strategy.num_servers == 1 else " keep the whole model on the first server,"
         server_end = max(row["time"] for row in outcome.rows if row["rank"] >= experiment.world_size)
-        outcome.warnings.append(
-            Diagnostic(
-                "scored-worker",
-                "a server ended steps without some workers, but this run scores a worker's model, so it waits for "
-                f"them: the last server finished at {server_end:.3g} s, and the last worker at {outcome.time:.3g} s; "
-                f"to time the server's model,{single} {SERVER_ONLY_HINT}",
-            )
+        add_warning(
+            outcome,
+            "scored-worker",
+            "a server ended steps without some workers, but this run scores a worker's model, so it waits for "
+            f"them: the last server finished at {server_end:.3g} s, and the last worker at {outcome.time:.3g} s; "
+            f"to time the server's model,{single} {SERVER_ONLY_HINT}",
         )
-        logger.info(outcome.warnings[-1])
 
 
 def _have_servers_run_ahead(experiment: Experiment, outcome: Outcome) -> bool:

@@ -149,9 +149,8 @@ def _resume(
         check_collectives(resolved)
         require_importable(objects_of(resolved), [resolved], "real mode")
     prepared = stack.enter_context(prepare(resolved, mode, start, machines, callbacks.stage))
-    if recovery.load_partial_run(path).summary.get("wall_s") != before.summary.get(
-        "wall_s"
-    ):  # reading the data may take minutes
+    # Reading the data may take minutes.
+    if recovery.load_partial_run(path).summary.get("wall_s") != before.summary.get("wall_s"):
         raise PsgdsimError(f"{path}: another process has resumed the run meanwhile")
     state = _starting_state(before, state, prepared, has_new_rules=_has_new_stop_rules(stored, resolved))
     how = "no checkpoint; the run starts from the beginning" if state is None else f"resumes after step {state.step}"
@@ -210,9 +209,8 @@ def _execute_with_backup(
 ) -> StoredRun:
     """Execute a run while its earlier results are set aside."""
     backup.back_up_results(path)
-    run_checkpoints.remove_after(
-        path, _saved_step(start.state), start.protected_steps
-    )  # this attempt may end after another step
+    # This attempt may end after another step.
+    run_checkpoints.remove_after(path, _saved_step(start.state), start.protected_steps)
     write_interruptions(path, start.interruptions)  # write now, because this process may be killed too
     try:
         result = execute(prepared, path, start, progress)
@@ -349,11 +347,8 @@ def _plan_resume(
         warnings += with_code("changed-input", _check_changed_inputs(run.folder, original, identity))
         identity = _resumed_identity(original, identity)
     warnings += with_code("outdated-run", _correction_warnings(run))
-    return (
-        before,
-        now,
-        RunStart(_updated_scenario_text(run.folder, original, now), state, identity, warnings=tuple(warnings)),
-    )
+    text = _updated_scenario_text(run.folder, original, now)
+    return before, now, RunStart(text, state, identity, warnings=tuple(warnings))
 
 
 def _with_stored_kinds(folder: Path, objects: UserObjects) -> UserObjects:

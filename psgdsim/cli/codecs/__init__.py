@@ -78,7 +78,11 @@ def bench(
     speeds = [(labels[row.codec], *_speed_cells(row, bandwidth)) for row in rows]
     output.show("", TextTable(_SPEED_COLUMNS, speeds, right=range(1, len(_SPEED_COLUMNS))))
     if json_file is not None:
-        _write(json_file, json.dumps([row.document(bandwidth) for row in rows], indent=2) + "\n")
+        text = json.dumps([row.document(bandwidth) for row in rows], indent=2) + "\n"
+        try:
+            json_file.write_text(text, encoding="utf-8")
+        except OSError as error:
+            raise PsgdsimError(f"{json_file}: cannot be written: {error.strerror}") from None
     if picture is not None:
         from psgdsim.report.plots.codecs import plot_codecs
         from psgdsim.report.plots.files import save_plot
@@ -97,10 +101,3 @@ def _speed_cells(row: CodecMeasurement, bandwidth: float) -> tuple[str, ...]:
         f"{row.speedup(bandwidth):.3g} x",
         BANDWIDTH.format(float(f"{row.break_even:.3g}")) if row.break_even else "never",
     )
-
-
-def _write(file: Path, text: str) -> None:
-    try:
-        file.write_text(text, encoding="utf-8")
-    except OSError as error:
-        raise PsgdsimError(f"{file}: cannot be written: {error.strerror}") from None

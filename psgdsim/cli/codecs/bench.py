@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-import time
+import timeit
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
@@ -195,9 +195,4 @@ def _error_and_bias(errors: list[np.ndarray], vector: np.ndarray) -> tuple[float
 
 def _best_time(call: Callable[[], Any]) -> float:
     """Time a call `REPEATS` times and return the shortest duration [s]."""
-    durations = []
-    for _ in range(REPEATS):
-        start = time.perf_counter()
-        call()
-        durations.append(time.perf_counter() - start)
-    return min(durations)
+    return min(timeit.repeat(call, number=1, repeat=REPEATS))

@@ -24,7 +24,7 @@ def calibrate_job(job: EstimateJob, method: EstimateMethod, steps: Steps) -> Est
     times, converted = read_steps(steps, scenario.read(keys))
     rows = {workers: statistics.median(seconds) for workers, seconds in times.items()}
     if cluster is not None and cluster.sites > 1 and max(rows) <= cluster.gpus:
-        site = {key: cluster.one_site().keys()[key] for key in ("topology", "network")}
+        site = {key: replace(cluster, sites=1).keys()[key] for key in ("topology", "network")}
         fit = fit_steps(keys | site, rows)
         fitted = _as_site_settings(job, fit.settings)
         remark = " All rows are within one site, so the links between sites are as stated."

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import format_value, name_hint
@@ -72,10 +72,6 @@ class GpuCluster:
     @property
     def _gpu_bandwidth(self) -> str:
         return THROUGHPUT.format(DATA_SHEETS[self.device].link)
-
-    def one_site(self) -> GpuCluster:
-        """Return one of the sites."""
-        return replace(self, sites=1)
 
     def keys(self) -> dict[str, Any]:
         """Return the scenario keys that describe the cluster."""

@@ -162,14 +162,9 @@ def job_from_scenario(source: Source, overrides: Sequence[str]) -> EstimateJob:
         stated["network"] = f"Warning: {route.warning}."
     title = f"{resolved.name} on {resolved.world_size:,} workers"
     tokens = tokens_per_step(resolved, experiment.task)
+    stated |= _ignored_keys_note(resolved)
     return EstimateJob(
-        title,
-        keys,
-        tokens,
-        experiment.task.accumulation,
-        _site_size(resolved),
-        stated | _ignored_keys_note(resolved),
-        has_own_method=True,
+        title, keys, tokens, experiment.task.accumulation, _site_size(resolved), stated, has_own_method=True
     )
 
 

@@ -24,7 +24,7 @@ from psgdsim.core.run_checkpoints import PackedTree, pack
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import ControlChannel
 from psgdsim.real.control.messages import PartKind
-from psgdsim.real.net.connection import cancel_tasks, coalesce
+from psgdsim.real.net.connection import cancel_tasks, coalesce, start_task
 
 ENCLOSED_NBYTES: Final = 2**20
 """Up to this size an offer encloses its arrays, which saves a round trip [byte]."""
@@ -85,10 +85,7 @@ class ParcelSender:
         return self._start(kind, tree, ENCLOSED_NBYTES)
 
     def _start(self, kind: PartKind, tree: Any, max_enclosed: float) -> Awaitable[None]:
-        task = asyncio.create_task(self._transfer(kind, tree, max_enclosed))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return asyncio.shield(task)
+        return asyncio.shield(start_task(self._transfer(kind, tree, max_enclosed), self._tasks))
 
     async def _transfer(self, kind: PartKind, tree: Any, max_enclosed: float) -> None:
         async with self._locks[kind]:

@@ -6,12 +6,13 @@ import asyncio
 import hmac
 import logging
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, Final
 
 from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.real.control import messages
 from psgdsim.real.control.messages import Address
-from psgdsim.real.net.connection import Connection, cancel_tasks
+from psgdsim.real.net.connection import Connection, cancel_tasks, retrieve_error, start_task
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
 from psgdsim.real.net.tcp import TcpListener, connect, format_address, is_loopback
 
@@ -45,10 +46,8 @@ def listen_near(host: str, port: int, taken: int | None = None, *, level: int = 
         level: the level at which refused connections are logged.
     """
     for candidate in range(port + (port == taken), min(port + NUM_PORTS, 2**16)):
-        try:
+        with suppress(PsgdsimError):
             return TcpListener(host, candidate, level=level)
-        except PsgdsimError:
-            continue
     return TcpListener(host, 0, level=level)
 
 
@@ -137,13 +136,10 @@ class PeerConnector:
         return self._number > peer if is_hidden == is_peer_hidden else is_hidden
 
     def _start_task(self, connecting: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.create_task(connecting)
-        self._tasks.add(task)
-        task.add_done_callback(self._on_task_done)
+        start_task(connecting, self._tasks).add_done_callback(self._on_task_done)
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        error = None if task.cancelled() else task.exception()
+        error = retrieve_error(task)
         if error is not None and not self._is_complete.done():
             self._is_complete.set_exception(error)
 

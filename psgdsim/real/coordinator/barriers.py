@@ -58,9 +58,8 @@ class TrainingController:
         self._finish_times: dict[int, float] = {}
         self._verdict = ServerVerdict()
         self._num_engine_calls = 0
-        self._early_events: list[
-            MessageReceived | MemberLeft
-        ] = []  # events from before the start that only training can handle
+        # Events from before the start that only training can handle.
+        self._early_events: list[MessageReceived | MemberLeft] = []
         self._partitioned_pairs: set[frozenset[int]] = set()
         self._deadline = DeadlineCoordinator(self._membership)
         self._timer = EvaluationTimer(self._schedule)
@@ -166,7 +165,7 @@ class TrainingController:
         text = f"{mismatch}; replicas of the parameters differ in their last digits"
         if self._resyncs_replicas:
             text += f", and adopt those of rank 0 every {settings.adopt_every} steps (real.adopt_every)"
-        self._membership.warnings.append(Diagnostic("different-replicas", text))
+        self._membership.warn("different-replicas", text)
 
     def _compare_newcomer(self, member: Member, arithmetic: str) -> None:
         """Record a replacement that rounds differently, if it holds a replica."""
@@ -182,12 +181,10 @@ class TrainingController:
         replicas = set(self._strategy.replicas(self._experiment.world_size)).intersection(self.counting_ranks)
         reports = [member.report for member in self._membership.present if member.rank in replicas]
         if len({report.digest for report in reports if report is not None}) > 1:
-            self._membership.warnings.append(
-                Diagnostic(
-                    "different-replicas",
-                    "replicas of the parameters differ at the end, as GPU kernels may round differently from call to "
-                    "call; real.replicas: exact asks for deterministic kernels",
-                )
+            self._membership.warn(
+                "different-replicas",
+                "replicas of the parameters differ at the end, as GPU kernels may round differently from call to "
+                "call; real.replicas: exact asks for deterministic kernels",
             )
 
     async def run(self, begin: float | None = None, down: Collection[int] = ()) -> None:
@@ -305,11 +302,8 @@ class TrainingController:
         elif isinstance(message, messages.BarrierReached):
             self._arrivals[rank] = message
             if message.is_reached:
-                others = [
-                    member
-                    for member in self._membership.present
-                    if member.rank in self._all_counting_ranks and member is not event.member
-                ]
+                counting = (member for member in self._membership.present if member.rank in self._all_counting_ranks)
+                others = [member for member in counting if member is not event.member]
                 self._membership.send_all(others, messages.StopTraining())
         elif isinstance(message, messages.ServerStepEnded):
             self._verdict = ServerVerdict(message.step, message.continues)
@@ -335,8 +329,8 @@ class TrainingController:
             pair = frozenset((member.rank, peer.rank))
             if not peer.is_lost and pair not in self._partitioned_pairs:
                 self._partitioned_pairs.add(pair)
-                self._membership.warnings.append(
-                    Diagnostic("lost-peer", f"{member.name} lost {peer.name}, and the run continued: {lost[peer.rank]}")
+                self._membership.warn(
+                    "lost-peer", f"{member.name} lost {peer.name}, and the run continued: {lost[peer.rank]}"
                 )
 
     @property

@@ -24,6 +24,7 @@ from psgdsim.real.control.messages import PartKind
 from psgdsim.real.control.parcels import ArrayEntry, ReadArrays
 from psgdsim.real.coordinator.rows import StepRowStore
 from psgdsim.real.coordinator.spool import ArraySpool
+from psgdsim.real.net.connection import start_task
 from psgdsim.scenario.experiment import Experiment
 
 LEAD_TIME: Final = 2.0
@@ -62,7 +63,6 @@ class CheckpointCollector:
         self._states_by_step: dict[int, dict[int, Any]] = {}
         self._saved_step = 0
         self._num_saved_evals = 0
-        self._interval = experiment.task.schedule.checkpoint_seconds
         self._asked_at = time.perf_counter()
         self._asked_step = 0
         self._write_tasks: set[asyncio.Task[None]] = set()
@@ -136,9 +136,7 @@ class CheckpointCollector:
             async with self._lock:
                 await asyncio.to_thread(write, *arguments)
 
-        task = asyncio.create_task(in_turn())
-        self._write_tasks.add(task)
-        task.add_done_callback(self._write_tasks.discard)
+        start_task(in_turn(), self._write_tasks)
 
     def schedule_checkpoint(self, step: int, now: float) -> int | None:
         """Return the step after which all ranks should send their state, if a checkpoint is due.
@@ -147,7 +145,7 @@ class CheckpointCollector:
             step: the last step that the counting rank reported.
             now: a monotonic time [s].
         """
-        seconds = self._interval
+        seconds = self._schedule.checkpoint_seconds
         if seconds is None or now - self._asked_at < seconds:
             return None
         steps_per_second = (step - self._asked_step) / (now - self._asked_at)

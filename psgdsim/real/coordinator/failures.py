@@ -62,16 +62,14 @@ async def tolerable_loss(
     ):
         peer = next((member for member in members if member.rank == event.message.lost_peer), None)
         if peer is not None:
-            await _wait_until_gone(peer, ROOT_CAUSE_TIMEOUT - event.member.time_since_failure)
+            await _wait_until(lambda: peer.is_disconnected, ROOT_CAUSE_TIMEOUT - event.member.time_since_failure)
             left = None if peer.is_disconnected else MemberLeft(event.member, event.message.cause)
     return left if left is not None and left.member in expendable else None
 
 
-async def _wait_until_gone(peer: Member, timeout: float) -> None:
-    """Wait for at most `timeout` [s], because a peer may have died without the coordinator knowing yet."""
-    clock = asyncio.get_running_loop().time
-    end = clock() + timeout
-    while clock() < end and not peer.is_disconnected:
+async def _wait_until(condition: Callable[[], bool], timeout: float) -> None:
+    end = time.perf_counter() + timeout
+    while time.perf_counter() < end and not condition():
         await asyncio.sleep(_POLL_SECONDS)
 
 
@@ -89,9 +87,8 @@ async def is_error_on_all_workers(failed: Member, present: Sequence[Member], for
     if not others:
         return not former or bool(former[-1].failure)
     is_known = bool(former) and former[-1].failure == failed.failure  # the others have had their time then
-    end = time.perf_counter() + (0.0 if is_known else SAME_ERROR_TIMEOUT)
-    while time.perf_counter() < end and not all(member.failure or member.is_disconnected for member in others):
-        await asyncio.sleep(_POLL_SECONDS)
+    if not is_known:
+        await _wait_until(lambda: all(other.failure or other.is_disconnected for other in others), SAME_ERROR_TIMEOUT)
     return all(member.failure for member in others)
 
 
@@ -126,4 +123,4 @@ async def find_root_cause(
     if isinstance(reason, MessageReceived) and isinstance(reason.message, messages.ProcessFailed):
         return RankFailed(reason.member.name, reason.message.where, reason.message.cause)
     assert isinstance(reason, MemberLeft)
-    return RankFailed(reason.member.name, reason.member.stage_and_step, reason.cause)
+    return reason.to_error()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
 from psgdsim.real import inputs
 from psgdsim.real.coordinator.members import Member, MemberLeft
@@ -41,5 +40,5 @@ class InputCheck:
         """Warn once for each machine and input, and at once: the run may take days."""
         if (member.host, name) not in self._warned:
             self._warned.add((member.host, name))
-            self._membership.warnings.append(Diagnostic("different-input", text))
+            self._membership.warn("different-input", text)
             logger.info(self._membership.warnings[-1])

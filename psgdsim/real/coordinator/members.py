@@ -247,17 +247,9 @@ class _NullChannel:
 def absent_member(rank: int, host: str = "") -> Member:
     """Return the record of a worker that has not joined. It counts as lost, so that a later one replaces it."""
     channel = cast(ControlChannel, _NullChannel())
-    return Member(
-        ConnectionRole.WORKER,
-        rank,
-        channel,
-        ("", 0),
-        "no process",
-        host,
-        stage=ABSENT_STAGE,
-        is_disconnected=True,
-        is_lost=True,
-    )
+    member = Member(ConnectionRole.WORKER, rank, channel, ("", 0), "no process", host, stage=ABSENT_STAGE)
+    member.is_disconnected = member.is_lost = True
+    return member
 
 
 @dataclass(frozen=True)

@@ -173,6 +173,10 @@ class Membership:
         """Return the membership at this moment."""
         return process_group.group_status(self.state, asyncio.get_running_loop().time())
 
+    def warn(self, code: str, text: str) -> None:
+        """Add a warning to the run's outcome."""
+        self.warnings.append(Diagnostic(code, text))
+
     def expect_join(self, timeout: float) -> None:
         """Give the next missing or awaited process `timeout` seconds from now to join."""
         self._waiting_since, self._join_timeout = asyncio.get_running_loop().time(), timeout

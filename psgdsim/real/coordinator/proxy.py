@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.membership import Membership
 from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel_tasks
@@ -84,18 +83,14 @@ class ProxyCallbacks:
         membership.has_proxies = True
         self._num_pairs += 1
         if self._num_pairs == 1:
-            membership.warnings.append(
-                Diagnostic(
-                    "proxied-ranks",
-                    f"{names[rank]} and {names[peer]} cannot reach each other, so that what they send takes the way "
-                    f"through the coordinator, and longer: {causes}",
-                )
+            membership.warn(
+                "proxied-ranks",
+                f"{names[rank]} and {names[peer]} cannot reach each other, so that what they send takes the way "
+                f"through the coordinator, and longer: {causes}",
             )
         elif self._num_pairs == 2:
-            membership.warnings.append(
-                Diagnostic(
-                    "proxied-ranks", "the same is true of other ranks: psgdsim doctor --hosts FILE names all machines"
-                )
+            membership.warn(
+                "proxied-ranks", "the same is true of other ranks: psgdsim doctor --hosts FILE names all machines"
             )
 
 

@@ -166,7 +166,7 @@ class Rendezvous:
         """
         if self._layout.ticket is None or ticket.run_key != self._layout.ticket.run_key:
             raise PsgdsimError("its run has ended, and this is another one")
-        logger.info(f"the worker at {_format_location(hello, (channel.remote[0], hello.port))} has reconnected")
+        logger.info(f"the worker at {_format_location(hello, channel.remote)} has reconnected")
         ranks = ticket.rank, hello.rank
         process = hello.machine, hello.pid
         while any(member.rank in ranks and member.process == process for member in self._membership.present):
@@ -177,7 +177,7 @@ class Rendezvous:
         spares = self._membership.spares
         if self._vacant_ranks and not spares:
             return
-        logger.info(f"the worker at {_format_location(hello, (channel.remote[0], hello.port))} waits as a spare")
+        logger.info(f"the worker at {_format_location(hello, channel.remote)} waits as a spare")
         channel.post(messages.Spare())
         spares.append(channel)
         try:

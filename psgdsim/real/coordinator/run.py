@@ -11,12 +11,13 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import Interrupted, ProtocolError, PsgdsimError, ScenarioError
 from psgdsim.base.io.row_series import chain_rows
-from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import logger
 from psgdsim.base.system import event_loop
 from psgdsim.base.system.interfaces import resolve_interface
@@ -382,13 +383,8 @@ class Coordinator:
         max_frame = _max_frame_nbytes(self._experiment)
         member.accept_parcels(max_frame * self._experiment.num_ranks, self._saver.on_parcel, self._saver.fetch_arrays)
         if self._journal is not None:
-            file = RecordFile(
-                self._journal.run_folder,
-                member.rank,
-                member.incarnation,
-                lambda text: membership.warnings.append(Diagnostic("missing-results", text)),
-            )
-            member.on_record_chunk = file.add
+            on_error = partial(membership.warn, "missing-results")
+            member.on_record_chunk = RecordFile(self._journal.run_folder, member.rank, member.incarnation, on_error).add
         others = [
             *(other for _, other in sorted(membership.workers.items())),
             *([membership.relay] if membership.relay else []),

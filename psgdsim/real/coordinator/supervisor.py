@@ -101,8 +101,7 @@ class Supervisor:
     def _timeout_error(self) -> RankFailed:
         left = next(iter(self.membership.awaited.values()))
         limit = f"{self.membership.layout.settings.join_timeout:g} s (real.join_timeout)"
-        cause = f"{left.cause}; no process has replaced it within {limit}"
-        return RankFailed(left.member.name, left.member.stage_and_step, cause)
+        return MemberLeft(left.member, f"{left.cause}; no process has replaced it within {limit}").to_error()
 
     async def _handle_loss(self, event: CoordinatorEvent) -> MemberLeft | None:
         """If an event means a new loss of an expendable rank, remove the rank and return the loss."""

@@ -7,6 +7,7 @@ import secrets
 import time
 from asyncio.subprocess import Process
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
@@ -96,10 +97,8 @@ class _ProbeChannel:
         """
         assert self._process.stdout is not None
         while line := await self._process.stdout.readline():
-            try:
+            with suppress(msgspec.MsgspecError):
                 return msgspec.json.decode(line, type=kind)
-            except msgspec.MsgspecError:
-                continue
         errors = (await self._stderr).splitlines()
         raise HostUnreachable(errors[-1] if errors else f"exit code {await self._process.wait()}")
 

@@ -7,6 +7,7 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from psgdsim._version import __version__
+from psgdsim.base.errors import join_with_and
 from psgdsim.base.system.machine import ephemeral_ports
 from psgdsim.real.control.peering import NUM_PORTS
 from psgdsim.real.doctor.backend_ports import INTERFACE_VARIABLE, BackendUse
@@ -195,8 +196,7 @@ def _diagnose_bandwidths(reports: Sequence[HostReport]) -> Iterator[ClusterProbl
 
 
 def _host_names(reports: Sequence[HostReport], numbers: Sequence[int]) -> str:
-    *others, last = [reports[number].host.name for number in numbers]
-    return f"{', '.join(others)} and {last}" if others else last
+    return join_with_and([reports[number].host.name for number in numbers])
 
 
 def _connection_advice(trouble: ConnectProblem, opening: str) -> str:

@@ -19,7 +19,7 @@ from psgdsim.real.control.messages import Address
 from psgdsim.real.control.peering import listen_near
 from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe
 from psgdsim.real.doctor.facts import collect_facts, scenario_load_error
-from psgdsim.real.doctor.reachability import ConnectResult, ReachabilityClient, ReachabilityServer
+from psgdsim.real.doctor.reachability import ReachabilityClient, ReachabilityServer
 from psgdsim.real.launchers.launch import TOKEN_VARIABLE
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import wildcard_address
@@ -102,9 +102,7 @@ class HostProbe:
         if isinstance(request, Load):
             return scenario_load_error(request.text)  # no machine connects until all have answered
         if isinstance(request, Visit):
-            results: list[ConnectResult] = await gather(
-                [self._client.check_host(*target) for target in request.addresses.items()]
-            )
+            results = await gather([self._client.check_host(*target) for target in request.addresses.items()])
             return dict(zip(request.addresses, results, strict=True))
         if isinstance(request, Measure):
             return await self._client.measure_bandwidth(request.number)
@@ -115,9 +113,7 @@ class HostProbe:
     async def _act_as_backend(self, request: ListenAsBackend | VisitBackends) -> object:
         if isinstance(request, ListenAsBackend):
             return self._backend.listen_as_gloo(request.host or self._client.own_address)
-        results: list[ConnectResult] = await gather(
-            [self._backend.check_endpoint(*target) for target in request.endpoints.items()]
-        )
+        results = await gather([self._backend.check_endpoint(*target) for target in request.endpoints.items()])
         return dict(zip(request.endpoints, results, strict=True))
 
     async def close(self) -> None:

@@ -153,15 +153,8 @@ def _mpi_group(variables: Mapping[str, str], names: tuple[str, ...]) -> Launcher
     if job is None:
         job = " ".join(variables.get(name, "") for name in SCHEDULER_JOBS)
         job += _hydra_proxy(variables) if local_size == size else ""
-    return LauncherGroup(
-        "mpirun",
-        rank,
-        size,
-        local_rank,
-        local_size,
-        variables.get("MASTER_ADDR", first),
-        _rendezvous_port(variables, job),
-    )
+    host = variables.get("MASTER_ADDR", first)
+    return LauncherGroup("mpirun", rank, size, local_rank, local_size, host, _rendezvous_port(variables, job))
 
 
 def _hydra_proxy(variables: Mapping[str, str]) -> str:

@@ -111,9 +111,8 @@ class ForkClient:
     def close(self) -> None:
         """Release the fork server; end it unless it is shared and fit for another run."""
         self._loop.remove_reader(self._server.channel)
-        is_clean = not self._running and (
-            self._pending_fork is None or (self._pending_fork.done() and not self._pending_fork.cancelled())
-        )
+        fork = self._pending_fork
+        is_clean = not self._running and (fork is None or (fork.done() and not fork.cancelled()))
         if self._server is _shared_server and is_clean:
             self._server.in_use.release()
         else:

@@ -213,7 +213,8 @@ class Connection:
         )
         if write.task is not None:
             self._writes.add(write.task)
-            write.task.add_done_callback(self._on_write_done)
+            write.task.add_done_callback(self._writes.discard)
+            write.task.add_done_callback(retrieve_error)
         return write
 
     def _write_now(self, parts: Iterable[Buffer], account: TrafficAccount) -> list[Buffer]:
@@ -234,13 +235,11 @@ class Connection:
     async def _write_in_turn(self, parts: WriteData, account: TrafficAccount, write: QueuedWrite) -> None:
         async with self._lock:  # tasks begin, and so come here, in the order in which they were made
             if isinstance(parts, asyncio.Future):
-                ready: Iterable[Buffer] = await asyncio.shield(parts)  # it may be for several connections
-            else:
-                ready = parts
+                parts = await asyncio.shield(parts)  # it may be for several connections
             if self._is_closed:
                 raise self._ended_error()
             write.has_begun = True
-            for part in coalesce(ready):
+            for part in coalesce(parts):
                 try:
                     await self._send(part)
                 except OSError as error:
@@ -253,11 +252,6 @@ class Connection:
         else:
             added = await self.seal.send(self._pipe, memoryview(part))
             self.sent["control"] += added
-
-    def _on_write_done(self, task: asyncio.Task[None]) -> None:
-        self._writes.discard(task)
-        if not task.cancelled():
-            task.exception()  # a waiting caller has received the error; a cancelled one does not need it
 
     async def flush(self) -> None:
         """Wait until all queued data has been handed to the operating system."""
@@ -289,6 +283,19 @@ def _address_host(address: tuple[Any, ...]) -> str:
     host = str(address[0]).removeprefix("::ffff:")
     scope = address[3] if len(address) > 3 else 0
     return f"{host}%{scope}" if scope else host
+
+
+def start_task(coroutine: Coroutine[Any, Any, Any], running: set[asyncio.Task[Any]]) -> asyncio.Task[Any]:
+    """Start a task, and keep it in a set until it ends."""
+    task = asyncio.create_task(coroutine)
+    running.add(task)
+    task.add_done_callback(running.discard)
+    return task
+
+
+def retrieve_error(task: asyncio.Task[Any]) -> BaseException | None:
+    """Return the error of a task that has ended; asyncio then does not log it, even if no caller waits."""
+    return None if task.cancelled() else task.exception()
 
 
 async def cancel_tasks(*tasks: asyncio.Task[Any]) -> None:

@@ -19,7 +19,7 @@ import enum
 import hmac
 import secrets
 import struct
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from typing import Final
 
 from psgdsim.base.errors import ProtocolError
@@ -157,10 +157,7 @@ class HandshakeInitiator:
             raise ProtocolError(_version_mismatch(version))
         self._negotiate_protection(protection)
         nonce = secrets.token_bytes(_NONCE_NBYTES)
-        role = self._claim.role
-        rank = self._claim.rank
-        incarnation = self._claim.incarnation
-        claim = _CLAIM.pack(_MAGIC, PROTOCOL_VERSION, nonce, self._protection, role, rank, incarnation, b"")[:-32]
+        claim = _CLAIM.pack(_MAGIC, PROTOCOL_VERSION, nonce, self._protection, *astuple(self._claim), b"")[:-32]
         proof = _proof(self._secret, b"initiator", greeting + claim)
         self._transcript = greeting + claim + proof
         return claim + proof

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from psgdsim.real.net.connection import cancel_tasks
+from psgdsim.real.net.connection import cancel_tasks, retrieve_error, start_task
 
 
 async def gather(coroutines: Sequence[Coroutine[Any, Any, Any]]) -> list[Any]:
@@ -59,10 +59,7 @@ class SpawnedJob:
         return None if self._task.cancelled() else self._task.result()
 
     def _report_unawaited_error(self, task: asyncio.Task[Any]) -> None:
-        if not task.done() or task.cancelled() or self._num_waiters:
-            return
-        error = task.exception()
-        if error is not None:
+        if task.done() and not self._num_waiters and (error := retrieve_error(task)) is not None:
             self._on_error(error)
 
 
@@ -75,10 +72,7 @@ class JobGroup:
 
     def start(self, coroutine: Coroutine[Any, Any, Any]) -> SpawnedJob:
         """Start a job."""
-        task = asyncio.create_task(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return SpawnedJob(task, self._fail)
+        return SpawnedJob(start_task(coroutine, self._tasks), self._fail)
 
     def _fail(self, error: BaseException) -> None:
         if self._crash is not None and not self._crash.done():

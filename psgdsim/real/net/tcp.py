@@ -16,7 +16,7 @@ from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.interfaces import interface_names
 from psgdsim.real.net import handshake, tls
-from psgdsim.real.net.connection import Connection, ConnectionNotAuthentic, cancel_tasks
+from psgdsim.real.net.connection import Connection, ConnectionNotAuthentic, cancel_tasks, start_task
 from psgdsim.real.net.handshake import HandshakeAcceptor, HandshakeInitiator, IdentityClaim, ProtectionLevel
 from psgdsim.real.net.seal import CertificateError
 
@@ -152,10 +152,9 @@ class TcpListener:
                 await asyncio.sleep(_RETRY_INTERVAL)
                 continue
             sock.setblocking(False)
-            task = asyncio.create_task(self._authenticate(sock, secret, on_connection))
+            task = start_task(self._authenticate(sock, secret, on_connection), self._tasks)
             self._pending[task] = loop.time()
-            self._tasks.add(task)
-            task.add_done_callback(self._on_task_done)
+            task.add_done_callback(lambda ended: self._pending.pop(ended, None))
             await asyncio.sleep(0)  # let it begin: a task that never began would not close its socket
 
     async def _wait_for_slot(self) -> None:
@@ -167,10 +166,6 @@ class TcpListener:
             else:
                 del self._pending[oldest]
                 oldest.cancel()
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        self._pending.pop(task, None)
-        self._tasks.discard(task)
 
     async def _authenticate(self, sock: socket.socket, secret: bytes, on_connection: OnConnection) -> None:
         connection = Connection(sock)

@@ -87,13 +87,12 @@ class CheckpointSender:
         folder = _writable_folder(welcome.folder) if self._schedule.is_saved else None
         is_saved = self._schedule.is_saved and log.rank in self._counting_ranks
         if self._is_elastic:
-            self._last_steps = RecentStates(
-                folder if is_saved else None, welcome.run_id, None, log, is_only_last=not is_saved
-            )
-            return self._last_steps.saving_on_exit(on_notice)
+            folder = folder if is_saved else None
+            self._last_steps = RecentStates(folder, welcome.run_id, None, log, is_only_last=not is_saved)
+            return saving_on_exit(folder, self._last_steps.save, on_notice)
         if is_saved:
             self._last_steps = RecentStates(folder, welcome.run_id, len(self._counting_ranks), log, is_only_last=False)
-            return self._last_steps.saving_on_exit()
+            return saving_on_exit(folder, self._last_steps.save)
         if folder is None:
             return contextlib.nullcontext()
         return saving_on_exit(folder, partial(save_tail, folder, log))

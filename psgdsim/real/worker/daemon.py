@@ -42,9 +42,7 @@ class _WorkerDaemon:
         pause = MIN_BACKOFF
         while not self._signal.done():
             code = await self._run_worker(host, port)
-            pause = min(2 * pause, MAX_BACKOFF)
-            if code == 0:
-                pause = MIN_BACKOFF
+            pause = MIN_BACKOFF if code == 0 else min(2 * pause, MAX_BACKOFF)
             await asyncio.wait({self._signal}, timeout=pause)
         return 128 + self._signal.result()  # the shell's exit code for a signal
 

@@ -26,7 +26,7 @@ from psgdsim.real.engine.backends import device_conflict
 from psgdsim.real.engine.operations import PayloadDescription, TorchCollective, operation_for
 from psgdsim.real.engine.order import Ticket
 from psgdsim.real.engine.pool import ProcessGroupPool, ProcessGroupSlot
-from psgdsim.real.net.connection import ConnectionEnded
+from psgdsim.real.net.connection import ConnectionEnded, retrieve_error, start_task
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.views import MembershipAnswer
 
@@ -85,9 +85,8 @@ class EngineNode(RealNode):
         for member in operation.members:
             self._check_alive(member)
         slot = self._group_pool.slot_for(operation.members)
-        task = asyncio.create_task(self._run_collective(slot, operation, tag))
-        slot.tasks.add(task)
-        task.add_done_callback(partial(_discard_task, slot))
+        task = start_task(self._run_collective(slot, operation, tag), slot.tasks)
+        task.add_done_callback(retrieve_error)
         await asyncio.wait({task})
         if task.cancelled() and slot.error is not None:
             raise slot.error
@@ -203,9 +202,3 @@ class EngineNode(RealNode):
         if isinstance(answer, View):
             self._group_pool.drop(None, "the members have changed")
         return answer
-
-
-def _discard_task(slot: ProcessGroupSlot, task: asyncio.Task[Any]) -> None:
-    slot.tasks.discard(task)
-    if not task.cancelled():
-        task.exception()  # a waiting caller raises it; a cancelled one does not need it

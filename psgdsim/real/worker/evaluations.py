@@ -56,8 +56,7 @@ class RankEvaluations:
 
     async def warm_up(self) -> None:
         """Compile the evaluation, and discard its result."""
-        loop = asyncio.get_running_loop()
-        await loop.run_in_executor(
+        await asyncio.get_running_loop().run_in_executor(
             self._executor, lambda: self._task.evaluator.evaluate_all(self._experiment.initial_models(), {})
         )
 

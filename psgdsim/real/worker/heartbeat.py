@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.types import Array
@@ -19,22 +19,16 @@ def heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heartbeat:
     """Return a heartbeat with a rank's progress."""
     if node is None:
         return messages.Heartbeat()
-    last: dict[str, Any] = {"step": 0, "time": 0.0}
-    if node.log.rows:
-        last = node.log.rows[-1]
-    loss = _scalar(last.get("loss"))
-    state: Literal["busy", "waiting", "meeting", "ended"] = "ended"
-    if is_running:
-        state = node.state
+    last: dict[str, Any] = node.log.rows[-1] if node.log.rows else {"step": 0, "time": 0.0}
     rows = []
     if node.phase == TRAINING:  # the row of the warm-up is no part of the run
         rows = as_numbers(node.log.new_rows(MAX_ROWS))
     return messages.Heartbeat(
         step=last["step"],
         time=last["time"],
-        loss=loss,
+        loss=_scalar(last.get("loss")),
         nbytes=node.log.sent_nbytes,
-        state=state,
+        state=node.state if is_running else "ended",
         waits=node.waits[:MAX_WAITS],
         messages_sent=node.messages_sent,
         messages_received=node.messages_received,

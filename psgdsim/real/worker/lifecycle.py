@@ -50,7 +50,7 @@ from psgdsim.real.worker.recorder import RecordingNode
 from psgdsim.real.worker.resync import ReplicaSync
 from psgdsim.real.worker.rows import MAX_ROWS, send_rows
 from psgdsim.real.worker.shaped_node import ShapedNode
-from psgdsim.real.worker.views import ConsultCoordinator, ViewRequests, warm_up_coordinator
+from psgdsim.real.worker.views import ViewRequests, warm_up_coordinator
 from psgdsim.scenario.experiment import Experiment
 
 _ABORT_WAIT_TIMEOUT: Final = 10.0
@@ -114,7 +114,6 @@ class RankSession:
         self._evaluations: RankEvaluations | None = None
         self._is_running = False
         self._incarnation = 1
-        self._experiment: Experiment | None = None
         self._checkpoints: CheckpointSender | None = None
 
     async def run(self) -> int:
@@ -282,7 +281,6 @@ class RankSession:
         welcome = await self._expect(messages.Welcome)
         cores = RankCores(welcome.rank, welcome.neighbours)
         experiment = await self._connect_and_build(welcome)
-        self._experiment = experiment
         if welcome.inputs:
             digests = await self._in_thread(
                 inputs.rank_digests, experiment.scenario, experiment.task.dataset, welcome.inputs
@@ -311,7 +309,7 @@ class RankSession:
         async with self._checkpoints.saving_on_exit(welcome, node.log, self._views.give_notice):
             if initial is not None:
                 await self._send_evaluation(0, 0.0, initial)
-            await self._run_program(node, recording)
+            await self._run_program(experiment, node, recording)
             self._check_servers(experiment)
         await self._checkpoints.finish()
         await self._finish(node)
@@ -321,8 +319,7 @@ class RankSession:
         assert self._connector is not None
         connecting = self._connector.connect(self._listener)
         building = self._in_thread(self._build, welcome)
-        results = await gather([connecting, building])
-        experiment: Experiment = results[1]
+        experiment: Experiment = (await gather([connecting, building]))[1]
         task = dataclasses.replace(experiment.task, first_step=welcome.first_step)
         return dataclasses.replace(experiment, task=task)
 
@@ -356,8 +353,7 @@ class RankSession:
         if self._evaluates_while_timed(experiment):
             await self._evaluations.warm_up()
 
-        ready = await self._in_thread(self._ready_message)
-        await self._channel.send(ready)
+        await self._channel.send(await self._in_thread(self._ready_message))
         start = await self._checkpoints.receive_state(self._inbox, node.log, welcome.max_frame * welcome.num_ranks)
 
         self._evaluations.copy_personal(self._mesh, self._checkpoints.personal)
@@ -433,9 +429,7 @@ class RankSession:
         emulate = experiment.scenario.real.emulate
         if emulate != "none":
             make = partial(_EMULATING_NODES[emulate], self._channel, experiment)
-        consult: ConsultCoordinator | None = None
-        if experiment.strategy.recovery.elasticity is not None:
-            consult = self._views.consult
+        consult = None if experiment.strategy.recovery.elasticity is None else self._views.consult
         return make(
             self._mesh,
             self._executor,
@@ -489,21 +483,22 @@ class RankSession:
         self._stage = "warm-up"
         node = self._warm_up_node(experiment)
         self._mesh.start_reading()
-        await self._run_program(node)
+        await self._run_program(experiment, node)
         self._mesh.attach(WARM_UP, None)
         node.models = ()  # heartbeats describe this node until training begins
         gc.collect()  # a program's objects may refer to each other, and hold several models
         if experiment.task.first_step > 1:  # the saved state needs room beside the initial one
             BUFFER_POOL.release_free()
 
-    async def _run_program(self, node: RealNode, recording: RecordingNode | None = None) -> None:
-        assert self._experiment is not None
+    async def _run_program(
+        self, experiment: Experiment, node: RealNode, recording: RecordingNode | None = None
+    ) -> None:
         self._active_node = node
         self._is_running = True
-        program = self._experiment.strategy.program(node.rank, node.world_size)
+        program = experiment.strategy.program(node.rank, node.world_size)
         try:
             if recording is None:
-                await node.jobs.run(program(node, self._experiment.task))
+                await node.jobs.run(program(node, experiment.task))
             else:
                 await recording.run()
         finally:

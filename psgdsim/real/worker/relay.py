@@ -76,10 +76,6 @@ class RelayOutbox:
                 self._nbytes -= header.nbytes
                 self._changed.notify_all()
 
-    def abort(self) -> None:
-        """Treat the receiver as lost, even if its connection is still open."""
-        self.connection.abort()
-
     async def flush(self) -> None:
         """Wait until the queue is empty."""
         async with self._changed:
@@ -173,15 +169,10 @@ class MulticastRelay:
             raise ProtocolError(f"announced the group {str(members)[:100]}; expected each rank at most once")
         return members
 
-    def drop(self, rank: int, *, is_replaced: bool = False) -> None:
-        """Stop sending to a lost rank, so that no sender blocks on its queue.
-
-        Args:
-            rank: the lost rank.
-            is_replaced: whether another process has taken its place already.
-        """
-        if not is_replaced and rank in self._outboxes:
-            self._outboxes[rank].abort()
+    def drop(self, rank: int) -> None:
+        """Stop sending to a lost rank, so that no sender blocks on its queue."""
+        if rank in self._outboxes:
+            self._outboxes[rank].connection.abort()
 
     async def flush(self) -> dict[int, int]:
         """Drain all queues; return the bytes forwarded, by original sender."""
@@ -249,8 +240,8 @@ class _RelaySession:
         if isinstance(message, messages.ConnectToPeer):
             self._connector.connect_on_request(message)
         elif isinstance(message, messages.RankLost):
-            is_replaced = not self._connector.is_current(message.rank, message.incarnation)
-            self._relay.drop(message.rank, is_replaced=is_replaced)
+            if self._connector.is_current(message.rank, message.incarnation):
+                self._relay.drop(message.rank)
             self._connector.stop_waiting_for(message.rank)
         elif isinstance(message, messages.CollectResults):
             copied = await self._relay.flush()
@@ -269,7 +260,7 @@ class _RelaySession:
             on_unreachable=self._channel.post,
             on_replaced=self._relay.close_replaced,
         )
-        # Connecting runs in the background, so that `Reach` messages are handled meanwhile.
+        # Connecting runs in the background, so that `ConnectToPeer` messages are handled meanwhile.
         self._tasks.add(asyncio.create_task(self._connect(self._relay, self._connector)))
 
     async def _connect(self, relay: MulticastRelay, connector: PeerConnector) -> None:

@@ -162,11 +162,8 @@ def folders_in(sources: Iterable[Source]) -> list[Folder]:
 def _sweeps_of_both_modes(folder: Path) -> list[Folder]:
     """Return the two sweeps in a folder of `psgdsim fidelity`; none for any other folder."""
     sweeps = [folder / mode for mode in ("sim", "real")]
-    return (
-        [*sweeps]
-        if all((sweep / TABLE_FILE).exists() for sweep in sweeps) and not (folder / TABLE_FILE).exists()
-        else []
-    )
+    has_both = all((sweep / TABLE_FILE).exists() for sweep in sweeps) and not (folder / TABLE_FILE).exists()
+    return [*sweeps] if has_both else []
 
 
 def read_runs(folders: Iterable[Source]) -> LoadedRuns:
@@ -202,12 +199,8 @@ def read_runs(folders: Iterable[Source]) -> LoadedRuns:
     unfinished = [run for run, _ in all_runs if run.result.folder not in used]
     warnings += _unfinished_warnings(all_runs, used)
     if len({has_modelled_bytes(run.result) for run in runs}) > 1:
-        warnings.append(
-            Diagnostic(
-                "modelled-bytes",
-                "the bytes of real runs on gloo or nccl are modelled, and lack the headers that others count",
-            )
-        )
+        text = "the bytes of real runs on gloo or nccl are modelled, and lack the headers that others count"
+        warnings.append(Diagnostic("modelled-bytes", text))
     counted = used | named
     provenance = provenance_warnings([run.result for run, _ in all_runs if run.result.folder in counted])
     runs = _drop_duplicates(_with_status(runs), warnings)
@@ -296,12 +289,8 @@ def _drop_duplicates(runs: Sequence[LabelledRun], warnings: list[str]) -> list[L
     if left_out:
         warnings.append(f"{len(left_out)} simulations repeat the settings and seed of another, and are left out")
     if num_real := len(repeated) - len(left_out):
-        warnings.append(
-            Diagnostic(
-                "unfair-comparison",
-                f"{num_real} real runs repeat the seed of another: margins of accuracy and loss are too small",
-            )
-        )
+        text = f"{num_real} real runs repeat the seed of another: margins of accuracy and loss are too small"
+        warnings.append(Diagnostic("unfair-comparison", text))
     return [run for run in runs if run.result.folder not in left_out]
 
 

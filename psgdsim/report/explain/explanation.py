@@ -16,7 +16,7 @@ from statistics import fmean as mean
 from statistics import median
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, plural
+from psgdsim.base.errors import PsgdsimError, join_with_and, plural
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
@@ -456,4 +456,4 @@ def _format_cause(kind: str, owners: Sequence[str]) -> str:
 def _format_names(names: Sequence[str]) -> str:
     if len(names) > MAX_NAMED:
         return f"{', '.join(names[: MAX_NAMED - 1])} and {len(names) - MAX_NAMED + 1} more, alike"
-    return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))
+    return join_with_and(names)

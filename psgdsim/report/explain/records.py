@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from psgdsim import scenario
@@ -78,36 +79,16 @@ def read_run_trace(run: StoredRun) -> RunTrace:
     end, first_server = run.summary["time_s"], run.summary["world_size"]
     servers = range(first_server, first_server + run.summary.get("num_servers", 0))
     recoveries = _recoveries(run.summary.get("membership"), run.summary.get("restarts", ()))
-    redundancy = redundancy_of(run.summary)
+    trace = RunTrace(events, steps, None, is_cut, 0.0, end, servers, recoveries, redundancy=redundancy_of(run.summary))
     if run.summary["mode"] == "real":
-        begin = (
-            min(event.start for rank_events in events.values() for event in rank_events)
-            if "resumed" in run.summary
-            else 0.0
-        )
-        steps = [step for step in steps if step.time >= begin]
-        advisor = advisor_of(run)
-        return RunTrace(
-            events,
-            steps,
-            None,
-            is_cut,
-            begin,
-            end,
-            servers,
-            recoveries,
-            advisor.advice,
-            is_full=True,
-            redundancy=redundancy,
-            relay=run.summary.get("relay"),
-        )
+        if "resumed" in run.summary:
+            begin = min(event.start for rank_events in events.values() for event in rank_events)
+            trace = replace(trace, begin=begin, steps=[step for step in steps if step.time >= begin])
+        return replace(trace, advice=advisor_of(run).advice, is_full=True, relay=run.summary.get("relay"))
     links = dict(zip(run.links["name"].tolist(), run.links["utilisation"].tolist(), strict=True))
-    stored = stored_network(run, links)
-    advisor = _advisor(run, stored)
-    num_steps, is_full = run.summary["steps"], _has_full_trace(run)
-    return RunTrace(
-        events, steps, stored, is_cut, 0.0, end, servers, recoveries, advisor.advice, num_steps, is_full, redundancy
-    )
+    network = stored_network(run, links)
+    trace = replace(trace, network=network, advice=_advisor(run, network).advice)
+    return replace(trace, num_steps=run.summary["steps"], is_full=_has_full_trace(run))
 
 
 def _has_full_trace(run: StoredRun) -> bool:

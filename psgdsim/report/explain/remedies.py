@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import islice
 from typing import Any, Final, NamedTuple
@@ -28,6 +29,7 @@ from psgdsim.scenario.disturbances.faults import DisconnectEffect, SuspendEffect
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.warnings.rules import kind_needing_matrices
+from psgdsim.scenario.warnings.slow_broadcast import shard_group_size
 from psgdsim.strategies.base import Strategy
 
 _RELEVANT_KEYS: Final = (
@@ -77,6 +79,7 @@ def _remedy(text: str, *changes: str) -> ScenarioRemedy:
     return ScenarioRemedy(text, changes)
 
 
+@dataclass(eq=False)
 class RemedyAdvisor:
     """Gives the advice for one scenario; it is general if the strategy is a plugin that has not been imported.
 
@@ -88,24 +91,16 @@ class RemedyAdvisor:
         redundancy: the mean number of workers that compute each sample.
     """
 
-    def __init__(
-        self,
-        data: Mapping[str, Any],
-        network: NetworkAttribution | None,
-        step_seconds: float,
-        detect_seconds: float = 0.0,
-        redundancy: float = 1.0,
-    ) -> None:
-        self._data = data
-        self._network = network
-        self._step_seconds = step_seconds
-        self._detect_seconds = detect_seconds
-        self._redundancy = redundancy
-        self._advice_by_goal: dict[str, str] = {}
+    data: Mapping[str, Any]
+    network: NetworkAttribution | None
+    step_seconds: float
+    detect_seconds: float = 0.0
+    redundancy: float = 1.0
+    _advice_by_goal: dict[str, str] = field(default_factory=dict, init=False)
 
     def advice(self, goal: str) -> str:
         """Return a sentence on how to reach one of the goals in `causes`."""
-        if self._data.get("script"):
+        if self.data.get("script"):
             return advice_text(goal, _SCRIPT_REMEDIES.get(goal, ()))
         if goal not in self._advice_by_goal:
             remedies = _REMEDIES[goal](self._setup) if goal in _REMEDIES and self._setup is not None else ()
@@ -115,21 +110,16 @@ class RemedyAdvisor:
     @cached_property
     def _setup(self) -> _AdviceContext | None:
         with suppress(PsgdsimError):
-            return _AdviceContext(self._data, self._network, self._step_seconds, self._detect_seconds, self._redundancy)
+            return _AdviceContext(self)
         return None
 
 
 class _AdviceContext:
     """The part of a scenario that advice depends on; raises `ScenarioError` if its strategy is unknown."""
 
-    def __init__(
-        self,
-        data: Mapping[str, Any],
-        network: NetworkAttribution | None,
-        step_seconds: float,
-        detect_seconds: float,
-        redundancy: float,
-    ) -> None:
+    def __init__(self, run: RemedyAdvisor) -> None:
+        self.run = run
+        data, network = run.data, run.network
         missing = [key for key, (family, _) in _STAND_INS.items() if key in data and not _can_build(family, data[key])]
         self._data = {**_PLACEHOLDERS, **{key: data[key] for key in _RELEVANT_KEYS if key in data}}
         self._data |= {key: _STAND_INS[key][1] for key in missing}
@@ -140,16 +130,13 @@ class _AdviceContext:
         self.scenario: Scenario = from_dict(self._data)
         self.strategy: Strategy = self.scenario.strategy.build()
         self.parameters: Mapping[str, Any] = self.scenario.strategy.parameters
-        self.step_seconds = step_seconds
-        self.redundancy = redundancy
-        self._detect_seconds = detect_seconds
         self.site_size = None if network is None else network.site_size(self.scenario.world_size)
 
     @property
     def has_silent_losses(self) -> bool:
         """Whether a shorter `real.heartbeat_timeout` shows some loss sooner; a crash shows at once."""
         faults = [spec.build() for spec in self.scenario.faults]
-        has_waited = self._detect_seconds > self.scenario.real.heartbeat_timeout / 2
+        has_waited = self.run.detect_seconds > self.scenario.real.heartbeat_timeout / 2
         return has_waited or any(fault.effect(SuspendEffect) or fault.effect(DisconnectEffect) for fault in faults)
 
     @property
@@ -231,8 +218,8 @@ def _send_less_often(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
 
 def _skip_stragglers(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     parameters = setup.parameters
-    if "timeout" in parameters and parameters["timeout"] is None and setup.step_seconds:
-        timeout = f"strategy.timeout={time_text(setup.step_seconds / 2)}"
+    if "timeout" in parameters and parameters["timeout"] is None and setup.run.step_seconds:
+        timeout = f"strategy.timeout={time_text(setup.run.step_seconds / 2)}"
         with_quorum = _remedy("rounds with a deadline", timeout, "strategy.quorum=0.5")
         alone = _remedy("rounds with a deadline", timeout)
         yield from setup.first_valid([alone, with_quorum])
@@ -254,7 +241,9 @@ def _compute_less(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
         yield from setup.remedy_if_valid("no redundancy", "strategy.redundancy=1")
         return
     if "redundancy" in parameters:
-        lower = list(_lower_parameter("less redundancy, which may send more", "redundancy", round(setup.redundancy)))
+        lower = list(
+            _lower_parameter("less redundancy, which may send more", "redundancy", round(setup.run.redundancy))
+        )
         # The linear code keeps one model at any redundancy.
         linear = [_remedy(remedy.text, "strategy.code=linear", *remedy.changes) for remedy in lower]
         yield from setup.first_valid(lower + linear)
@@ -288,8 +277,8 @@ def _recover_sooner(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
 
 
 def _suggest_hierarchy(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
-    shard = setup.strategy.models.shard  # an algorithm's members are whole groups of shards
-    size = (setup.site_size or 0) // (1 if shard is None else shard.group_size(setup.scenario.world_size))
+    # An algorithm's members are whole groups of shards.
+    size = (setup.site_size or 0) // shard_group_size(setup.scenario)
     if size > 1 and setup.parameters.get("group_size") != size:
         yield from _suggest_variant(
             setup, "sums within each site first", "all_reduce", algorithm="hierarchical", group_size=size

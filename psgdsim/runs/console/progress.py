@@ -66,9 +66,8 @@ class ProgressLine:
         """Show a line of progress, such as that of a sweep, until the next one."""
         self._line = line
         self._has_clock = True
-        if (
-            clock.monotonic() - self._refreshed_at >= REFRESH_SECONDS
-        ):  # a notebook drops messages beyond 1,000 per second
+        # A notebook drops messages beyond 1,000 per second.
+        if clock.monotonic() - self._refreshed_at >= REFRESH_SECONDS:
             self._refresh()
 
     def enter(self, stage: str) -> None:

@@ -200,10 +200,6 @@ class SimulatedCluster(Simulation):
         self.env.call_at(at, lambda: node.mirror(notice) if node.is_up else None)
         self.advance(at)  # immediately, so that no later notice of the rank can precede it
 
-    def finish(self, rank: int) -> None:
-        """Record that the program of a real rank has ended, so that it no longer crashes."""
-        self.finished.add(rank)
-
     def bandwidths(self) -> list[float]:
         """Return the capacity of each link now [bit/s]."""
         return [self.cluster.network.bandwidth(link) for link in range(len(self.cluster.topology.links))]

@@ -6,7 +6,6 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
 from psgdsim.base.system import signals
 from psgdsim.real.control import emulation, messages
@@ -30,9 +29,7 @@ class FaultInjector(Supervisor):
         self._has_injected = False
         self._down: set[int] = set()
         self._frozen: dict[Member, emulation.FreezeRank] = {}
-        self._pending_disconnects: dict[
-            int, list[messages.EmulationMessage]
-        ] = {}  # for ranks that are not ready to receive it
+        self._pending_disconnects: dict[int, list[messages.EmulationMessage]] = {}  # for ranks that are not ready
         self._ready_early: dict[int, MessageReceived] = {}  # ranks that are ready before they are due back
         self._due_back: dict[int, float] = {}  # ranks that are due back but not ready yet
 
@@ -124,16 +121,14 @@ class FaultInjector(Supervisor):
             if isinstance(message, messages.QuorumQuery) and not message.request.view and event.member in self.killed:
                 continue  # it is down at the start of this attempt, and must not become a member
             if isinstance(message, messages.ProgramFinished):
-                self._cluster.finish(rank)
+                self._cluster.finished.add(rank)
             if not (isinstance(event, MessageReceived) and isinstance(message, messages.ProcessReady)):
                 return event
             if rank in self._due_back:
                 late = self._pacer.now - self._due_back.pop(rank)
-                self.membership.warnings.append(
-                    Diagnostic(
-                        "emulation-differs",
-                        f"{event.member.name} came back {late:.2g} s late: its process took longer to start",
-                    )
+                self.membership.warn(
+                    "emulation-differs",
+                    f"{event.member.name} came back {late:.2g} s late: its process took longer to start",
                 )
             if rank not in self._down:
                 for parted in self._pending_disconnects.pop(rank, []):
@@ -154,9 +149,7 @@ class FaultInjector(Supervisor):
             self._thaw(member)
         for rank in self._due_back:
             name = self.membership.layout.name(rank)
-            self.membership.warnings.append(
-                Diagnostic(
-                    "emulation-differs", f"{name} did not come back: the run ended before its process had started"
-                )
+            self.membership.warn(
+                "emulation-differs", f"{name} did not come back: the run ended before its process had started"
             )
         await super().dismiss_latecomers(late)

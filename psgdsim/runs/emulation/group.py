@@ -55,11 +55,9 @@ class EmulatedGroup(ProcessGroup):
             self._links = KernelLinks(self._cluster.cluster.topology, self._layout.num_ranks, self._exit_stack, on_late)
             self.processes.variables = self._links.variables
             if self._cluster.cluster.topology.multicast == "native":
-                self.membership.warnings.append(
-                    Diagnostic(
-                        "emulation-differs",
-                        "the kernel's links copy nothing: multicasts, if any, went as with multicast: relay",
-                    )
+                self.membership.warn(
+                    "emulation-differs",
+                    "the kernel's links copy nothing: multicasts, if any, went as with multicast: relay",
                 )
         await super().start(commands, on_wait)
 
@@ -109,6 +107,6 @@ class EmulatedGroup(ProcessGroup):
         if not self._is_behind:
             self._is_behind = True
             logger.info(Diagnostic("emulation-too-slow", f"this machine does not keep up: {who} {text}"))
-            self.membership.warnings.append(
-                Diagnostic("emulation-too-slow", f"this machine was too slow for the scenario, so {TOO_SLOW_ADVICE}")
+            self.membership.warn(
+                "emulation-too-slow", f"this machine was too slow for the scenario, so {TOO_SLOW_ADVICE}"
             )

@@ -23,20 +23,12 @@ def check(scenario: Scenario, *, has_hosts: bool, alternative: str = "") -> None
         got = "a file of hosts" if has_hosts else f"real.processes: {scenario.real.processes}"
         raise ScenarioError(f"real.emulate: expected processes that the run starts on this machine; got {got}")
     strategy = scenario.strategy.build()
+    recovery = strategy.recovery
+    is_restarted = scenario.checkpoint is not None and scenario.checkpoint.restart and not recovery.survives_loss
+    can_rejoin = recovery.elasticity is not None or (strategy.num_servers and not strategy.is_lock_step)
     for i, fault in enumerate(spec.build() for spec in scenario.faults):
-        returns = (
-            fault.is_temporary
-            and fault.may_lose_ranks
-            and (fault.effect(KillEffect) or strategy.recovery.survives_loss)
-        )
-        checkpoint = scenario.checkpoint
-        is_restarted = checkpoint is not None and checkpoint.restart and not strategy.recovery.survives_loss
-        if (
-            returns
-            and not is_restarted
-            and strategy.recovery.elasticity is None
-            and (strategy.is_lock_step or not strategy.num_servers)
-        ):
+        is_lost = fault.may_lose_ranks and (fault.effect(KillEffect) or recovery.survives_loss)
+        if fault.is_temporary and is_lost and not (is_restarted or can_rejoin):
             raise ScenarioError(
                 f"faults.{i}: in real mode only workers of servers that survive their loss can come back, and those of "
                 "synchronous strategies with on_peer_loss drop or wait; got strategy "

@@ -82,21 +82,13 @@ def _reference_trial(trial: GpuTrial) -> GpuTrial:
     return GpuTrial(trial.library, "sim", "cpu") if trial.trains else trial
 
 
-def _trial_name(trial: GpuTrial) -> str:
-    if not trial.trains:
-        return f"all collectives on {trial.engine}"
-    mode = "simulation" if trial.mode == "sim" else "real mode"
-    suffix = "" if trial.engine == "tcp" else f" on {trial.engine}"
-    return f"{trial.library}, {mode}{suffix}"
-
-
 def _skip_result(trial: GpuTrial, num_gpus: int) -> GpuCheckResult | None:
     needs_torch = trial.library == "PyTorch" or trial.engine != "tcp"
     if needs_torch and importlib.util.find_spec("torch") is None:
-        return GpuCheckResult(_trial_name(trial), "skipped", "PyTorch is not installed", devices.advice_for_torch())
+        return GpuCheckResult(trial.name, "skipped", "PyTorch is not installed", devices.advice_for_torch())
     if trial.engine == "nccl" and num_gpus < WORLD_SIZE:
         return GpuCheckResult(
-            _trial_name(trial), "skipped", f"NCCL needs a GPU for each of {WORLD_SIZE} ranks; there is {num_gpus}"
+            trial.name, "skipped", f"NCCL needs a GPU for each of {WORLD_SIZE} ranks; there is {num_gpus}"
         )
     return None
 
@@ -105,28 +97,26 @@ def _trial_result(trial: GpuTrial, run: Future[TrainedParams], reference: Future
     try:
         expected = reference.result() if trial.trains else None
     except PsgdsimError as error:
-        return GpuCheckResult(
-            _trial_name(trial), "fails", f"even on the CPU: {error}", "install psgdsim in a new environment"
-        )
+        return GpuCheckResult(trial.name, "fails", f"even on the CPU: {error}", "install psgdsim in a new environment")
     try:
         return compare(trial, run.result(), expected)
     except PsgdsimError as error:
         library = trial.library if isinstance(error, UnusableDeviceError) else None
-        return GpuCheckResult(_trial_name(trial), "fails", str(error), _advice(trial, library))
+        return GpuCheckResult(trial.name, "fails", str(error), _advice(trial, library))
 
 
 def compare(trial: GpuTrial, actual: TrainedParams, expected: TrainedParams | None) -> GpuCheckResult:
     """Return the verdict on a trial that has completed; one without a reference has checked its own results."""
     if trial.device != "cpu" and "cpu" in actual.devices:
-        return GpuCheckResult(_trial_name(trial), "fails", "it has computed on the CPU", _advice(trial, "jax"))
+        return GpuCheckResult(trial.name, "fails", "it has computed on the CPU", _advice(trial, "jax"))
     where = ", ".join(actual.devices)
     if expected is None:
-        return GpuCheckResult(_trial_name(trial), "works", f"on {where}, exact at odd lengths")
+        return GpuCheckResult(trial.name, "works", f"on {where}, exact at odd lengths")
     difference = _relative_difference(actual.params, expected.params)
     if difference <= TOLERANCE:
-        return GpuCheckResult(_trial_name(trial), "works", f"on {where}, within {difference:.1g} of the CPU")
+        return GpuCheckResult(trial.name, "works", f"on {where}, within {difference:.1g} of the CPU")
     advice = f"expected at most {TOLERANCE:g}; do not trust such runs, and try another GPU or driver"
-    return GpuCheckResult(_trial_name(trial), "differs", f"by {difference:.2g} from the CPU, on {where}", advice)
+    return GpuCheckResult(trial.name, "differs", f"by {difference:.2g} from the CPU, on {where}", advice)
 
 
 def _relative_difference(params: Params, expected: Params) -> float:

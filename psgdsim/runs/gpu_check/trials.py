@@ -58,6 +58,15 @@ class GpuTrial(NamedTuple):
         """Whether the trial trains a model, to be compared with the CPU's."""
         return self.library != "collectives"
 
+    @property
+    def name(self) -> str:
+        """The trial's name in the doctor's table."""
+        if not self.trains:
+            return f"all collectives on {self.engine}"
+        mode = "simulation" if self.mode == "sim" else "real mode"
+        suffix = "" if self.engine == "tcp" else f" on {self.engine}"
+        return f"{self.library}, {mode}{suffix}"
+
     def scenario(self) -> dict[str, Any]:
         """Return the content of the trial's scenario file."""
         jax_keys = {"model": {"kind": "cnn", "kernel_size": 3, "hidden": [32], "activation": "tanh"}}

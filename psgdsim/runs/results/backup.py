@@ -109,11 +109,8 @@ def commit_or_restore(folder: Path) -> Path:
         _restore(folder)
         return folder / FAILED_FOLDER
     elif new.get("status") == "completed":
-        for name in (
-            LAST_COMPLETED,
-            FAILED_FOLDER,
-            BACKUP_FOLDER,
-        ):  # `recover` repeats this as long as `before/` exists
+        # `recover` repeats this as long as `before/` exists.
+        for name in (LAST_COMPLETED, FAILED_FOLDER, BACKUP_FOLDER):
             _remove(folder / name)
     else:
         if old.get("status") == "completed":

@@ -102,7 +102,9 @@ class LiveResultsWriter:
             "bytes": {"total": 0},
             "final": final_metrics([]),
         }
-        self._folder, self._entries = folder / "live", {"status": "running", **facts, **state}
+        self.run_folder = folder
+        self.scratch_folder = folder / "live"
+        self._entries = {"status": "running", **facts, **state}
         self._on_stage, self._num_checkpoints = stage, num_checkpoints
         self._start_time = monotonic()
         self._next_write = self._start_time + WRITE_INTERVAL
@@ -112,26 +114,16 @@ class LiveResultsWriter:
         self.row_file = HeldRowFile(run_checkpoints.row_file(folder).path)
         self._has_warned = False
         self._has_restarted = False
-        self._folder.mkdir()
-        self._files: dict[str, AppendOnlyFile] = {"log.txt": AppendOnlyFile(self._folder / "log.txt")}
+        self.scratch_folder.mkdir()
+        self._files: dict[str, AppendOnlyFile] = {"log.txt": AppendOnlyFile(self.scratch_folder / "log.txt")}
         self._steps, self._evals = self._new_tables()
-        self._status_file = StatusFile(self._folder / "status.json", self._status_text())
+        self._status_file = StatusFile(self.scratch_folder / "status.json", self._status_text())
 
     def _new_tables(self) -> tuple[AppendOnlyTable, AppendOnlyTable]:
         columns = {"steps.csv": STEP_COLUMNS, "evals.csv": EVAL_COLUMNS}
-        steps, evals = (AppendOnlyTable(self._folder / name, names) for name, names in columns.items())
+        steps, evals = (AppendOnlyTable(self.scratch_folder / name, names) for name, names in columns.items())
         self._files |= {"steps.csv": steps, "evals.csv": evals}
         return steps, evals
-
-    @property
-    def run_folder(self) -> Path:
-        """The run folder."""
-        return self._folder.parent
-
-    @property
-    def scratch_folder(self) -> Path:
-        """A folder for files that are not needed once the run has its results."""
-        return self._folder
 
     # --- during the run ---------------------------------------------------------------------------------------
 
@@ -201,9 +193,8 @@ class LiveResultsWriter:
         if rows := list(worker_rows(evals, self.meaning.client_names if evals else ())):
             table = self._files.get("worker_evals.csv")
             if not isinstance(table, AppendOnlyTable):
-                table = self._files["worker_evals.csv"] = AppendOnlyTable(
-                    self._folder / "worker_evals.csv", WORKER_COLUMNS
-                )
+                table = AppendOnlyTable(self.scratch_folder / "worker_evals.csv", WORKER_COLUMNS)
+                self._files["worker_evals.csv"] = table
             table.add_rows(rows)
 
     def _write_steps(self, findings: PartialResults, num: int) -> None:
@@ -224,10 +215,10 @@ class LiveResultsWriter:
     def save(self, state: RunState) -> None:
         """Save a checkpoint; if that fails, warn and continue."""
         try:
-            run_checkpoints.save(self._folder.parent, state, self._num_checkpoints, self.protected_steps, self.row_file)
+            run_checkpoints.save(self.run_folder, state, self._num_checkpoints, self.protected_steps, self.row_file)
             self.protected_steps.discard(state.step)
             if self._has_restarted:  # or `resume` would prefer a checkpoint of the abandoned attempt
-                run_checkpoints.remove_after(self._folder.parent, state.step, self.protected_steps)
+                run_checkpoints.remove_after(self.run_folder, state.step, self.protected_steps)
         except CheckpointError as error:
             logger.info(f"{error}; the run continues")
 
@@ -262,7 +253,7 @@ class LiveResultsWriter:
         self._has_warned = True
         reason = f"cannot write live results: {os.strerror(error)}"
         reason = "no disk space for live results" if error == errno.ENOSPC else reason
-        logger.info(f"{self._folder.parent}: {reason}; the run continues")
+        logger.info(f"{self.run_folder}: {reason}; the run continues")
 
     # --- the end of the run -----------------------------------------------------------------------------------
 
@@ -280,16 +271,16 @@ class LiveResultsWriter:
             file.close()
         self.row_file.close()
         run_checkpoints.remove_unused_rows(self.run_folder)
-        has_summary = (self._folder.parent / "summary.json").exists()
+        has_summary = (self.run_folder / "summary.json").exists()
         if not has_summary:
             self._entries["status"] = "failed"
             self._write_status()
         self._status_file.close()
         if has_summary and not self._files:
-            shutil.rmtree(self._folder, ignore_errors=True)  # without the lock, `resume` may be removing it too
+            shutil.rmtree(self.scratch_folder, ignore_errors=True)  # without the lock, `resume` may be removing it too
 
     def discard(self) -> None:
         """Remove `live/` because the run never started."""
         self.end()
         self.best.discard()
-        shutil.rmtree(self._folder)
+        shutil.rmtree(self.scratch_folder)

@@ -55,13 +55,5 @@ def rank_hosts(variables: Mapping[str, str], world_size: int) -> list[Host] | No
 def srun_command(host: Host, module: str) -> list[str]:
     """Return the command that runs a module on a node."""
     unset = [word for name in _TASK_VARIABLES for word in ("-u", name)]
-    return [
-        "env",
-        *unset,
-        "srun",
-        *_SINGLE_TASK_FLAGS,
-        f"--nodelist={host.name}",
-        "sh",
-        "-c",
-        ssh.shell_script(host, module),
-    ]
+    srun = ["srun", *_SINGLE_TASK_FLAGS, f"--nodelist={host.name}"]
+    return ["env", *unset, *srun, "sh", "-c", ssh.shell_script(host, module)]

@@ -84,13 +84,8 @@ def _choose_address(name: str, survey: Survey, network: str, callers: Sequence[s
     by_interface = {interface: address for address, interface in survey.interfaces.items()}
     chosen = [network, survey.kept.get("GLOO_SOCKET_IFNAME", "").partition(",")[0]]
     only = list(survey.interfaces) if len(survey.interfaces) == 1 else []
-    for address in [
-        *(by_interface.get(choice, choice) for choice in chosen),
-        survey.called,
-        *callers,
-        survey.named,
-        *only,
-    ]:
+    preferred = [by_interface.get(choice, choice) for choice in chosen]
+    for address in [*preferred, survey.called, *callers, survey.named, *only]:
         if address in survey.interfaces:
             return address
     raise PsgdsimError(

@@ -52,13 +52,8 @@ def _measured_report(counted: RankReport, recorded: RankRecord, originals: list[
     for number, (step, original) in enumerate(zip(recorded.steps, originals, strict=False), 1):
         nbytes += sent[original]
         waited = min(step.time - before, sum(step.blocked.values()))
-        rows.append(
-            step_row(
-                StepMeasurements(
-                    recorded.rank, number, step.time, nbytes, [step.time - before - waited, 0.0, 0.0, waited], 0
-                )
-            )
-        )
+        activities = [step.time - before - waited, 0.0, 0.0, waited]
+        rows.append(step_row(StepMeasurements(recorded.rank, number, step.time, nbytes, activities, 0)))
         before = step.time
     seconds: dict[str, float] = {name: sum(row[f"{name}_s"] for row in rows) for name in ACTIVITIES}
     payload_nbytes = round(nbytes * counted.payload_nbytes / max(1, counted.sent_nbytes))

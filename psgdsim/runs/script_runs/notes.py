@@ -7,7 +7,6 @@ from typing import Final
 
 from psgdsim.base.errors import format_list, plural
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
-from psgdsim.core.trace import Outcome
 from psgdsim.runs.script_runs.clock import TimedRecord
 from psgdsim.runs.script_runs.stop_rules import unknown_target_warning
 from psgdsim.runs.workload import Mode
@@ -34,14 +33,15 @@ def run_notes(scenario: Scenario, record: ScriptRecord, timed: TimedRecord, mode
     yield from with_code("script-recording", _trailing_call_notes(record))
     yield from with_code("low-memory", _memory_notes(scenario, record))
     if not scenario.global_rows:
-        yield (
-            Diagnostic(
-                "assumed-samples",
-                f"samples: {tables.guess_samples(record):,} per step are assumed, from the first dimension of the "
-                "model's input; otherwise set global_batch_size",
-            )
+        yield Diagnostic(
+            "assumed-samples",
+            f"samples: {tables.guess_samples(record):,} per step are assumed, from the first dimension of the "
+            "model's input; otherwise set global_batch_size",
         )
-    yield from with_code("script-recording", _value_notes(timed.outcome))
+    if any((row["test_accuracy"] or 0) > 1 for row in timed.outcome.evals):
+        yield Diagnostic(
+            "script-recording", "psgdsim.log: test_accuracy is above 1; the tools expect 0 to 1, not a percentage"
+        )
     yield from with_code("renamed-columns", _metric_name_notes(record))
     if warning := unknown_target_warning(scenario, timed.outcome.evals):
         yield Diagnostic("suspect-target", warning)
@@ -61,11 +61,6 @@ def _timing_notes(scenario: Scenario, timed: TimedRecord) -> Iterator[str]:
         )
     elif seconds == 0:
         yield "compute: steps take no time; give one, or a device, such as compute: {kind: flops, device: a100}"
-
-
-def _value_notes(outcome: Outcome) -> Iterator[str]:
-    if any((row["test_accuracy"] or 0) > 1 for row in outcome.evals):
-        yield "psgdsim.log: test_accuracy is above 1; the tools expect 0 to 1, not a percentage"
 
 
 def _metric_name_notes(record: ScriptRecord) -> Iterator[str]:

@@ -86,14 +86,11 @@ def _place_in_namespaces(scenario: Scenario, closing: ExitStack, notes: list[Dia
 
     notes.append(Diagnostic("emulation-differs", NOT_PACED_NOTE))
     topology = placed_topology(scenario).build(scenario.world_size)
-    links = KernelLinks(
-        topology,
-        scenario.world_size,
-        closing,
-        lambda text: notes.append(
-            Diagnostic("emulation-too-slow", f"this machine does not keep up: the links were {text}")
-        ),
-    )
+
+    def on_late(text: str) -> None:
+        notes.append(Diagnostic("emulation-too-slow", f"this machine does not keep up: the links were {text}"))
+
+    links = KernelLinks(topology, scenario.world_size, closing, on_late)
     place_locally = _place_locally(scenario, closing)
 
     def place_rank(rank: int) -> RankPlacement:

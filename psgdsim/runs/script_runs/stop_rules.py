@@ -95,10 +95,8 @@ class StopCondition:
         if record.num_steps < self._next_check:
             return False
         self._next_check = 1.01 * record.num_steps
-        return find_end(self._scenario, record, self._mode).key not in (
-            "script",
-            "max_steps",
-        ) or self._exceeds_max_time(record)
+        end = find_end(self._scenario, record, self._mode)
+        return end.key not in ("script", "max_steps") or self._exceeds_max_time(record)
 
     def _exceeds_max_time(self, record: ScriptRecord) -> bool:
         limit = self._scenario.max_time

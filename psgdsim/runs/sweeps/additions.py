@@ -25,7 +25,7 @@ def earlier_jobs(source: ScenarioSource, axes: Mapping[str, Sequence[str]], mode
     added = read_added(folder)  # so that the same addition can be repeated
     grid = [record.settings for record in records if record.folder.name not in added]
     swept = {key: {setting.get(key) for setting in grid} for key in axes}
-    has_new_value = any(_is_new(value, swept[key]) for key, value in single.items())
+    has_new_value = any(len(swept[key]) > 1 and value not in swept[key] for key, value in single.items())
     has_new_axis = any(len(swept[key]) < 2 for key in axes if key not in single)
     if has_new_axis or not has_new_value:
         return []
@@ -36,10 +36,6 @@ def earlier_jobs(source: ScenarioSource, axes: Mapping[str, Sequence[str]], mode
             if job.key == record.key:
                 jobs.append(job._replace(name=record.folder.name, is_added=record.folder.name in added))
     return jobs
-
-
-def _is_new(value: str, swept: set[str | None]) -> bool:
-    return len(swept) > 1 and value not in swept
 
 
 def _completed_records(folder: Path) -> list[SweepRecord]:

@@ -21,7 +21,7 @@ from psgdsim.base.system import search_path
 from psgdsim.base.system.processes import module_command
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.runs.sweeps.plan import SweepJob
-from psgdsim.runs.sweeps.workers import request_line
+from psgdsim.runs.sweeps.workers import build_request
 from psgdsim.runs.worker import MODULE, RunReply
 
 RUNNING_FOLDER: Final = ".running"
@@ -85,7 +85,7 @@ class DaskWorker:
         self._task = self._client.submit(
             subprocess.run,
             command,
-            input=request_line(job, mode, staging),
+            input=build_request(job, mode, staging).to_json_line(),
             capture_output=True,
             encoding="utf-8",
             cwd=str(Path.cwd()),

@@ -89,11 +89,9 @@ def use_executor(name: str) -> Iterator[SweepExecutor]:
             _ProcessWorkerFactory([*COMMAND_PREFIXES[name], "--exact"]).add,
         )
     elif name in COMMAND_PREFIXES:
-        yield SweepExecutor(
-            num_cores() if COMMAND_PREFIXES[name] else _num_local_workers(),
-            _ProcessWorkerFactory(COMMAND_PREFIXES[name]).add,
-            not COMMAND_PREFIXES[name],
-        )
+        prefix = COMMAND_PREFIXES[name]
+        num_workers = num_cores() if prefix else _num_local_workers()
+        yield SweepExecutor(num_workers, _ProcessWorkerFactory(prefix).add, is_local=not prefix)
     else:
         raise PsgdsimError(f"no executor is called {name!r}; {name_hint(name, [*COMMAND_PREFIXES, DASK])}")
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from psgdsim import scenario
-from psgdsim.base.errors import ScenarioError, format_list
+from psgdsim.base.errors import ScenarioError, format_list, join_with_and
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.runs.sweeps.plan import SweepVariant
 from psgdsim.scenario.reading.keys import KIND, value_at
@@ -73,7 +73,7 @@ def _part_settings(key: str, variant: SweepVariant) -> tuple[dict[str, Any], dic
 
 
 def _format_note(names: list[str], key: str, lost: tuple[str, ...]) -> str:
-    keys = " and ".join(filter(None, [", ".join(lost[:-1]), lost[-1]]))
+    keys = join_with_and(lost)
     verb, pronoun = ("does", "it") if len(lost) == 1 else ("do", "them")
     replaces = "replaces" if len(names) == 1 else "replace"
     return Diagnostic(

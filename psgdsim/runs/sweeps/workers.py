@@ -68,7 +68,7 @@ class ProcessWorker:
             process = self._process = self._process or self._start()
             assert process.stdin is not None
             assert process.stdout is not None
-            process.stdin.write(_build_request(job, mode, out)._replace(share=self.share).to_json_line())
+            process.stdin.write(build_request(job, mode, out)._replace(share=self.share).to_json_line())
             process.stdin.flush()
             answer = process.stdout.readline()
         except OSError as error:
@@ -108,11 +108,8 @@ class InlineWorker:
     def run(self, job: SweepJob, mode: str, out: Path) -> str | None:
         """Run a job and return its error, or None."""
         try:  # in a context of its own, the run's messages go only to its own log
-            error = (
-                context_with_digests()
-                .run(execute_request, _build_request(job, mode, out), job.resolved, cache=self._cache)
-                .error
-            )
+            request = build_request(job, mode, out)
+            error = context_with_digests().run(execute_request, request, job.resolved, cache=self._cache).error
         except PsgdsimError as refusal:
             error = refusal
         if isinstance(error, Interrupted):  # the run has taken a signal that is meant for the whole sweep
@@ -123,12 +120,8 @@ class InlineWorker:
         """Do nothing: a job has ended before its caller can ask."""
 
 
-def request_line(job: SweepJob, mode: str, out: Path) -> str:
-    """Return the request that tells a worker process to run a job."""
-    return _build_request(job, mode, out).to_json_line()
-
-
-def _build_request(job: SweepJob, mode: str, out: Path) -> RunRequest:
+def build_request(job: SweepJob, mode: str, out: Path) -> RunRequest:
+    """Return the request that makes a worker process run a job."""
     hosts = None if job.hosts is None else job.hosts.document()
     written = write({**parse(job.written, "").data, "seed": job.resolved.seed})
     modules = unlisted_modules(job.resolved)

@@ -24,7 +24,8 @@ FINISH_TIMEOUT: Final = 60.0
 @contextmanager
 def track_in_background(folder: Path, names: Sequence[str]) -> Iterator[None]:
     """Log the run inside the block, whose folder need not exist yet, to trackers. Their failures are only warnings."""
-    processes = [_start_tracker_process(folder, name) for name in names]
+    # Libraries' output is discarded. Ctrl-C ends the run, but a detached tracker can still record its status.
+    processes = [start_module(__name__, folder, name, stderr=subprocess.DEVNULL, is_detached=True) for name in names]
     listeners = [
         Thread(target=copy_context().run, args=(_forward_messages, process), daemon=True) for process in processes
     ]
@@ -40,16 +41,6 @@ def track_in_background(folder: Path, names: Sequence[str]) -> Iterator[None]:
             listener.join(FINISH_TIMEOUT)
             if listener.is_alive():
                 logger.info(f"{name} is still busy and finishes in the background")
-
-
-def _start_tracker_process(folder: Path, name: str) -> subprocess.Popen[str]:
-    return start_module(
-        __name__,
-        folder,
-        name,
-        stderr=subprocess.DEVNULL,  # discard the output of libraries
-        is_detached=True,  # Ctrl-C ends the run, but the tracker must still record its status
-    )
 
 
 def _forward_messages(process: subprocess.Popen[str]) -> None:

@@ -19,7 +19,7 @@ from psgdsim.report import plot_loss
 from psgdsim.runs import worker
 from psgdsim.runs.results import provenance
 from psgdsim.runs.sweeps.executors import SweepExecutor
-from psgdsim.runs.sweeps.workers import request_line
+from psgdsim.runs.sweeps.workers import build_request
 from psgdsim.strategies.catalogue.entry import PlanCandidate
 from psgdsim.sweeps import load_sweep
 
@@ -43,7 +43,9 @@ class InProcess:
     """A sweep's worker without a process of its own."""
 
     def run(self, job, mode, out):
-        return worker._handle_request(worker.RunRequest(**json.loads(request_line(job, mode, out)))).error
+        return worker._handle_request(
+            worker.RunRequest(**json.loads(build_request(job, mode, out).to_json_line()))
+        ).error
 
     def stop(self):
         pass

@@ -25,7 +25,7 @@ async def train(folder, rank, last, run_id="run", is_cut_short=True, members=Non
     log, state = RankLog(rank, lambda: 0.0), {}
     steps = RecentStates(folder, run_id, None if members else 2, log)
     steps.evals = [] if rank else [{"step": step} for step in range(2, last + 1, 2)]
-    async with steps.saving_on_exit():
+    async with last_steps.saving_on_exit(steps.folder, steps.save):
         for step in range(1, last + 1):
             log.count_sent(10, 8)
             log.close_step(step)

@@ -76,20 +76,15 @@ def _value_notes(values: Values) -> Iterator[str]:
     for unknown, value in values.items():
         if len(unknown.keys) > 1:
             yield f"The {unknown.name} is {next(iter(unknown.keys))}; the others keep their ratios to it."
+        is_stated_bandwidth = unknown.dimension is BANDWIDTH and unknown.start > 1 / MAX_BANDWIDTH
         if unknown.is_at_bound(value):
             yield f"The {unknown.name} is at its limit, not a measurement: the rows leave no time for it."
-        elif (
-            unknown.dimension is BANDWIDTH and value * (1 + NOISE) < unknown.start and unknown.start > 1 / MAX_BANDWIDTH
-        ):
+        elif is_stated_bandwidth and value * (1 + NOISE) < unknown.start:
             yield (
                 f"The {unknown.name} exceeds the scenario's {unknown.text(unknown.start)}: check size, dtype and "
                 "overlap."
             )
-        elif (
-            unknown.dimension is BANDWIDTH
-            and value > SUSPICIOUS_RATIO * unknown.start
-            and unknown.start > 1 / MAX_BANDWIDTH
-        ):
+        elif is_stated_bandwidth and value > SUSPICIOUS_RATIO * unknown.start:
             yield (
                 f"The {unknown.name} is far below the scenario's {unknown.text(unknown.start)}: is step_s a time in "
                 "seconds?"
