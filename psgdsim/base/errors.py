@@ -185,6 +185,15 @@ def explain_os_error(problem: str) -> Iterator[None]:
         raise PsgdsimError(f"{problem}: {error.strerror}") from None
 
 
+@contextmanager
+def value_errors_as(kind: type[Exception], prefix: str = "") -> Iterator[None]:
+    """Raise a `ValueError` of a block as another class, with a prefix such as the key of the wrong value."""
+    try:
+        yield
+    except ValueError as error:
+        raise kind(f"{prefix}{error}") from None
+
+
 def name_hint(name: object, valid: Iterable[str]) -> str:
     """Return a hint that names the closest valid name, or the valid names.
 

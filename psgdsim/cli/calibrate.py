@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, explain_os_error
 from psgdsim.base.output.wrapping import wrap
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import FileArgument, OverridesOption
@@ -46,10 +46,8 @@ def calibrate(
     )
     _print_yaml(str(result))
     if out is not None:
-        try:
+        with explain_os_error(f"cannot write to {out}"):
             write_text(out, str(result))
-        except OSError as error:
-            raise PsgdsimError(f"cannot write to {out}: {error.strerror}") from None
         output.show(f"wrote {out}; to use it, end a scenario with the line `include: {out}`", err=True)
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from psgdsim.base.errors import PsgdsimError, format_count
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.display import TextTable
 from psgdsim.cli.output import StreamingTable, page, print_json, print_message, show
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, OverridesOption
@@ -235,9 +236,7 @@ def _compare_published(*, as_json: bool) -> None:
     if as_json:
         print_json([_outcome_json(outcome) for outcome in outcomes])
         return
-    sources: dict[str, list[Outcome]] = {}
-    for outcome in outcomes:
-        sources.setdefault(outcome.measurement.source, []).append(outcome)
+    sources = group_pairs((outcome.measurement.source, outcome) for outcome in outcomes)
     head = ("measured", "simulated", "error", "perfect", "what")
     show(TextTable(head, [_published_row(outcome) for outcome in outcomes], right=range(4)))
     show("", "Absolute errors by source. `perfect` assumes perfect scaling, where communication is free.")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import typer
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error
 from psgdsim.cli import output
 from psgdsim.compat.folders import is_killed_without_status
 
@@ -45,10 +45,8 @@ def should_resume(out: Path | None, file: Path | None = None, changes: Sequence[
         return True
     names = (Path(f"{out.resolve()}.attempt{number}") for number in itertools.count(1))
     aside = next(name for name in names if not name.exists())
-    try:
+    with explain_os_error(f"{out}: cannot move the earlier attempt to {aside}"):
         out.resolve().rename(aside)
-    except OSError as error:
-        raise PsgdsimError(f"{out}: cannot move the earlier attempt to {aside}: {error.strerror}") from None
     output.print_message(
         f"{out}: the earlier attempt has no checkpoint; it is now in {aside}, and the run begins again"
     )

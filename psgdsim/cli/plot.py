@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
-from psgdsim.base.output.log import print_note
+from psgdsim.base.output.log import messages_to, print_note
 from psgdsim.cli.scenarios import FoldersArgument
 
 
@@ -57,7 +57,6 @@ def plot(
     title: Annotated[str | None, typer.Option(help="Title of the plot.")] = None,
 ) -> None:
     """Plot runs and sweeps."""
-    from psgdsim.base.output.log import messages_to
     from psgdsim.base.units import TIME
     from psgdsim.cli.output import check_target
     from psgdsim.report.plots.dispatch import plot as draw

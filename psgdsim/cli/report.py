@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from psgdsim.base.output.log import print_note
+from psgdsim.base.output.log import messages_to, print_note
 from psgdsim.cli.scenarios import FoldersArgument, MetricOption
 
 
@@ -29,7 +29,6 @@ def report(
 
     The page is one file that also opens offline.
     """
-    from psgdsim.base.output.log import messages_to
     from psgdsim.cli.output import check_target
     from psgdsim.report.html import save_report
 

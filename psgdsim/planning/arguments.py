@@ -8,7 +8,7 @@ from typing import Any, Final, SupportsFloat
 
 from psgdsim import scenario
 from psgdsim.base import units
-from psgdsim.base.errors import ScenarioError, first_line, name_hint
+from psgdsim.base.errors import ScenarioError, first_line, name_hint, value_errors_as
 from psgdsim.core.metrics.base import STANDARD_GOALS, MetricCriterion, metrics
 from psgdsim.planning.axis import PlanAxis, read_axis
 from psgdsim.planning.large_models import check_trainable
@@ -33,10 +33,8 @@ def read_budget(budget: str | float | None) -> float:
     """Return the limit on the wall-clock time [s]."""
     if budget is None:
         return math.inf
-    try:
+    with value_errors_as(ScenarioError, "budget: "):
         seconds = units.TIME.parse(budget) if isinstance(budget, str) else budget
-    except ValueError as error:
-        raise ScenarioError(f"budget: {error}") from None
     if not seconds > 0:
         raise ScenarioError(f"budget: expected a positive time, such as 10min; got {budget}")
     return seconds

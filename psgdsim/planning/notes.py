@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from statistics import fmean
 from typing import Final
 
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.units import time_text
 from psgdsim.planning.answer import Plan
@@ -133,9 +134,7 @@ def missing_bands(plan: Plan, search: MethodSearch) -> Iterator[str]:
         yield "warning: the budget may have left contenders without long runs; short ones are too harsh on long periods"
     too_long = [variant for variant in search.variants if search.trials.period(variant) > MAX_PERIOD]
     reasons = dict.fromkeys(too_long, f"{MIN_ROUNDS} rounds of over {MAX_PERIOD} steps would take too long")
-    names: dict[str, list[str]] = {}
-    for variant, why in (reasons | search.without_band).items():
-        names.setdefault(why, []).append(variant.name)
+    names = group_pairs((why, variant.name) for variant, why in (reasons | search.without_band).items())
     yield from (f"warning: no band, because {why}: {'; '.join(group)}" for why, group in names.items())
 
 

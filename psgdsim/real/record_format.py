@@ -17,7 +17,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, explain_os_error
 from psgdsim.base.io.stored_arrays import is_key
 from psgdsim.base.lazy import jax, np
 
@@ -78,10 +78,8 @@ def read(path: Path) -> Iterator[RecordEntry]:
     Raises:
         PsgdsimError: it cannot be read, or is damaged.
     """
-    try:
+    with explain_os_error(f"{path}: cannot be read"):
         data, offset = memoryview(path.read_bytes()), 0
-    except OSError as error:
-        raise PsgdsimError(f"{path}: cannot be read: {error.strerror}") from None
     while offset + _CHUNK_HEADER.size <= len(data):
         length, checksum = _CHUNK_HEADER.unpack_from(data, offset)
         body = data[offset + _CHUNK_HEADER.size :][:length]

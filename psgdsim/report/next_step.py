@@ -25,11 +25,11 @@ def suggest_next_command(summary: Mapping[str, Any], folder: Path, *, has_free_g
     """Return a line that suggests the next command; None if the run has only an error to show."""
     status = summary.get("status")
     if status == "running":
-        return _format_hint("watch it", _format_command("dashboard", folder, function="load_run"))
+        return "next, watch it: " + _format_command("dashboard", folder, function="load_run")
     if status != "completed" and saved_steps(folder):
-        return _format_hint("continue it", _format_command("resume", folder))
+        return "next, continue it: " + _format_command("resume", folder)
     if status == "killed" and not resume_obstacle(folder):
-        return _format_hint("start it again", _format_command("resume", folder))
+        return "next, start it again: " + _format_command("resume", folder)
     if status in ("failed", "killed") or not summary.get("steps"):
         return None
     return _suggest_analysis(folder, is_script="script" in summary, has_free_gradients=has_free_gradients)
@@ -39,16 +39,11 @@ def _suggest_analysis(folder: Path, *, is_script: bool, has_free_gradients: bool
     if has_free_gradients:
         change = f"compute={SUGGESTED_COMPUTE}"
         call = _format_command("explain", folder, f" --what-if {shell.quote(change)}", f", {change!r}", "what_if")
-        return _format_hint(f"try {_BATCH_TIME} per gradient", call)
+        return f"next, try {_BATCH_TIME} per gradient: {call}"
     if is_script or _has_timeline(folder):
-        return _format_hint("see where the time went", _format_command("explain", folder))
-    return _format_hint(
-        "see plots of it", _format_command("report", folder, arguments=', out="report.html"', function="save_report")
-    )
-
-
-def _format_hint(purpose: str, command: str) -> str:
-    return f"next, {purpose}: {command}"
+        return "next, see where the time went: " + _format_command("explain", folder)
+    call = _format_command("report", folder, arguments=', out="report.html"', function="save_report")
+    return f"next, see plots of it: {call}"
 
 
 def _format_command(command: str, folder: Path, options: str = "", arguments: str = "", function: str = "") -> str:

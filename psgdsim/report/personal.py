@@ -24,21 +24,14 @@ def _has_client_scores(result: StoredRun) -> bool:
 
 def default_metric(results: Collection[StoredRun], metric: str) -> str:
     """Return `metric`, or its mean over the clients if a run has scores of personal models."""
-    return (
-        CLIENT_MEAN_COLUMNS.get(metric, metric)
-        if any(_has_client_scores(x) and is_personal(x) for x in results)
-        else metric
-    )
+    has_personal = any(_has_client_scores(run) and is_personal(run) for run in results)
+    return CLIENT_MEAN_COLUMNS.get(metric, metric) if has_personal else metric
 
 
 def metric_column(result: StoredRun, metric: str) -> str:
     """Return a run's column for a metric; if all clients have one model, its score stands in for their mean."""
-    plain = metric.removesuffix(STATISTIC_SUFFIXES[0])
-    return (
-        plain
-        if metric in CLIENT_MEAN_COLUMNS.values() and not _has_client_scores(result) and not is_personal(result)
-        else metric
-    )
+    is_shared = metric in CLIENT_MEAN_COLUMNS.values() and not (_has_client_scores(result) or is_personal(result))
+    return metric.removesuffix(STATISTIC_SUFFIXES[0]) if is_shared else metric
 
 
 def personal_warnings(results: Collection[StoredRun], metric: str | None) -> Iterator[str]:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from psgdsim import scenario
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, explain_os_error
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
 from psgdsim.core import run_checkpoints
@@ -65,11 +65,9 @@ def create_run_folder(
     stage: Callable[[str], None] | None,
 ) -> LiveResultsWriter:
     """Create the run folder and write the files that are known before the run."""
-    try:
+    with explain_os_error(f"cannot write to {folder}"):
         folder.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
-    try:
+    with explain_os_error(f"{folder}: cannot write the run's results"):
         recovery.remove_drafts(folder)
         identity.write(folder)
         results.write_text(folder / AS_WRITTEN, start.scenario_text)
@@ -90,8 +88,6 @@ def create_run_folder(
         if start.totals.wall:
             status |= {"wall_s": start.totals.wall, STATUS_KEY: start.totals.status_entry()}
         live = LiveResultsWriter(folder, status, stage, num_kept)
-    except OSError as error:
-        raise PsgdsimError(f"{folder}: cannot write the run's results: {error.strerror}") from None
     live.protected_steps.update(start.protected_steps)
     live.meaning = experiment.meaning
     return live

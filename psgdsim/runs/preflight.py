@@ -6,7 +6,7 @@ import os
 from datetime import datetime
 from pathlib import Path
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error
 from psgdsim.base.output.wording import cli_or_python, real_mode_advice
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.restarts import resume_command
@@ -90,10 +90,8 @@ def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> 
     """Return the folder for a run; raise `PsgdsimError` if it is not empty."""
     stamp = datetime.now().astimezone().strftime("%Y%m%d-%H%M%S-%f")[:-3]
     folder = Path("runs") / f"{name}-{mode}-{stamp}" if out is None else Path(out)
-    try:
+    with explain_os_error(f"cannot write to {folder}"):
         is_taken = folder.exists() and not is_unused(folder)
-    except OSError as error:
-        raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
     if is_taken:
         other = f"choose another {cli_or_python('--out', 'out=')} or remove it"
         raise PsgdsimError(f"{folder}: not empty; a run never overwrites: {other}{_existing_run_advice(folder)}")

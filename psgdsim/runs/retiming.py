@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import Interrupted, PsgdsimError
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.io import checkpoint
 from psgdsim.base.lazy import jax
 from psgdsim.compat.summaries import engine_of
@@ -102,9 +103,7 @@ def _fill_in_values(outcome: Outcome, experiment: Experiment, run: StoredRun, jo
 
 def _read_evals(run: StoredRun) -> dict[int, list[dict[str, Any]]]:
     """Return the rows of a run's evaluations by step, as in `Outcome.evals`."""
-    evals: dict[int, list[dict[str, Any]]] = {}
-    for row in _read_rows(run.folder / "evals.csv"):
-        evals.setdefault(row["step"], []).append(row)
+    evals = group_pairs((row["step"], row) for row in _read_rows(run.folder / "evals.csv"))
     for row in _read_rows(file) if (file := run.folder / "worker_evals.csv").exists() else ():
         table = evals[row["step"]][row["model"]].setdefault(WORKERS_KEY, {})
         for name, value in row.items():

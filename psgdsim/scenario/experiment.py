@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from psgdsim.base.arrays import trees
-from psgdsim.base.errors import ScenarioError, format_error
+from psgdsim.base.errors import ScenarioError, format_error, value_errors_as
 from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.io.row_series import LazyRows
 from psgdsim.base.lazy import jax
@@ -403,10 +403,8 @@ def build(
         inherited=inherited,
     )
     _check_shapes(scenario, task)
-    try:
+    with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: "):
         task.blocks(strategy.steps.num_blocks(scenario.world_size))
-    except ValueError as error:
-        raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
     task = with_accountant(scenario, strategy.updates.privacy, _with_measures(scenario, strategy, task))
     _check_task(scenario, strategy, task)
     if (large := large_model(scenario, task)) is not None:
@@ -466,21 +464,17 @@ def _load_changes(scenario: Scenario) -> tuple[NetworkChange, ...]:
     changes: tuple[NetworkChange, ...] = tuple(spec.build() for spec in scenario.changes)
     topology = build_network(scenario) if changes else None
     for i, change in enumerate(changes):
-        try:
+        with value_errors_as(ScenarioError, f"changes.{i}."):
             if topology is not None:
                 change.load(topology)
-        except ValueError as error:
-            raise ScenarioError(f"changes.{i}.{error}") from None
     return changes
 
 
 def _load_faults(scenario: Scenario) -> tuple[Fault, ...]:
     faults = []
     for i, spec in enumerate(scenario.faults):
-        try:
+        with value_errors_as(ScenarioError, f"faults.{i}."):
             faults.append(spec.build().load(scenario.world_size))
-        except ValueError as error:
-            raise ScenarioError(f"faults.{i}.{error}") from None
     return tuple(faults)
 
 
@@ -495,10 +489,8 @@ def placed_topology(scenario: Scenario) -> TopologyPart:
     Raises:
         ScenarioError: a file that describes the network has changed since the scenario was read.
     """
-    try:
+    with value_errors_as(ScenarioError, "topology."):
         return scenario.hosts.place(scenario.topology.build(), scenario.num_servers)
-    except ValueError as error:
-        raise ScenarioError(f"topology.{error}") from None
 
 
 def _with_measures(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
@@ -529,12 +521,10 @@ def _with_measures(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
 
 
 def _check_task(scenario: Scenario, strategy: Strategy, task: Task) -> None:
-    try:
+    with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: "):
         if strategy.check_task is not None:
             strategy.check_task(task, scenario.world_size)
         check_batches(strategy, task, scenario.world_size)
-    except ValueError as error:
-        raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
 
 
 def _check_fragments(experiment: Experiment) -> None:

@@ -105,9 +105,8 @@ def _inline_references(value: Any, definitions: dict[str, Any]) -> Any:
     if not isinstance(value, dict):
         return value
     name = value.get("$ref", "").rpartition("/")[2]
-    others = {
-        key: definition for key, definition in definitions.items() if key != name
-    }  # a definition may refer to itself
+    # A definition may refer to itself.
+    others = {key: definition for key, definition in definitions.items() if key != name}
     whole = definitions.get(name, {}) | {key: item for key, item in value.items() if key != "$ref"}
     return {key: _inline_references(item, others) for key, item in whole.items()}
 

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Final
 
-from psgdsim.base.errors import ScenarioError, format_value, name_hint
+from psgdsim.base.errors import ScenarioError, format_value, name_hint, value_errors_as
 from psgdsim.base.tables.keyed import read_keyed
 from psgdsim.scenario.reading.spelling import standard_key, standard_setting
 from psgdsim.scenario.sweep_section import Sweep, SweepSettings
@@ -116,12 +116,10 @@ def _read_settings(label: str, entries: SweepSettings) -> list[Setting]:
             f"{place}: expected a name for this list that is no key of scenarios, such as {label}s; got {label!r}"
         )
     if isinstance(entries, str):
-        try:
+        with value_errors_as(ScenarioError, f"{place}: "):
             rows: list[dict[str, str]] = [
                 row for _, row in read_keyed(entries, _scenario_keys(), MAX_NBYTES, MAX_SETTINGS)
             ]
-        except ValueError as error:
-            raise ScenarioError(f"{place}: {error}") from None
     else:
         rows = [{key: as_yaml(value) for key, value in entry.items()} for entry in entries]
     return [

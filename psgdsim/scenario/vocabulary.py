@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.parts.aliases import AliasTarget, PartPreset, aliased_key, aliases_of, iter_aliases
 from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
 from psgdsim.scenario.reading.keys import MappingSchema, keys_of_part, keys_of_section, value_at
@@ -63,10 +64,7 @@ def key_aliases(family: PartRegistry | None = None, part: RegisteredPart | None 
         pairs = _renamings(keys_of_section(Scenario), [aliases_of(Scenario).keys])
     else:
         pairs = _renamings(keys_of_part(family, part), [family.names.keys, aliases_of(part.factory).keys])
-    names: dict[str, list[str]] = {}
-    for key, name in dict.fromkeys(pairs):
-        names.setdefault(key, []).append(name)
-    return names
+    return group_pairs(dict.fromkeys(pairs))
 
 
 def _renamings(

@@ -78,9 +78,7 @@ class _ObservedNode(SimNode):
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         observed, key = self._observed, (self.rank, step)
-        rank_state = (
-            state.small if isinstance(state, TimedAsState) else state
-        )  # the large model of `timed_as` has no values
+        rank_state = state.small if isinstance(state, TimedAsState) else state  # the large model has no values
         parts = jax.tree.leaves(rank_state, is_leaf=lambda part: isinstance(part, TrainState))
         observed.finished_steps.append(key)
         observed.models[key], observed.batches[key] = DigestCache().digest(models), self._batch

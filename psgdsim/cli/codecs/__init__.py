@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, explain_os_error, value_errors_as
 from psgdsim.base.output.display import TextTable
 from psgdsim.cli import output
 
@@ -61,10 +61,8 @@ def bench(
     from psgdsim.cli.codecs.bench import default_specs, label_of, measure_all, read_codec
     from psgdsim.scenario.parts.families import import_plugin
 
-    try:
+    with value_errors_as(PsgdsimError, "--link: "):
         bandwidth = BANDWIDTH.parse(link)
-    except ValueError as error:
-        raise PsgdsimError(f"--link: {error}") from None
     for module in plugins or ():
         import_plugin(module)
     chosen = {spec: read_codec(spec) for spec in (specs or default_specs())}
@@ -79,10 +77,8 @@ def bench(
     output.show("", TextTable(_SPEED_COLUMNS, speeds, right=range(1, len(_SPEED_COLUMNS))))
     if json_file is not None:
         text = json.dumps([row.document(bandwidth) for row in rows], indent=2) + "\n"
-        try:
+        with explain_os_error(f"{json_file}: cannot be written"):
             json_file.write_text(text, encoding="utf-8")
-        except OSError as error:
-            raise PsgdsimError(f"{json_file}: cannot be written: {error.strerror}") from None
     if picture is not None:
         from psgdsim.report.plots.codecs import plot_codecs
         from psgdsim.report.plots.files import save_plot

@@ -156,7 +156,7 @@ def job_from_scenario(source: Source, overrides: Sequence[str]) -> EstimateJob:
     if experiment.task.model.facts.has_values:
         keys |= _without_values(experiment, keys)
     keys["model"] = {"dtype": "float32"} | keys["model"]
-    stated = {key: _as_text(keys[key]) for key in ("model", *_HARDWARE_KEYS) if key in keys}
+    stated: dict[str, str] = {key: _as_text(keys[key]) for key in ("model", *_HARDWARE_KEYS) if key in keys}
     stated.setdefault("network", "No TCP window, as in the scenario.")
     if route := longest_route(resolved):
         stated["network"] = f"Warning: {route.warning}."

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error
 from psgdsim.real.launchers.launch import PORTS_VARIABLE, RESTART_VARIABLE, TOKEN_VARIABLE
 from psgdsim.scenario import Scenario, dump
 
@@ -99,14 +99,12 @@ class BatchJob(NamedTuple):
             PsgdsimError: the files cannot be written, or another job's files exist.
         """
         texts = {self.file("sbatch"): self.script(), self.file("scenario.yaml"): dump(self.scenario)}
-        try:
+        with explain_os_error(f"cannot write to {self.folder.parent}"):
             if taken := next((path for path in texts if path.exists()), None):
                 raise PsgdsimError(f"{taken} is there already, and a job may need it: choose another --out")
             self.folder.parent.mkdir(parents=True, exist_ok=True)
             for path, text in texts.items():
                 path.write_text(text, encoding="utf-8")
-        except OSError as error:
-            raise PsgdsimError(f"cannot write to {self.folder.parent}: {error.strerror}") from None
 
     def submit(self) -> str:
         """Write the files and submit the job; return its id.

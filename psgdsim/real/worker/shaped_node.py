@@ -36,9 +36,7 @@ class ShapedNode(PacedNode):
     def __init__(self, channel: ControlChannel, experiment: Experiment, *arguments: Any, **settings: Any) -> None:
         self._has_bursts = experiment.scenario.network.burst is not None
         self._held_frames: dict[FrameLane, deque[tuple[wire.FrameHeader, Payload]]] = defaultdict(deque)
-        self._due_times: dict[FrameLane, deque[float]] = defaultdict(
-            deque
-        )  # the emulated arrivals, by `perf_counter` [s]
+        self._due_times: dict[FrameLane, deque[float]] = defaultdict(deque)  # emulated arrivals, by `perf_counter` [s]
         self._in_flight: dict[object, WorkFuture] = {}  # by write
         self._group: tuple[int, ...] = ()  # the receivers of the latest multicast
         self._packed_at = 0.0

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.io.files import read_json_object
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import RunIdentity, read_identity
@@ -87,9 +88,7 @@ def _sweep_labels(
         for i, settings in enumerate(swept)
         if settings is not None
     }
-    members: dict[tuple[tuple[str, str], ...], list[Any]] = {}
-    for i, names in labels.items():
-        members.setdefault(tuple(names.items()), []).append(documents[i])
+    members = group_pairs((tuple(names.items()), documents[i]) for i, names in labels.items())
     keys = {key for names in labels.values() for key in names}
     taken = {scenarios[i] for i in labels}
     for i in {*range(len(swept))} - {*labels}:
@@ -156,10 +155,7 @@ def _add_unswept_settings(
 
 
 def _group_documents(documents: Sequence[Any], names: Sequence[object]) -> Iterable[list[Any]]:
-    by_name: dict[object, list[Any]] = {}
-    for name, document in zip(names, documents, strict=True):
-        by_name.setdefault(name, []).append(document)
-    return by_name.values()
+    return group_pairs(zip(names, documents, strict=True)).values()
 
 
 def _varying_keys(documents: Sequence[Any]) -> list[str]:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 from psgdsim.base.errors import PsgdsimError, format_value
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import logger
 from psgdsim.report.compare.differences import SEED, differences, settings_after_resume
@@ -296,8 +297,5 @@ def _drop_duplicates(runs: Sequence[LabelledRun], warnings: list[str]) -> list[L
 
 def group_runs(runs: Sequence[LabelledRun], *omitted: str) -> list[SeedGroup]:
     """Group the runs by all settings except the seed and the keys in `omitted`."""
-    by_settings: dict[tuple[tuple[str, str], ...], list[StoredRun]] = {}
-    for run in runs:
-        key = tuple(without_keys(run.settings, {SEED, *omitted}).items())
-        by_settings.setdefault(key, []).append(run.result)
+    by_settings = group_pairs((tuple(without_keys(settings, {SEED, *omitted}).items()), run) for run, settings in runs)
     return [SeedGroup(dict(key), tuple(results)) for key, results in by_settings.items()]

@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError, format_list, name_hint
+from psgdsim.base.grouping import group_pairs
 from psgdsim.report.compare.differences import SEED
 from psgdsim.report.compare.groups import STATUS, LabelledRun, LoadedRuns, SeedGroup, group_runs, without_keys
 from psgdsim.report.compare.statistics import (
@@ -204,10 +205,8 @@ def split_groups(seed_groups: Sequence[SeedGroup], keys: Sequence[str]) -> dict[
             (math.inf if math.isnan(size := parse_magnitude(text)) else size, text) for text in values(group).values()
         ]
 
-    parts: dict[str, list[SeedGroup]] = {}
-    for group in sorted(seed_groups, key=order):
-        parts.setdefault(SeedGroup(values(group), ()).name if keys else "", []).append(group)
-    return parts
+    ordered = sorted(seed_groups, key=order)
+    return group_pairs((SeedGroup(values(group), ()).name if keys else "", group) for group in ordered)
 
 
 def format_setting_names(names: Sequence[str]) -> str:

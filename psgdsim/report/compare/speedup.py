@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import WORLD_SIZE, LabelledRun, SeedGroup, group_runs
@@ -47,9 +48,8 @@ def find_baseline(runs: Sequence[LabelledRun], among: Sequence[LabelledRun] = ()
 
 def _baseline_candidates(runs: Sequence[LabelledRun], among: Sequence[LabelledRun]) -> Iterator[list[SeedGroup]]:
     yield _on_one_worker(runs)
-    added: dict[str, list[StoredRun]] = {}
-    for result in added_baselines(run.result for run in runs):
-        added.setdefault(repr({**scenario_data(result.folder), SEED: None}), []).append(result)
+    baselines = added_baselines(run.result for run in runs)
+    added = group_pairs((repr({**scenario_data(run.folder), SEED: None}), run) for run in baselines)
     yield [SeedGroup({"name": ADDED_BASELINE_NAME}, tuple(same)) for same in added.values()]
     yield _on_one_worker(among)
 
@@ -138,9 +138,7 @@ def scaling_curves(runs: Sequence[LabelledRun], measure: Callable[[StoredRun], f
     """Return a measure over the number of workers for each setting, with its margin over seeds."""
     curves = {}
     for group in group_runs([run for run in runs if not math.isnan(measure(run.result))], WORLD_SIZE):
-        by_size: dict[int, list[float]] = {}
-        for run in group.runs:
-            by_size.setdefault(run.summary[WORLD_SIZE], []).append(measure(run))
+        by_size = group_pairs((run.summary[WORLD_SIZE], measure(run)) for run in group.runs)
         curves[group.name] = {size: mean_interval(by_size[size]) for size in sorted(by_size)}
     return curves
 

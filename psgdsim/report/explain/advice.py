@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.report.explain.causes import (
@@ -88,10 +89,7 @@ def _lower_first(sentence: str) -> str:
 
 def _curves(run: StoredRun, metric: str) -> dict[int, list[float]]:
     """Return the values of a metric for each model; `evals.csv` has the rows of all models in turn."""
-    curves: dict[int, list[float]] = {}
-    for model, value in zip(run.evals["model"].tolist(), run.evals[metric].tolist(), strict=True):
-        curves.setdefault(model, []).append(value)
-    return curves
+    return group_pairs(zip(run.evals["model"].tolist(), run.evals[metric].tolist(), strict=True))
 
 
 def _detect_divergence(run: StoredRun) -> _RunSymptom | None:

@@ -135,10 +135,5 @@ def _epoch_measurement(row: Mapping[str, str]) -> Measurement:
     scenario["model"]["dtype"] = "float16"
     scenario["compute"]["time"] = f"{ONE_NODE_EPOCH_TIME / nodes} s"
     where = ", ".join(f"{count} in {site}" for count, site in zip(counts, SITES, strict=False))
-    return Measurement(
-        f"hivemind epoch, {where}",
-        float(row["seconds_of_an_epoch"]),
-        EPOCHS_SOURCE,
-        scenario,
-        ONE_NODE_EPOCH_TIME / nodes,
-    )
+    seconds = float(row["seconds_of_an_epoch"])
+    return Measurement(f"hivemind epoch, {where}", seconds, EPOCHS_SOURCE, scenario, ONE_NODE_EPOCH_TIME / nodes)

@@ -123,10 +123,8 @@ def _compare(cell: Cell, emulate: Emulation, repeat: int, folder: Path) -> Compa
     for turn in range(repeat):
         calibrations.append(calibrate(cell.scenario()))
         real.append(run(cell.scenario(), mode="real", quiet=True, out=folder / f"real-{turn + 1}"))
-    write_text(
-        folder / "machine.yaml",
-        str(sorted(calibrations, key=lambda calibration: calibration.batch.median)[repeat // 2]),
-    )
+    calibrations.sort(key=lambda calibration: calibration.batch.median)
+    write_text(folder / "machine.yaml", str(calibrations[repeat // 2]))
     return pair(run(cell.scenario() | {"include": str(folder / "machine.yaml")}, quiet=True, out=folder / "sim"), real)
 
 
@@ -135,8 +133,5 @@ def check_what_if(emulate: Emulation) -> Quantity:
     ring = Cell("ring", 4, "star").scenario(emulate) | {"real": {"emulate": emulate}}
     with folder_for(None) as folder, ensure_fork_server():
         predicted = what_if(run(ring, mode="real", quiet=True, out=folder / "before").folder, WHAT_IF).seconds
-        return Quantity(
-            "s",
-            predicted,
-            (run(ring, mode="real", quiet=True, out=folder / "after", overrides=WHAT_IF).summary["time_s"],),
-        )
+        after = run(ring, mode="real", quiet=True, out=folder / "after", overrides=WHAT_IF)
+        return Quantity("s", predicted, (after.summary["time_s"],))

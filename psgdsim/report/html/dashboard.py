@@ -130,11 +130,8 @@ def _cached_report(place: Path, _changed: float) -> str:
 
 def _reuse_if_completed(run: StoredRun) -> StoredRun:
     """Return the cached copy of a completed run, whose tables are already loaded; other runs as given."""
-    return (
-        _load_run_cached(run.folder, index.read_progress(run.folder).changed)
-        if run.summary["status"] == "completed"
-        else run
-    )
+    is_completed = run.summary["status"] == "completed"
+    return _load_run_cached(run.folder, read_progress(run.folder).changed) if is_completed else run
 
 
 @lru_cache(maxsize=256)
@@ -182,17 +179,10 @@ def _run_url(name: str) -> str:
 
 
 def _status_html(progress: FolderProgress) -> str:
+    percent = "" if progress.part is None else f"{100 * progress.part:.0f} %"
     if progress.status != "running":
-        part = (
-            f" at {100 * progress.part:.0f} %"
-            if progress.status in ("stopped", "killed") and progress.part is not None
-            else ""
-        )
+        part = f" at {percent}" if percent and progress.status in ("stopped", "killed") else ""
         return html.escape(f"{progress.status}{part}{f': {progress.detail}' if progress.detail else ''}")
-    bar = (
-        ""
-        if progress.part is None
-        else f"<progress value='{progress.part:.3f}'></progress> {100 * progress.part:.0f} %"
-    )
+    bar = f"<progress value='{progress.part:.3f}'></progress> {percent}" if percent else ""
     left = "" if progress.left is None else f"about {time_left_text(progress.left)} left"
     return ", ".join(part for part in (bar, html.escape(progress.detail), left) if part) or "running"

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.lazy import np
 from psgdsim.core.columns import STEP_COLUMNS, Activity
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
@@ -169,9 +170,8 @@ def epsilon_plots(seed_groups: Sequence[SeedGroup], metric: str | None) -> Itera
     styles = group_styles(methods)
     spent = sorted(filter(math.isfinite, (epsilon_of(group.runs[0]) for group in seed_groups)))
     for method in methods:
-        scores: dict[float, list[float]] = {}
-        for run in sorted(method.runs, key=epsilon_of):
-            scores.setdefault(epsilon_of(run), []).append(factor * metric_value(run, str(metric)))
+        runs = sorted(method.runs, key=epsilon_of)
+        scores = group_pairs((epsilon_of(run), factor * metric_value(run, str(metric))) for run in runs)
         means = {epsilon: mean_interval(values).mean for epsilon, values in scores.items()}
         level, style = means.pop(math.inf, math.nan), styles[method.name]
         figure.add_scatter(x=[*means], y=[*means.values()], **curve_options(style, method.name))

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, format_count
+from psgdsim.base.grouping import group_pairs
 from psgdsim.report.compare.differences import differences
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.runs.results import load_run
@@ -95,11 +96,8 @@ def read_progress(folder: Path) -> FolderProgress:
             return _sweep_progress(folder)
         file = next(folder / name for name in _SUMMARY_FILES if (folder / name).is_file())
         changed = file.stat().st_mtime
-        return (
-            _finished_run_progress(folder, changed)
-            if file.name == _SUMMARY_FILES[0]
-            else _run_progress(folder, changed)
-        )
+        read = _finished_run_progress if file.name == _SUMMARY_FILES[0] else _run_progress
+        return read(folder, changed)
     except _READ_ERRORS as error:
         return FolderProgress("unreadable", detail=str(error))
 
@@ -132,10 +130,7 @@ def _run_progress(folder: Path, changed: float) -> FolderProgress:
 
 def run_labels(folders: Mapping[str, Path], states: Mapping[str, FolderProgress]) -> dict[str, str]:
     """Return a label for each run: the scenario and the settings that distinguish it from the other runs."""
-    by_scenario: dict[str, list[str]] = {}
-    for name, progress in states.items():
-        if progress.scenario:
-            by_scenario.setdefault(progress.scenario, []).append(name)
+    by_scenario = group_pairs((progress.scenario, name) for name, progress in states.items() if progress.scenario)
     labels: dict[str, str] = {}
     for scenario, names in by_scenario.items():
         shared = [scenario] if len(by_scenario) > 1 else []

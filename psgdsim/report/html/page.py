@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import explain_os_error
 from psgdsim.report.compare.groups import Source, folders_in, read_runs
 from psgdsim.report.compare.table import resolve_options
 from psgdsim.report.html import scripts, sections
@@ -45,10 +45,8 @@ def save_report(
     """
     question = ReportOptions(*resolve_options(folders, (target, metric, best_of, by)))
     text, page = page_text(folders_in(folders), question, title), Path(out)
-    try:
+    with explain_os_error(f"{page}: cannot be written"):
         write_text(page, text)
-    except OSError as error:
-        raise PsgdsimError(f"{page}: cannot be written: {error.strerror}") from None
     return page
 
 

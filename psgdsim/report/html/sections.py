@@ -96,9 +96,8 @@ def _comparison_sections(reading: LoadedRuns, asked: ReportOptions) -> Iterator[
     yield from _headline(table, ranked, question)
     yield f"<p class='about'>{html.escape(about)}</p>"
     yield from _findings_html([*map(ReportFinding, table.remarks), *findings(ranked)])
-    among = ungroup_runs(
-        group_runs(runs), *split_keys(question.best_of), *table.within
-    )  # all plots take their styles from these
+    # All plots take their styles from these runs.
+    among = ungroup_runs(group_runs(runs), *split_keys(question.best_of), *table.within)
     over = [*figures.epsilon_plots(ranked, table.metric), *_swept_key_plots(reading, timed, by_time, among)]
     yield from _plot_sections(table, ranked, question, over, among)
     yield from _tables(reading, question, table, further)

@@ -16,7 +16,7 @@ from socketserver import ThreadingTCPServer
 from typing import Final
 from urllib.parse import parse_qs, unquote_to_bytes, urlsplit
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, explain_os_error
 from psgdsim.report.html import scripts
 from psgdsim.report.html.dashboard import DashboardPages
 from psgdsim.report.html.page import html_document, plotly_source
@@ -42,10 +42,8 @@ class DashboardServer(ThreadingTCPServer):
     def __init__(self, folder: Path, host: str = "127.0.0.1", port: int = 0) -> None:
         plotly_source()
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        try:
+        with explain_os_error(f"cannot listen at {host}, port {port}"):
             super().__init__((host, port), _DashboardHandler)
-        except OSError as error:
-            raise PsgdsimError(f"cannot listen at {host}, port {port}: {error.strerror}") from None
         self.host, self.port, self.token = host, self.server_address[1], secrets.token_urlsafe(24)
         self._dashboard = DashboardPages(folder)
 

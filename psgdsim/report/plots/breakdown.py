@@ -42,9 +42,7 @@ def plot_breakdown(
         )  # fmt: skip
         starts = [start + part for start, part in zip(starts, parts, strict=True)]
     axes.set_yticks(range(len(results)), [as_label(name) for name in results])
-    axes.set_ylim(len(results) - 0.4, -0.6)
-    axes.set_xlim(0, 100)
-    axes.set_xlabel("share of a worker's time [%]")
+    axes.set(xlim=(0, 100), ylim=(len(results) - 0.4, -0.6), xlabel="share of a worker's time [%]")
     if ax is None:
         figure: Any = axes.figure
         figure.set_figheight(max(figure.get_figheight(), 1 + 0.22 * len(results)))  # room for every name
@@ -75,18 +73,15 @@ def plot_staleness(
     histograms = {name: shares for name, shares in histograms.items() if shares}
     if not histograms:
         raise PsgdsimError("staleness: expected a run whose ranks do not wait for each other; got none")
-    width, styles = (
-        0.8 / len(histograms),
-        styles or method_styles(histograms, [results[name][0] for name in histograms]),
-    )
+    width = 0.8 / len(histograms)
+    styles = styles or method_styles(histograms, [results[name][0] for name in histograms])
     for i, (name, shares) in enumerate(histograms.items()):
         places = [age + width * (i + 0.5) - 0.4 for age in shares]
         axes.bar(
             places, list(shares.values()), width, label=as_label(name), color=styles[name]["color"],
             hatch=_PATTERNS[[*styles].index(name) % len(_PATTERNS)], edgecolor="white", linewidth=0,
         )  # fmt: skip
-    axes.set_xlabel("staleness of a gradient [updates]")
-    axes.set_ylabel("share of the gradients [%]")
+    axes.set(xlabel="staleness of a gradient [updates]", ylabel="share of the gradients [%]")
     if len(histograms) > 1:
         legend_below(axes, owns_figure=ax is None)
     return finish(axes, title)

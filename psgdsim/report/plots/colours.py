@@ -90,9 +90,7 @@ def _assign_styles(curves: Sequence[_Curve]) -> dict[_Curve, Style]:
     """Return the styles of curves; the first of each method is drawn like the method itself."""
     methods = {curve: _method_from_label(curve[0]) for curve in curves}
     is_single = len({*methods.values()}) == 1
-    if is_single and _FIXED_COLOURS.keys().isdisjoint(
-        methods.values()
-    ):  # the only method has no fixed colour, so each variant gets a different colour
+    if is_single and _FIXED_COLOURS.keys().isdisjoint(methods.values()):  # each variant then gets its own colour
         methods = {curve: curve[1] for curve in curves} if len(curves) > 1 else methods
     places, styles, seen = _assign_palette_slots({*methods.values()}), {}, Counter[str]()
     for curve, method in methods.items():

@@ -93,12 +93,8 @@ def plot_speedup(
     ends = {name: (max(curve), curve[max(curve)]) for name, curve in curves.items()}
     ends = {name: end for name, end in ends.items() if end[1] > 0 and not is_unnamed([*curves])}
     # Names at the ends would cover longer curves, outgrow the axes, or leave the mark of a cut unexplained.
-    if (
-        has_legend
-        or any(size < sizes[-1] for size, _ in ends.values())
-        or len(ends) > _MAX_NAMES
-        or len(axes.lines) > len(curves) + 2
-    ):
+    has_short_curve = any(size < sizes[-1] for size, _ in ends.values())
+    if has_legend or has_short_curve or len(ends) > _MAX_NAMES or len(axes.lines) > len(curves) + 2:
         ends = {}
         legend_below(axes, owns_figure=ax is None)
     _label_curve_ends(axes, {"ideal": (sizes[-1], float(sizes[-1])), **ends}, {"ideal": _GREY, **_colours(styles)})

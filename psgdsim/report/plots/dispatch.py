@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from psgdsim.base.errors import PsgdsimError, name_hint
+from psgdsim.base.errors import PsgdsimError, name_hint, value_errors_as
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import logger, printed_messages
 from psgdsim.base.output.wording import cli_or_python
@@ -165,10 +165,8 @@ def plot(
 
 
 def _parse_until(until: float | str | None) -> float | None:
-    try:
+    with value_errors_as(PsgdsimError, "until: "):
         return TIME.parse(until) if isinstance(until, str) else until
-    except ValueError as error:
-        raise PsgdsimError(f"until: {error}") from None
 
 
 def _resolve_target(
@@ -211,12 +209,8 @@ def default_kind(
 def _speedup_panels(parts: dict[str, list[SeedGroup]], runs: Sequence[LabelledRun]) -> dict[str, list[SeedGroup]]:
     """Return the panels that have more than a baseline, and say how real runs differ from their curves."""
     if keys := real_run_differences(runs):
-        logger.info(
-            Diagnostic(
-                "unfair-comparison",
-                f"the real runs are drawn on the simulated curves, although they differ in {', '.join(keys)}",
-            )
-        )
+        text = f"the real runs are drawn on the simulated curves, although they differ in {', '.join(keys)}"
+        logger.info(Diagnostic("unfair-comparison", text))
     for warning in with_code("no-baseline", baseline_warnings(runs)):
         logger.info(warning)
     curves = {
@@ -265,10 +259,8 @@ def _select_best_groups(
     results = [run.result for run in reading.runs]
     if target is None:
         metric, target = scenario_target(results) or (metric or first_metric(results), None)
-    ranking, order = (
-        GroupRanking(reading, metric, target),
-        [group.settings for group in group_runs(reading.runs, *keys)],
-    )
+    ranking = GroupRanking(reading, metric, target)
+    order = [group.settings for group in group_runs(reading.runs, *keys)]
     chosen = sorted(ranking.best_of(keys), key=lambda group: order.index(without_keys(group.settings, keys)))
     label = "time" if metric is None else metric_label(metric, results)
     criterion = f"final {label}" if target is None else f"time to a {label} of {target:g}"

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, explain_os_error
 from psgdsim.base.io.csv_files import dicts_to_csv
 from psgdsim.report import series
 from psgdsim.report.compare.formats import without_nan
@@ -94,10 +94,8 @@ def write_numbers(
             match = next((group for group in part if _has_point(group, name, point, omitted)), None)
             chosen = {key: match and match.settings.get(key) for key in (*within, *tuned)}
             rows.append({"curve": name, **chosen, **without_nan(point), **({"metrics_of": owner} if owner else {})})
-    try:
+    with explain_os_error(f"{file}: cannot be written"):
         write_text(Path(file), dicts_to_csv(["curve"], rows))
-    except OSError as error:
-        raise PsgdsimError(f"{file}: cannot be written: {error.strerror}") from None
 
 
 def _has_point(group: SeedGroup, curve: str, point: Mapping[str, Any], omitted: Sequence[str]) -> bool:
@@ -111,12 +109,9 @@ def _by_setting(runs: Sequence[LabelledRun]) -> dict[str, Sequence[StoredRun]]:
 
 
 def _curve_runs(runs: Sequence[LabelledRun], request: PlotOptions) -> dict[str, Sequence[StoredRun]]:
-    by_name = _by_setting(runs)
-    return (
-        by_name
-        if request.has_bands
-        else {name: [middle_run(seeds, str(request.metric))] for name, seeds in by_name.items()}
-    )
+    if request.has_bands:
+        return _by_setting(runs)
+    return {name: [middle_run(seeds, str(request.metric))] for name, seeds in _by_setting(runs).items()}
 
 
 def _draw_curves(runs: Sequence[LabelledRun], request: PlotOptions, title: str | None, ax: Axes | None) -> Axes:

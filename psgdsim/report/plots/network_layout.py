@@ -104,10 +104,10 @@ def _grid_layout(topology: Topology) -> dict[str, Point]:
     return points
 
 
-def _circle_layout(names: Sequence[str], radius: float, centre: Point = (0.0, 0.0)) -> dict[str, Point]:
+def _circle_layout(names: Sequence[str], radius: float) -> dict[str, Point]:
     """Return places on a circle, clockwise from the top."""
     angles = [math.tau * (0.25 - i / len(names)) for i in range(len(names))]
-    points = [(centre[0] + radius * math.cos(angle), centre[1] + radius * math.sin(angle)) for angle in angles]
+    points = [(radius * math.cos(angle), radius * math.sin(angle)) for angle in angles]
     return dict(zip(names, points, strict=True))
 
 

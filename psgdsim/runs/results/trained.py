@@ -7,7 +7,7 @@ from typing import Any
 
 from psgdsim import scenario
 from psgdsim.base.arrays import trees
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import PsgdsimError, ScenarioError, value_errors_as
 from psgdsim.base.io import model_metadata
 from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.output.log import warn
@@ -62,10 +62,8 @@ def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False
 
 def stored_metadata(folder: Path) -> ModelMetadata | None:
     """Return a run's stored model metadata; None if it is trivial, or for psgdsim 0.13 or earlier."""
-    try:
+    with value_errors_as(PsgdsimError):
         return model_metadata.read_metadata(folder)
-    except ValueError as error:
-        raise PsgdsimError(str(error)) from None
 
 
 def _check_inputs(folder: Path, identity: RunIdentity, resolved: scenario.Scenario, *, needs_data: bool) -> None:

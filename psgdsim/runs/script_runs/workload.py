@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, format_list
+from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error, format_list
 from psgdsim.base.output.diagnostics import Diagnostic, no_effect
 from psgdsim.base.output.wording import cli_or_python, setting_advice, sim_mode_advice
 from psgdsim.base.system.platforms import require_unix
@@ -256,7 +256,5 @@ class _RecordingMonitor:
 
 
 def _save_record(record: ScriptRecord, folder: Path) -> None:
-    try:
+    with explain_os_error(f"{folder}: cannot write the run's {records.FILE}"):
         records.write(record, folder)
-    except OSError as error:
-        raise PsgdsimError(f"{folder}: cannot write the run's {records.FILE}: {error.strerror}") from None

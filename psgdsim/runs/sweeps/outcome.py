@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.errors import format_count, format_list
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.remarks import read_remarks
@@ -74,9 +75,7 @@ def _rows(result: StoredSweep) -> Iterator[dict[str, str]]:
 
 def _group_messages(messages: Iterable[tuple[str, str]], verb: str, noun: str, rest: str) -> Iterator[str]:
     """Yield one line per group of (place, message) pairs whose messages differ only in their numbers."""
-    kinds: dict[str, list[tuple[str, str]]] = {}
-    for place, message in messages:
-        kinds.setdefault(re.sub(r"\d[\d.,e+-]*", "0", message), []).append((place, message))
+    kinds = group_pairs((re.sub(r"\d[\d.,e+-]*", "0", message), (place, message)) for place, message in messages)
     for group in list(kinds.values())[:MAX_KINDS]:
         place, message = group[0]
         where = place if len(group) == 1 else f"{len(group)} {noun}s, such as {place}"

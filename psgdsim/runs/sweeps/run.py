@@ -17,7 +17,7 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any, Final, Literal, NamedTuple, Protocol, TextIO
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, first_line, format_count
+from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error, first_line, format_count
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import log_progress, logger, warn
 from psgdsim.base.output.wording import cli_or_python
@@ -244,7 +244,7 @@ def _read_hosts(path: str | os.PathLike[str], mode: str, executor: str) -> Hosts
 @contextmanager
 def lock_folder(folder: Path) -> Iterator[TextIO]:
     """Lock a folder against other sweeps until the block and every process that holds the lock file have ended."""
-    try:
+    with explain_os_error(f"cannot write to {folder}"):
         folder.mkdir(parents=True, exist_ok=True)
         with (folder / LOCK_FILE).open("a") as file:
             _acquire_lock(file, folder)
@@ -257,8 +257,6 @@ def lock_folder(folder: Path) -> Iterator[TextIO]:
             finally:
                 heartbeat.stop()
                 file.truncate(0)
-    except OSError as error:
-        raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
 
 
 def _raise_on_signal(signum: int) -> None:

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
+from psgdsim.base.grouping import group_pairs
 from psgdsim.runs.sweeps.plan import SweepJob
 
 
 def group_by_values(jobs: Iterable[SweepJob]) -> list[SweepJob]:
     """Put jobs with the same values in a row, so that a worker keeps their data and traces from one to the next."""
-    groups: dict[str, list[SweepJob]] = {}
-    for job in jobs:
-        groups.setdefault(job.values_key or job.name, []).append(job)
+    groups = group_pairs((job.values_key or job.name, job) for job in jobs)
     return [job for group in groups.values() for job in group]
 
 

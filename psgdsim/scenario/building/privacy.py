@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator
 from dataclasses import replace
 
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError, value_errors_as
 from psgdsim.base.lazy import np
 from psgdsim.core.privacy import EPSILON_COLUMN, PrivacyAccountant, PrivacyBudget
 from psgdsim.core.task import Task
@@ -19,10 +19,8 @@ def with_accountant(scenario: Scenario, budget: PrivacyBudget | None, task: Task
     if budget is None:
         return task
     schedule = task.schedule
-    try:
+    with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: strategy.privacy: "):
         accountant = budget.accountant(schedule.last_step, task.inherited.stages)
-    except ValueError as error:
-        raise ScenarioError(f"scenario {scenario.name!r}: strategy.privacy: {error}") from None
     if ends_at_epsilon(scenario):
         rounds = _rounds_within_target(scenario, budget, accountant)
         schedule = replace(schedule, last_step=min(schedule.last_step, rounds), target=None)

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final
 from pydantic import BeforeValidator, Field, Strict, model_validator
 from pydantic_core import ErrorDetails, ValidationError
 
-from psgdsim.base.errors import ScenarioError, name_hint
+from psgdsim.base.errors import ScenarioError, name_hint, value_errors_as
 from psgdsim.base.io.files import read_text
 from psgdsim.base.parts.settings import Settings
 from psgdsim.scenario.reading.diagnostics import ScenarioProblem, convert_errors, scenario_error
@@ -324,10 +324,8 @@ def load_hosts(path: str | os.PathLike[str]) -> HostsFile:
     Raises:
         ScenarioError: the file cannot be read, or is not valid; the message lists every problem with its place.
     """
-    try:
+    with value_errors_as(ScenarioError):
         text = read_text(path, MAX_NBYTES)
-    except ValueError as error:
-        raise ScenarioError(str(error)) from None
     lines = _read_lines(text, str(path))
     document = lines or parse(text, str(path), is_list=True)
     if isinstance(document.data, list):

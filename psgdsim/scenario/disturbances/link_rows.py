@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 from typing import Final, Literal, NoReturn
 
-from psgdsim.base.errors import closest_name, format_value, name_hint
+from psgdsim.base.errors import closest_name, format_value, name_hint, value_errors_as
 from psgdsim.base.tables.schema import ColumnSpec, read_table
 from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.topologies.base import Topology
@@ -43,15 +43,13 @@ def read_rows(path: str, quantity: Literal["bandwidth", "latency"]) -> list[Link
         ValueError: the file cannot be read, or has a row that is not valid; the message says which.
     """
     rows: list[LinkRow] = []
-    try:
+    with value_errors_as(ValueError, "path: "):
         for line, (time, link, value) in read_table(path, (_TIME, _LINK, _VALUES[quantity]), MAX_NBYTES, MAX_ROWS):
             if rows and time < rows[-1][0]:
                 raise ValueError(
                     f"{path}:{line}: time: expected times in order; got {time:g} s after {rows[-1][0]:g} s"
                 )
             rows.append((time, link, value))
-    except ValueError as error:
-        raise ValueError(f"path: {error}") from None
     return rows
 
 

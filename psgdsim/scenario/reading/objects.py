@@ -140,9 +140,8 @@ def _is_common_key(key: str, name: object) -> bool:
 def anonymous_objects(source: object) -> dict[str, UserObject]:
     """Return the objects that only a `Scenario` itself can supply, because nothing can import them."""
     objects = objects_of(source) if isinstance(source, Scenario) else {}
-    return {
-        key: replace(wrapper) for key, wrapper in objects.items() if wrapper.kind == ANONYMOUS
-    }  # a copy is hashed anew
+    # A copy is hashed anew.
+    return {key: replace(wrapper) for key, wrapper in objects.items() if wrapper.kind == ANONYMOUS}
 
 
 def wrap_objects(model: object, data: object) -> dict[str, UserObject]:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NoReturn
 
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError, value_errors_as
 from psgdsim.base.io import files
 from psgdsim.base.system.files import BACKSLASH_ADVICE
 from psgdsim.scenario.yaml.document import KeyPath, SourceMark, YamlDocument, quote_line
@@ -39,10 +39,8 @@ def decode(data: bytes, source: str) -> str:
     """
     if len(data) > MAX_NBYTES:
         raise ScenarioError(f"{source}: expected a scenario of at most {MAX_NBYTES} bytes; got a larger file")
-    try:
+    with value_errors_as(ScenarioError, f"{source}:"):
         return files.decode(data)
-    except ValueError as error:
-        raise ScenarioError(f"{source}:{error}") from None
 
 
 def parse(text: str, source: str, *, is_list: bool = False) -> YamlDocument:

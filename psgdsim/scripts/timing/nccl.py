@@ -76,9 +76,8 @@ async def _chain_pass(chunk: float | None, ring_pass: CallAlgorithm, context: Ca
     """Pass the whole vector from member to member in a pipeline: from the root of a broadcast, to that of a reduce."""
     size, nbytes = context.group.size, context.call.nbytes
     if context.is_even and context.node.world_size > MAX_CHAINED_RANKS:
-        whole = (
-            size * context.call.itemsize * math.ceil(nbytes / context.call.itemsize / (size - 1))
-        )  # a link carries `nbytes`
+        # A link carries `nbytes`.
+        whole = size * context.call.itemsize * math.ceil(nbytes / context.call.itemsize / (size - 1))
         await ring_pass(replace(context, call=msgspec.structs.replace(context.call, nbytes=whole)))
         return
     position = (context.group.place - context.peer - (context.call.op == "reduce")) % size

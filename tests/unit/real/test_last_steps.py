@@ -11,7 +11,7 @@ from psgdsim.base.output.log import messages_to
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog
-from psgdsim.real.last_steps import RecentStates, merge_into_checkpoint, write_rank_file
+from psgdsim.real.last_steps import RecentStates, merge_into_checkpoint, saving_on_exit, write_rank_file
 
 BEFORE = RunState(2, {}, [{"step": 2}])
 
@@ -25,7 +25,7 @@ async def train(folder, rank, last, run_id="run", is_cut_short=True, members=Non
     log, state = RankLog(rank, lambda: 0.0), {}
     steps = RecentStates(folder, run_id, None if members else 2, log)
     steps.evals = [] if rank else [{"step": step} for step in range(2, last + 1, 2)]
-    async with last_steps.saving_on_exit(steps.folder, steps.save):
+    async with saving_on_exit(steps.folder, steps.save):
         for step in range(1, last + 1):
             log.count_sent(10, 8)
             log.close_step(step)

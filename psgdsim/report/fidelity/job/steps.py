@@ -8,7 +8,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from psgdsim.base.errors import PsgdsimError, format_value
+from psgdsim.base.errors import PsgdsimError, format_value, value_errors_as
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.io.files import read_text
 from psgdsim.base.tables.schema import ColumnSpec, parse_one_of
 from psgdsim.base.units import TIME
@@ -64,16 +65,12 @@ def read_steps(steps: Steps, scenario: Scenario) -> tuple[Rows, list[str]]:
     Raises:
         PsgdsimError: a row is not valid, or the scenario does not tell what a throughput counts.
     """
-    try:
+    with value_errors_as(PsgdsimError):
         throughput, rows = (None, list(_read_mapping(steps))) if isinstance(steps, Mapping) else _read_table(steps)
-    except ValueError as error:
-        raise PsgdsimError(str(error)) from None
     if not rows:
         place = "steps" if isinstance(steps, Mapping) else steps
         raise PsgdsimError(f"{place}: expected at least one row of workers,step_s, such as 4,0.52; got none")
-    measured: dict[int, list[float]] = {}
-    for workers, value in sorted(rows):
-        measured.setdefault(workers, []).append(value)
+    measured = group_pairs(sorted(rows))
     if throughput is None:
         return measured, []
     times, note = throughput.as_times(measured, scenario)
@@ -102,7 +99,5 @@ def _read_table(path: str | os.PathLike[str]) -> tuple[ThroughputColumn | None, 
 
 def _read_mapping(steps: Mapping[int, float]) -> Iterator[tuple[int, float]]:
     for workers, seconds in steps.items():
-        try:
+        with value_errors_as(ValueError, f"steps[{workers!r}]: "):
             yield _parse_workers(str(workers)), _parse_seconds(seconds if isinstance(seconds, str) else f"{seconds} s")
-        except ValueError as error:
-            raise ValueError(f"steps[{workers!r}]: {error}") from None
