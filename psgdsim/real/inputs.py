@@ -11,11 +11,7 @@ from psgdsim.base.output.log import warn
 from psgdsim.data.base import Dataset
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.fields import Script
-from psgdsim.scenario.file_digests import (
-    DIGEST_LENGTH,
-    FilesByName,
-    file_digests,
-)
+from psgdsim.scenario.file_digests import DIGEST_LENGTH, FilesByName, file_digests
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, data_files, input_files, plugin_files
 from psgdsim.scenario.reading.objects import objects_of

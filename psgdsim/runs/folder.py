@@ -58,11 +58,7 @@ class RunStart(NamedTuple):
 
 
 def create_run_folder(
-    folder: Path,
-    experiment: Experiment,
-    identity: RunIdentity,
-    start: RunStart,
-    stage: Callable[[str], None] | None,
+    folder: Path, experiment: Experiment, identity: RunIdentity, start: RunStart, stage: Callable[[str], None] | None
 ) -> LiveResultsWriter:
     """Create the run folder and write the files that are known before the run."""
     with explain_os_error(f"cannot write to {folder}"):

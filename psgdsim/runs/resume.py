@@ -43,14 +43,7 @@ from psgdsim.runs.restarts import (
     write_interruptions,
 )
 from psgdsim.runs.results import StoredRun, backup, recovery
-from psgdsim.runs.results.identity import (
-    AS_WRITTEN,
-    CODE_PREFIXES,
-    RunIdentity,
-    identify,
-    read_identity,
-    settings_of,
-)
+from psgdsim.runs.results.identity import AS_WRITTEN, CODE_PREFIXES, RunIdentity, identify, read_identity, settings_of
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.results.provenance import is_outdated, versions_of
 from psgdsim.runs.results.read import objects_for
@@ -59,9 +52,7 @@ from psgdsim.runs.run import raise_if_failed
 from psgdsim.runs.strategy_workload import check_collectives
 from psgdsim.scenario import PartSpec, Scenario
 from psgdsim.scenario.building.privacy import noise_depends_on_rounds
-from psgdsim.scenario.file_digests import (
-    has_changed,
-)
+from psgdsim.scenario.file_digests import has_changed
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.reading.objects import Data, SourceWithObjects, UserObjects, is_object_kind, objects_of

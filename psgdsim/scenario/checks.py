@@ -55,15 +55,9 @@ def _stop_conflicts(values: Mapping[str, Any]) -> Iterator[tuple[KeyPath, str]]:
     if not has_stop and not targets:
         yield ("epochs",), "required: when to stop; give epochs, max_steps or max_time"
     if not has_stop and targets:
-        yield (
-            (targets[0],),
-            "needs a bound for a run that never gets there: epochs, max_steps or max_time",
-        )
+        yield ((targets[0],), "needs a bound for a run that never gets there: epochs, max_steps or max_time")
     if targets and every is None:
-        yield (
-            ("evaluate",),
-            f"{targets[0]} needs evaluations that look for it, such as {{every: 1 epoch}}; got null",
-        )
+        yield (("evaluate",), f"{targets[0]} needs evaluations that look for it, such as {{every: 1 epoch}}; got null")
 
 
 def part_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:

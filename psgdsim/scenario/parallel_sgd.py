@@ -11,14 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import ScenarioError, format_value, name_hint, normalize_name
-from psgdsim.base.parts.aliases import (
-    AliasError,
-    AliasInput,
-    AliasTarget,
-    RejectedAlias,
-    Translation,
-    iter_aliases,
-)
+from psgdsim.base.parts.aliases import AliasError, AliasInput, AliasTarget, RejectedAlias, Translation, iter_aliases
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.yaml.writer import as_yaml
 

@@ -16,14 +16,7 @@ from functools import lru_cache, partial, reduce
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 from weakref import WeakKeyDictionary
 
-from pydantic import (
-    BaseModel,
-    Field,
-    GetCoreSchemaHandler,
-    GetJsonSchemaHandler,
-    Strict,
-    create_model,
-)
+from pydantic import BaseModel, Field, GetCoreSchemaHandler, GetJsonSchemaHandler, Strict, create_model
 from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, ValidationError, core_schema
 
 from psgdsim.base.errors import PsgdsimError, correct_typo, name_hint
@@ -223,10 +216,7 @@ def read_spec(family: PartRegistry, value: object) -> PartSpec:
     kind, parameters = _split_spec(family, value)
     if kind not in family:
         raise _error_at_key(
-            "kind",
-            kind,
-            "no_such_kind",
-            f"no {family.name} is called {kind!r}; {name_hint(kind, _part_names(family))}",
+            "kind", kind, "no_such_kind", f"no {family.name} is called {kind!r}; {name_hint(kind, _part_names(family))}"
         )
     part = family[kind]
     pin_part_digest(part)
@@ -249,10 +239,7 @@ def _split_spec(family: PartRegistry, value: object) -> tuple[str, dict[str, Any
         return shorthand, dict(value)
     if "kind" not in value:
         raise _error_at_key(
-            "kind",
-            value,
-            "required",
-            f"required: which {family.name} it is; valid: {', '.join(_part_names(family))}",
+            "kind", value, "required", f"required: which {family.name} it is; valid: {', '.join(_part_names(family))}"
         )
     if not isinstance(value["kind"], str):
         raise _error_at_key("kind", value["kind"], "expected", f"expected the {family.name}'s name")

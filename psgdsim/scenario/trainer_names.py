@@ -6,14 +6,7 @@ import math
 from typing import Any, Final
 
 from psgdsim.base.errors import normalize_name
-from psgdsim.base.parts.aliases import (
-    AliasError,
-    AliasInput,
-    AliasTarget,
-    RejectedAlias,
-    Translation,
-    accept_only,
-)
+from psgdsim.base.parts.aliases import AliasError, AliasInput, AliasTarget, RejectedAlias, Translation, accept_only
 
 _EXAMPLE_STEPS: Final = 1000
 """The length of a run in advice, where only its epochs are known."""

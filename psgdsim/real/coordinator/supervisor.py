@@ -12,13 +12,7 @@ from psgdsim.base.errors import RankFailed
 from psgdsim.base.output.log import logger
 from psgdsim.core.process_group import RecoveryAction, can_replace, choose_recovery
 from psgdsim.real.control import messages
-from psgdsim.real.coordinator.failures import (
-    ROOT_CAUSE_TIMEOUT,
-    find_root_cause,
-    is_error_on_all_workers,
-    root_cause_weight,
-    tolerable_loss,
-)
+from psgdsim.real.coordinator import failures
 from psgdsim.real.coordinator.launching import ProcessManager
 from psgdsim.real.coordinator.members import (
     ABSENT_STAGE,
@@ -116,7 +110,7 @@ class Supervisor:
                 await self._check_for_outage(former)
                 return MemberLeft(former, event.child.fate)
         present = membership.present
-        left = await self._loss_from_error(event) or await tolerable_loss(
+        left = await self._loss_from_error(event) or await failures.tolerable_loss(
             event, [member for member in present if member.rank in membership.expendable], present
         )
         if left is not None:
@@ -135,7 +129,7 @@ class Supervisor:
         if member.rank not in membership.expendable or member not in membership.present:
             return None
         workers = [other for other in membership.present if not other.is_server]
-        self.is_common_error = await is_error_on_all_workers(member, workers, self._lost_members)
+        self.is_common_error = await failures.is_error_on_all_workers(member, workers, self._lost_members)
         return None if self.is_common_error else MemberLeft(member, f"{event.message.where}: {event.message.cause}")
 
     async def _remove_member(self, left: MemberLeft) -> None:
@@ -163,7 +157,7 @@ class Supervisor:
         if self.membership.layout.ticket is None:
             return
         may_have_crashed = member.is_disconnected and not member.silence
-        if await self._processes.is_cut_off(member.rank, ROOT_CAUSE_TIMEOUT if may_have_crashed else 0.0):
+        if await self._processes.is_cut_off(member.rank, failures.ROOT_CAUSE_TIMEOUT if may_have_crashed else 0.0):
             self._cut_off.add(member.rank)
 
     def _expect_exit(self, rank: int) -> None:
@@ -205,8 +199,8 @@ class Supervisor:
         elif isinstance(event, MessageReceived) and isinstance(event.message, messages.PeerUnreachable):
             if not event.member.is_lost and event.message.peer not in membership.state.lost:
                 self._proxies.on_unreachable(event.member.rank, event.message)
-        elif root_cause_weight(event) > 0 and not self._is_already_lost(event):
-            raise await find_root_cause(event, membership.events, self._is_already_lost, membership.members)
+        elif failures.root_cause_weight(event) > 0 and not self._is_already_lost(event):
+            raise await failures.find_root_cause(event, membership.events, self._is_already_lost, membership.members)
 
     def _is_already_lost(self, event: CoordinatorEvent) -> bool:
         """Return whether an event is about a rank that is already lost."""

@@ -10,18 +10,10 @@ import msgspec
 
 from psgdsim.base.errors import ProtocolError
 from psgdsim.real.control.messages import Address
+from psgdsim.real.net import tcp
 from psgdsim.real.net.connection import Connection, ConnectionEnded
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
 from psgdsim.real.net.seal import CertificateError
-from psgdsim.real.net.tcp import (
-    ConnectRefused,
-    ConnectTimeout,
-    NotThere,
-    TcpListener,
-    connect,
-    format_address,
-    is_loopback,
-)
 
 CHECK_TIMEOUT: Final = 7.0
 """How long to wait for a peer that accepts a connection but stays silent [s]."""
@@ -66,7 +58,7 @@ class ReachabilityServer:
         callers: the source address of each machine that connected, by its number.
     """
 
-    def __init__(self, listener: TcpListener, number: int, secret: bytes) -> None:
+    def __init__(self, listener: tcp.TcpListener, number: int, secret: bytes) -> None:
         self.callers: dict[int, str] = {}
         self._listener, self._number = listener, number
         listener.serve(secret, self._answer)
@@ -115,21 +107,21 @@ class ReachabilityClient:
     def own_address(self) -> str:
         """This machine's end of its latest connection; loopback only if all of them have that."""
         hosts = [connection.local_host for connection in reversed(self._connections.values())]
-        return min(hosts, key=is_loopback, default="127.0.0.1")
+        return min(hosts, key=tcp.is_loopback, default="127.0.0.1")
 
     async def check_host(self, number: int, address: Address) -> ConnectResult:
         """Try to reach a machine; the connection is kept."""
-        where = format_address(*address)
+        where = tcp.format_address(*address)
         try:
             async with asyncio.timeout(CHECK_TIMEOUT):
                 return await self._connect_and_ping(number, address)
-        except ConnectTimeout:
+        except tcp.ConnectTimeout:
             result = ConnectResult("filtered", f"{where} does not answer, as behind a firewall that drops packets")
-        except ConnectRefused:
+        except tcp.ConnectRefused:
             result = ConnectResult("refused", f"{where} refuses, as behind a firewall that rejects connections")
         except TimeoutError:
             result = ConnectResult("wrong host", f"the listener at {where} says nothing")
-        except (NotThere, ConnectionEnded) as error:
+        except (tcp.NotThere, ConnectionEnded) as error:
             result = ConnectResult("failed", str(error))
         except CertificateError as error:
             result = ConnectResult("untrusted", str(error))
@@ -138,12 +130,12 @@ class ReachabilityClient:
         return result
 
     async def _connect_and_ping(self, number: int, address: Address) -> ConnectResult:
-        connection = await connect(*address, self._secret, IdentityClaim(ConnectionRole.PEER, self._number))
+        connection = await tcp.connect(*address, self._secret, IdentityClaim(ConnectionRole.PEER, self._number))
         self._connections[number] = connection
         responder = int.from_bytes(await connection.read(_NUMBER_NBYTES))
         if responder != number:
             return ConnectResult(
-                "wrong host", f"{format_address(*address)} is {self._names.get(responder, 'another machine')}"
+                "wrong host", f"{tcp.format_address(*address)} is {self._names.get(responder, 'another machine')}"
             )
         return ConnectResult(seconds=min([await _time_round_trip(connection, 0) for _ in range(NUM_ROUND_TRIPS)]))
 

@@ -13,15 +13,8 @@ from psgdsim.base.errors import PsgdsimError, format_value
 from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import logger
+from psgdsim.report.compare import plans
 from psgdsim.report.compare.differences import SEED, differences, settings_after_resume
-from psgdsim.report.compare.plans import (
-    STAGE_KEYS,
-    PlanListing,
-    counted_runs,
-    is_plan,
-    plan_warnings,
-    single_plan_listing,
-)
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.provenance import has_modelled_bytes, is_outdated, provenance_warnings
 from psgdsim.runs.sweeps import StoredSweep, load_sweep, outcome
@@ -123,7 +116,7 @@ class LoadedRuns(NamedTuple):
     unfinished: list[LabelledRun]
     warnings: list[Diagnostic]
     provenance: Sequence[str] = ()
-    plan: PlanListing | None = None
+    plan: plans.PlanListing | None = None
 
     def log_provenance(self) -> LoadedRuns:
         """Log the warnings of `provenance`, and return `self`."""
@@ -188,7 +181,7 @@ def read_runs(folders: Iterable[Source]) -> LoadedRuns:
             result = load_run(folder)
             loaded.setdefault(folder.resolve(), (result, _why_unfinished(result)))
             named.add(result.folder)
-    plan = single_plan_listing(sources)
+    plan = plans.single_plan_listing(sources)
     settings = _distinguishing_settings([result for result, _ in loaded.values()], paths, plan, swept)
     all_runs = [
         (LabelledRun(result, labels), why) for (result, why), labels in zip(loaded.values(), settings, strict=True)
@@ -211,12 +204,12 @@ def read_runs(folders: Iterable[Source]) -> LoadedRuns:
 def _distinguishing_settings(
     results: Sequence[StoredRun],
     paths: Sequence[Path],
-    plan: PlanListing | None,
+    plan: plans.PlanListing | None,
     swept: Mapping[Path, Mapping[str, str]],
 ) -> list[dict[str, str]]:
     if plan is not None:
         return [{**plan.runs[result.folder.name], SEED: str(result.summary[SEED])} for result in results]
-    omitted = STAGE_KEYS if all(map(is_plan, paths)) else ()
+    omitted = plans.STAGE_KEYS if all(map(plans.is_plan, paths)) else ()
     return [without_keys(settings, omitted) for settings in differences(results, swept)]
 
 
@@ -234,8 +227,8 @@ def _load_sweep_runs(sweep: StoredSweep, warnings: list[str]) -> Iterator[tuple[
     counts = Counter[str]()
     errors = table.get("error", table["status"]).tolist()
     paths = [folder / name for name in table["folder"].tolist()]
-    counted = set(counted_runs(sweep, paths) if is_plan(folder) else paths)
-    warnings += plan_warnings(sweep, counted) if is_plan(folder) else ()
+    counted = set(plans.counted_runs(sweep, paths) if plans.is_plan(folder) else paths)
+    warnings += plans.plan_warnings(sweep, counted) if plans.is_plan(folder) else ()
     for path, status, error in zip(paths, table["status"].tolist(), errors, strict=True):
         if path not in counted:
             continue

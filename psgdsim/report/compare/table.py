@@ -15,16 +15,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
-from psgdsim.report.compare.groups import (
-    WORLD_SIZE,
-    Folder,
-    LabelledRun,
-    LoadedRuns,
-    SeedGroup,
-    Source,
-    folders_in,
-    read_runs,
-)
+from psgdsim.report.compare import groups
 from psgdsim.report.compare.plans import PLAN_ORDER_NOTE
 from psgdsim.report.compare.privacy import epsilon_of, has_different_budgets
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking, Measure, split_groups, varying_keys
@@ -108,7 +99,7 @@ class RankedTable:
     metric: str | None = None
     metrics_of: str = ""
     unresolved: tuple[bool, ...] = ()
-    sources: tuple[Folder, ...] = field(default=(), compare=False)
+    sources: tuple[groups.Folder, ...] = field(default=(), compare=False)
     options: CompareOptions = field(default=(None, None, None, None), compare=False)
     scenarios: tuple[str, ...] = field(default=(), compare=False)
 
@@ -150,7 +141,7 @@ class RankedTable:
 
 
 def compare(
-    *folders: Source,
+    *folders: groups.Source,
     target: float | None = None,
     best_of: str | None = None,
     target_loss: float | None = None,
@@ -179,14 +170,14 @@ def compare(
         >>> import psgdsim
         >>> rows = psgdsim.compare("runs/codecs-sweep", target=0.9).rows  # doctest: +SKIP
     """
-    sources = folders_in(folders)
-    table = compare_runs(read_runs(sources).log_provenance(), target, best_of, target_loss, metric, by)
+    sources = groups.folders_in(folders)
+    table = compare_runs(groups.read_runs(sources).log_provenance(), target, best_of, target_loss, metric, by)
     if target_loss is not None:
         target, metric = target_loss, table.metric
     return replace(table, sources=tuple(sources), options=(target, metric, best_of, by))
 
 
-def resolve_options(sources: Sequence[Source], options: CompareOptions) -> CompareOptions:
+def resolve_options(sources: Sequence[groups.Source], options: CompareOptions) -> CompareOptions:
     """Return the options; if none is set and the only source is a comparison, that comparison's options."""
     if len(sources) == 1 and isinstance(sources[0], RankedTable) and all(option is None for option in options):
         return sources[0].options
@@ -194,7 +185,7 @@ def resolve_options(sources: Sequence[Source], options: CompareOptions) -> Compa
 
 
 def compare_runs(
-    reading: LoadedRuns,
+    reading: groups.LoadedRuns,
     target: float | None = None,
     best_of: str | None = None,
     target_loss: float | None = None,
@@ -244,13 +235,13 @@ def compare_runs(
     )
 
 
-def _epsilon_warnings(parts: Sequence[Sequence[SeedGroup]]) -> Iterator[str]:
+def _epsilon_warnings(parts: Sequence[Sequence[groups.SeedGroup]]) -> Iterator[str]:
     if any(has_different_budgets(epsilon_of(group.runs[0]) for group in part) for part in parts):
         plot = cli_or_python("`psgdsim plot --x epsilon`", 'plot(x="epsilon")')
         yield f"the settings spend different epsilons, so the first need not be the best; see {plot}"
 
 
-def _late_divergences(ranking: GroupRanking, shown: Sequence[SeedGroup]) -> Iterator[str]:
+def _late_divergences(ranking: GroupRanking, shown: Sequence[groups.SeedGroup]) -> Iterator[str]:
     """Yield a warning for each setting whose time to the target hides that it diverged afterwards."""
     if ranking.target is None:
         return
@@ -260,11 +251,11 @@ def _late_divergences(ranking: GroupRanking, shown: Sequence[SeedGroup]) -> Iter
             yield f"{group.name}: a run reached the target, but then diverged"
 
 
-def _scaling_measures(runs: Sequence[LabelledRun]) -> dict[str, Measure]:
+def _scaling_measures(runs: Sequence[groups.LabelledRun]) -> dict[str, Measure]:
     """Return the number of models if a run has several, and the speed-ups if the runs have a baseline."""
     has_models = any(num_models(run.result) > 1 for run in runs)
     measures: dict[str, Measure] = {MODELS: num_models} if has_models else {}
-    if len({run.result.summary[WORLD_SIZE] for run in runs}) > 1 or added_baselines(run.result for run in runs):
+    if len({run.result.summary[groups.WORLD_SIZE] for run in runs}) > 1 or added_baselines(run.result for run in runs):
         with suppress(PsgdsimError):
             units = baselines_by_mode(runs)
             measures["speed-up"] = speedup_measure(units)
@@ -274,7 +265,7 @@ def _scaling_measures(runs: Sequence[LabelledRun]) -> dict[str, Measure]:
 
 
 def parse_grouping_keys(
-    runs: Sequence[LabelledRun], best_of: str | None, by: str | None
+    runs: Sequence[groups.LabelledRun], best_of: str | None, by: str | None
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the keys of `best_of` and of `by`; raise `PsgdsimError` if they do not fit the runs or each other."""
     tuned, within = varying_keys(runs, "best_of", best_of), varying_keys(runs, "by", by)
@@ -283,7 +274,7 @@ def parse_grouping_keys(
     return tuned, within
 
 
-def _warnings(runs: Sequence[LabelledRun], ranking: GroupRanking) -> Iterator[str]:
+def _warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanking) -> Iterator[str]:
     if len({run.result.summary.get("model_state") for run in runs} - {None}) > 1:
         yield (
             "some runs are evaluated with running means, which lag, and some not: give the model the state 'recomputed'"
@@ -298,7 +289,7 @@ def _warnings(runs: Sequence[LabelledRun], ranking: GroupRanking) -> Iterator[st
             "the real runs have the speed of their machines, not the scenario's topology and compute; "
             f"{setting_advice('real.emulate', 'user')} gives them those"
         )
-    if len({run.result.summary[WORLD_SIZE] for run in runs}) > 1:
+    if len({run.result.summary[groups.WORLD_SIZE] for run in runs}) > 1:
         yield from with_code("no-baseline", baseline_warnings(runs))
     if ranking.metric is None and all(is_untrained(run.result) for run in runs):
         yield from with_code("comparison-method", step_notes([run.result for run in runs]))
@@ -318,7 +309,7 @@ def _warnings(runs: Sequence[LabelledRun], ranking: GroupRanking) -> Iterator[st
 
 
 def _build_ranking(
-    reading: LoadedRuns, target: float | None, loss: float | None, metric: str | None
+    reading: groups.LoadedRuns, target: float | None, loss: float | None, metric: str | None
 ) -> tuple[GroupRanking, dict[str, Measure], str]:
     """Return the ranking, the measures to show, and the name of the ranking measure."""
     check_target(target, metric)
@@ -366,6 +357,6 @@ def _available_measures(results: Sequence[StoredRun], metric: str | None) -> dic
     return measures
 
 
-def _build_row(group: SeedGroup, measures: Mapping[str, Measure], chance: float) -> Row:
+def _build_row(group: groups.SeedGroup, measures: Mapping[str, Measure], chance: float) -> Row:
     intervals = {name: mean_interval(list(map(measure, group.runs))) for name, measure in measures.items()}
     return Row(group.settings, len(group.runs), intervals, chance)

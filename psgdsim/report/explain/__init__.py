@@ -115,11 +115,7 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
 
 @pins_digests
 def what_if(
-    folder: str | os.PathLike[str],
-    changes: Overrides,
-    *,
-    model: Model | None = None,
-    data: Data | None = None,
+    folder: str | os.PathLike[str], changes: Overrides, *, model: Model | None = None, data: Data | None = None
 ) -> WhatIf:
     """Simulate a run again with other settings, skipping the training when timing does not depend on it.
 

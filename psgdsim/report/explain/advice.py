@@ -9,15 +9,7 @@ from typing import Final, NamedTuple
 from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.report.compare.groups import SeedGroup
-from psgdsim.report.explain.causes import (
-    CODE_CHEAPLY,
-    COMPUTE_LESS,
-    RECOVER_SOONER,
-    RELIEVE_RELAY,
-    SEND_LESS,
-    SEND_LESS_OFTEN,
-    SKIP_STRAGGLERS,
-)
+from psgdsim.report.explain import causes
 from psgdsim.report.explain.limits import main_bottleneck
 from psgdsim.report.scripts import script_waits
 from psgdsim.runs.results import StoredRun
@@ -145,12 +137,12 @@ def _bottleneck_kind(headline: str, goal: str) -> _FindingKind:
 
 _KINDS: Final = (
     _FindingKind(_detect_divergence, "Training diverged"),
-    _bottleneck_kind("Bandwidth limits the speed", SEND_LESS),
-    _bottleneck_kind("The relay limits the speed", RELIEVE_RELAY),
-    _bottleneck_kind("Latency limits the speed", SEND_LESS_OFTEN),
-    _bottleneck_kind("Slow ranks limit the speed", SKIP_STRAGGLERS),
-    _bottleneck_kind("Coding limits the speed", CODE_CHEAPLY),
-    _bottleneck_kind("Redundancy limits the speed", COMPUTE_LESS),
-    _bottleneck_kind("Lost workers limit the speed", RECOVER_SOONER),
+    _bottleneck_kind("Bandwidth limits the speed", causes.SEND_LESS),
+    _bottleneck_kind("The relay limits the speed", causes.RELIEVE_RELAY),
+    _bottleneck_kind("Latency limits the speed", causes.SEND_LESS_OFTEN),
+    _bottleneck_kind("Slow ranks limit the speed", causes.SKIP_STRAGGLERS),
+    _bottleneck_kind("Coding limits the speed", causes.CODE_CHEAPLY),
+    _bottleneck_kind("Redundancy limits the speed", causes.COMPUTE_LESS),
+    _bottleneck_kind("Lost workers limit the speed", causes.RECOVER_SOONER),
     _FindingKind(_detect_rising_accuracy, "Test accuracy was still rising at the end"),
 )

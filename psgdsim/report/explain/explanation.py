@@ -20,34 +20,7 @@ from psgdsim.base.errors import PsgdsimError, join_with_and, plural
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
-from psgdsim.report.explain.causes import (
-    CODE_CHEAPLY,
-    CODING,
-    COMPUTE_LESS,
-    GRADIENTS,
-    IDLE,
-    LATENCY,
-    LINK,
-    MESSAGES,
-    RECOVER_SOONER,
-    RECOVERY,
-    REDUNDANCY,
-    RELAY_COPIES,
-    RELIEVE_RELAY,
-    SAVE_LESS_OFTEN,
-    SEND_LESS,
-    SEND_LESS_OFTEN,
-    SKIP_STRAGGLERS,
-    VOTE_LESS_OFTEN,
-    BottleneckCause,
-    CauseInterval,
-    NetworkAttribution,
-    advice_text,
-    cause_kind,
-    split_by_cause,
-    split_recoveries,
-    split_redundancy,
-)
+from psgdsim.report.explain import causes
 from psgdsim.report.explain.critical_path import CriticalPath, PathSegment, nanoseconds
 from psgdsim.report.scripts import ScriptWait, waits_table
 from psgdsim.report.units import number_text
@@ -76,24 +49,24 @@ MAX_ROWS: Final = 5
 IN_TURN: Final = "in turn"
 
 _GOALS: Final = {
-    GRADIENTS: SKIP_STRAGGLERS,
-    REDUNDANCY: COMPUTE_LESS,
-    LINK: SEND_LESS,
-    MESSAGES: SEND_LESS,
-    RELAY_COPIES: RELIEVE_RELAY,
-    LATENCY: SEND_LESS_OFTEN,
-    CODING: CODE_CHEAPLY,
-    RECOVERY: RECOVER_SOONER,
-    VOTE_EVENT: VOTE_LESS_OFTEN,
-    WRITE_EVENT: SAVE_LESS_OFTEN,
+    causes.GRADIENTS: causes.SKIP_STRAGGLERS,
+    causes.REDUNDANCY: causes.COMPUTE_LESS,
+    causes.LINK: causes.SEND_LESS,
+    causes.MESSAGES: causes.SEND_LESS,
+    causes.RELAY_COPIES: causes.RELIEVE_RELAY,
+    causes.LATENCY: causes.SEND_LESS_OFTEN,
+    causes.CODING: causes.CODE_CHEAPLY,
+    causes.RECOVERY: causes.RECOVER_SOONER,
+    VOTE_EVENT: causes.VOTE_LESS_OFTEN,
+    WRITE_EVENT: causes.SAVE_LESS_OFTEN,
 }
 
 _NAMES: Final = {
-    CODING: "coding",
-    LATENCY: "latency of messages",
-    LINK: "link",
-    IDLE: "pauses",
-    RECOVERY: "recovery from lost workers, and joins",
+    causes.CODING: "coding",
+    causes.LATENCY: "latency of messages",
+    causes.LINK: "link",
+    causes.IDLE: "pauses",
+    causes.RECOVERY: "recovery from lost workers, and joins",
     VOTE_EVENT: "votes at the coordinator",
     WRITE_EVENT: "writing checkpoints",
 }
@@ -128,13 +101,13 @@ class RunTrace:
 
     events: Mapping[int, Sequence[TraceEvent]]
     steps: Sequence[StepEnd]
-    network: NetworkAttribution | None
+    network: causes.NetworkAttribution | None
     is_cut: bool = False
     begin: float = 0.0
     end: float = math.inf
     servers: range = range(0)
     recoveries: Sequence[tuple[float, float]] = ()
-    advice: Callable[[str], str] = advice_text
+    advice: Callable[[str], str] = causes.advice_text
     num_steps: int = 0
     is_full: bool = False
     redundancy: float = 1.0
@@ -199,7 +172,7 @@ class Explanation(DisplayableResult):
         yield from self.tables()
         if any(IN_TURN in bound.what for bound in self.bounds[:MAX_ROWS]):
             yield f'"{IN_TURN.capitalize()}" means that different steps wait for different ranks.'
-        if any(bound.what.startswith(_NAMES[IDLE]) for bound in self.bounds[:MAX_ROWS]):
+        if any(bound.what.startswith(_NAMES[causes.IDLE]) for bound in self.bounds[:MAX_ROWS]):
             yield "In pauses, a rank neither computes nor sends: it sleeps, handles messages, or waits for a core."
         yield from self.caveats()
         if self.limit is not None:
@@ -280,7 +253,7 @@ def explain(record: RunTrace) -> Explanation:
     path[:1] = [first._replace(start=max(begin, first.start)) for first in path[:1]]
     intervals = list(_split_path(record, path))
     if recoveries := [(nanoseconds(start), nanoseconds(end)) for start, end in record.recoveries]:
-        intervals = [interval for part in intervals for interval in split_recoveries(part, recoveries)]
+        intervals = [interval for part in intervals for interval in causes.split_recoveries(part, recoveries)]
     names = _name_causes(intervals, _slow_ranks(record, path))
     advice = {name: _advice(record, cause, name) for cause, name in names.items()}
     total, rounds = Counter[str](), defaultdict[int, Counter[str]](Counter)
@@ -301,14 +274,14 @@ def explain(record: RunTrace) -> Explanation:
     )
 
 
-def _split_path(record: RunTrace, path: Iterable[PathSegment]) -> Iterator[CauseInterval]:
+def _split_path(record: RunTrace, path: Iterable[PathSegment]) -> Iterator[causes.CauseInterval]:
     """Split a critical path by cause."""
     times = _gradient_times(record) if record.redundancy > 1 else {}
     usual = {kernel: nanoseconds(median(chain(*of_ranks.values()))) for kernel, of_ranks in times.items()}
     for piece in path:
-        for part in split_by_cause(piece, record.network, record.relay):
-            if part.cause.kind == GRADIENTS and piece.event is not None and piece.event.name in usual:
-                yield from split_redundancy(part, usual[piece.event.name], record.redundancy)
+        for part in causes.split_by_cause(piece, record.network, record.relay):
+            if part.cause.kind == causes.GRADIENTS and piece.event is not None and piece.event.name in usual:
+                yield from causes.split_redundancy(part, usual[piece.event.name], record.redundancy)
             else:
                 yield part
 
@@ -322,8 +295,8 @@ def _unexplained_rounds(record: RunTrace, last: StepEnd, num_rounds: int) -> tup
     return (num_later, final.time - last.time) if num_later > 0 else (0, 0.0)
 
 
-def _advice(record: RunTrace, cause: BottleneckCause, name: str) -> str:
-    is_usual_computation = name == GRADIENTS
+def _advice(record: RunTrace, cause: causes.BottleneckCause, name: str) -> str:
+    is_usual_computation = name == causes.GRADIENTS
     return "" if is_usual_computation or cause.kind not in _GOALS else record.advice(_GOALS[cause.kind])
 
 
@@ -389,7 +362,7 @@ def _gradient_times(record: RunTrace) -> dict[str, dict[int, list[float]]]:
     times = defaultdict[str, dict[int, list[float]]](dict)
     for rank, events in record.events.items():
         for event in events:
-            if event.kind == "compute" and cause_kind(event.kind, event.name) == GRADIENTS:
+            if event.kind == "compute" and causes.cause_kind(event.kind, event.name) == causes.GRADIENTS:
                 times[event.name].setdefault(rank, []).append(event.end - event.start)
     return times
 
@@ -414,13 +387,15 @@ def _slow_ranks(record: RunTrace, path: Iterable[PathSegment]) -> dict[str, _Gra
     return {owner: total for owner, total in totals.items() if total.took >= SLOW_RATIO * total.at_mean}
 
 
-def _name_causes(intervals: Iterable[CauseInterval], slow: Mapping[str, _GradientTimes]) -> dict[BottleneckCause, str]:
+def _name_causes(
+    intervals: Iterable[causes.CauseInterval], slow: Mapping[str, _GradientTimes]
+) -> dict[causes.BottleneckCause, str]:
     """Name each cause; ranks or links with similar shares of the same cause get one common name."""
-    kinds = defaultdict[str, Counter[BottleneckCause]](Counter)
-    names: dict[BottleneckCause, str] = {}
+    kinds = defaultdict[str, Counter[causes.BottleneckCause]](Counter)
+    names: dict[causes.BottleneckCause, str] = {}
     for start, end, cause in intervals:
-        if cause.kind == GRADIENTS and cause.owner not in slow:  # any other rank would have taken as long
-            names[cause] = GRADIENTS
+        if cause.kind == causes.GRADIENTS and cause.owner not in slow:  # any other rank would have taken as long
+            names[cause] = causes.GRADIENTS
         else:
             kinds[cause.kind][cause] += end - start
     for kind, times in kinds.items():
@@ -429,7 +404,7 @@ def _name_causes(intervals: Iterable[CauseInterval], slow: Mapping[str, _Gradien
         others = [cause for cause, _ in times.most_common() if cause not in alone]
         for group in filter(None, (*([cause] for cause in alone), others)):
             name = _format_cause(kind, [cause.owner for cause in group])
-            if kind == GRADIENTS:
+            if kind == causes.GRADIENTS:
                 name += f", {_GradientTimes.total(slow[cause.owner] for cause in group)}"
             names |= dict.fromkeys(group, name)
     return names
@@ -439,9 +414,9 @@ def _format_cause(kind: str, owners: Sequence[str]) -> str:
     label = _NAMES.get(kind, kind)
     if not any(owners):
         return label
-    if kind == RELAY_COPIES:
+    if kind == causes.RELAY_COPIES:
         return f"{label} on {owners[0]}"
-    if kind == LINK:
+    if kind == causes.LINK:
         names = sorted(owners, key=lambda name: (len(name), name))  # host2 before host10
         return f"{plural(label, len(names))} {_format_names(names)}"
     ranks = sorted((owner.removeprefix("rank ") for owner in owners), key=int)
@@ -450,7 +425,7 @@ def _format_cause(kind: str, owners: Sequence[str]) -> str:
         if len(ranks) <= MAX_NAMED
         else f"{len(ranks)} ranks {IN_TURN}"
     )
-    return f"{label} {'from' if kind == MESSAGES else 'of'} {who}"
+    return f"{label} {'from' if kind == causes.MESSAGES else 'of'} {who}"
 
 
 def _format_names(names: Sequence[str]) -> str:

@@ -15,15 +15,7 @@ from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import setting_advice
 from psgdsim.base.units import time_text
-from psgdsim.report.metrics import (
-    LOSSES,
-    Quantity,
-    first_metric,
-    metric_label,
-    metric_over,
-    require_epsilon,
-    require_metric,
-)
+from psgdsim.report import metrics
 from psgdsim.report.plots.colours import COLOURS, Style, method_styles
 from psgdsim.report.plots.legends import is_unnamed, legend_below, mark_clipped_intervals
 from psgdsim.report.plots.presence import draw_presence
@@ -130,7 +122,7 @@ def _draw_band(axes: Axes, curve: Mapping[int, float], margins: Mapping[int, flo
 def plot_accuracy(
     results: Mapping[str, StoredRun],
     *,
-    x: Quantity = "time",
+    x: metrics.Quantity = "time",
     ax: Axes | None = None,
     title: str | None = None,
     legend: bool = False,
@@ -153,13 +145,13 @@ def plot_accuracy(
 def plot_loss(
     results: Mapping[str, StoredRun],
     *,
-    x: Quantity = "time",
+    x: metrics.Quantity = "time",
     ax: Axes | None = None,
     title: str | None = None,
     legend: bool = False,
 ) -> Axes:
     """Draw the test loss, or without test samples the training loss; the arguments are those of `plot_accuracy`."""
-    metric = first_metric(results.values(), LOSSES) or "test_loss"
+    metric = metrics.first_metric(results.values(), metrics.LOSSES) or "test_loss"
     return finish(_plot_metric(results, metric, x, ax, legend=legend), title)
 
 
@@ -167,7 +159,7 @@ def plot_metric(
     results: Mapping[str, StoredRun],
     metric: str,
     *,
-    x: Quantity = "time",
+    x: metrics.Quantity = "time",
     ax: Axes | None = None,
     title: str | None = None,
     legend: bool = False,
@@ -177,21 +169,23 @@ def plot_metric(
     Raises:
         PsgdsimError: there is no such quantity, or no run has the metric.
     """
-    require_metric(results.values(), metric, "train_loss")
+    metrics.require_metric(results.values(), metric, "train_loss")
     return finish(_plot_metric(results, metric, x, ax, legend=legend), title)
 
 
-def _plot_metric(results: Mapping[str, StoredRun], metric: str, x: Quantity, ax: Axes | None, *, legend: bool) -> Axes:
+def _plot_metric(
+    results: Mapping[str, StoredRun], metric: str, x: metrics.Quantity, ax: Axes | None, *, legend: bool
+) -> Axes:
     if x not in AXIS_LABELS:
         raise PsgdsimError(f"x: got {x!r}; {name_hint(x, AXIS_LABELS)}")
     if x == "epsilon":
-        require_epsilon({name: [result] for name, result in results.items()})
+        metrics.require_epsilon({name: [result] for name, result in results.items()})
     for line in provenance_warnings(results.values()):
         logger.warning(line)
     axes = new_axes(ax)
     ends, styles = {}, method_styles(results, results.values())
     for name, result in results.items():
-        xs, values = metric_over(result, metric, x)
+        xs, values = metrics.metric_over(result, metric, x)
         axes.plot(xs, values, label=as_label(name), markevery=0.05 if len(xs) > MAX_POINTS else None, **styles[name])
         if len(xs):
             ends[name] = (float(xs[-1]), float(values[-1]))
@@ -206,7 +200,7 @@ def _plot_metric(results: Mapping[str, StoredRun], metric: str, x: Quantity, ax:
 
 def label_metric(axes: Axes, metric: str, runs: Sequence[StoredRun]) -> None:
     """Label the y axis of a metric's curves."""
-    axes.set_ylabel(escape_label(in_words(metric_label(metric, runs))))
+    axes.set_ylabel(escape_label(in_words(metrics.metric_label(metric, runs))))
     if metric == "test_accuracy":
         axes.yaxis.set_major_formatter(lambda share, _: f"{100 * share:.4g}%")
 

@@ -12,6 +12,7 @@ from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import logger, printed_messages
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.units import TIME
+from psgdsim.report import metrics
 from psgdsim.report.compare.brief import shorten_run_labels
 from psgdsim.report.compare.groups import (
     WORLD_SIZE,
@@ -29,15 +30,6 @@ from psgdsim.report.compare.plans import single_plan_listing
 from psgdsim.report.compare.ranking import GroupRanking, key_as_swept, split_groups
 from psgdsim.report.compare.speedup import baseline_warnings, is_scaling
 from psgdsim.report.compare.table import parse_grouping_keys, resolve_options
-from psgdsim.report.metrics import (
-    LOSSES,
-    Quantity,
-    check_target,
-    first_metric,
-    metric_label,
-    require_metric,
-    scenario_target,
-)
 from psgdsim.report.personal import default_metric
 from psgdsim.report.plots import panels
 from psgdsim.report.plots.files import save_plot
@@ -60,7 +52,7 @@ _KINDS_BY_OPTION: Final = {
 }
 """The kinds that take an option, and the error for the others."""
 
-_QUANTITIES: Final[Mapping[str, Quantity]] = {"steps": "step", **{name: name for name in AXIS_LABELS}}
+_QUANTITIES: Final[Mapping[str, metrics.Quantity]] = {"steps": "step", **{name: name for name in AXIS_LABELS}}
 
 
 def plot(
@@ -124,7 +116,7 @@ def plot(
     if kind is None and not any((target, x, y, best_of, by, over)) and (plan := single_plan_listing(sources)):
         target, y, over = plan.target, plan.metric, plan.varied_key
     until = _parse_until(until)
-    check_target(target, y)
+    metrics.check_target(target, y)
     _check_layout(x, log, until, size, has_axes=ax is not None, has_panels=by is not None)
     reading = read_named_runs(sources).log_provenance()
     over = over and key_as_swept(over, reading.runs)
@@ -139,10 +131,10 @@ def plot(
             reading, [*tuned, *within, *([over or WORLD_SIZE] if kind in _KINDS_BY_OPTION["over"][0] else [])]
         )
     if is_default and kind == "accuracy" and not any((y, x, best_of)) and _have_one_evaluation(reading.runs):
-        y = first_metric([run.result for run in reading.runs], ["loss"])  # other metrics would be single dots
+        y = metrics.first_metric([run.result for run in reading.runs], ["loss"])  # other metrics would be single dots
     metric = y or _metric_for_kind(reading.runs, kind, is_free=is_default and target is None)
     if metric is not None and kind != "workers":
-        require_metric(
+        metrics.require_metric(
             [run.result for run in reading.runs], metric, cli_or_python("--kind loss or loss-bytes", 'kind="loss"')
         )
     with printed_messages():
@@ -175,7 +167,7 @@ def _resolve_target(
     """Return the metric and the target; a plot over a setting defaults to the scenario's target."""
     if kind not in (None, "target") or over is None or target is not None:
         return y, target
-    stop = scenario_target(run.result for run in runs)
+    stop = metrics.scenario_target(run.result for run in runs)
     return stop if stop is not None and y in (None, stop[0]) else (y, None)
 
 
@@ -203,7 +195,7 @@ def default_kind(
         return "accuracy"
     if all_models or is_scaling(runs):
         return "speedup"
-    return "accuracy" if first_metric([run.result for run in runs]) else "breakdown"
+    return "accuracy" if metrics.first_metric([run.result for run in runs]) else "breakdown"
 
 
 def _speedup_panels(parts: dict[str, list[SeedGroup]], runs: Sequence[LabelledRun]) -> dict[str, list[SeedGroup]]:
@@ -246,9 +238,9 @@ def _metric_for_kind(runs: Sequence[LabelledRun], kind: str, *, is_free: bool) -
     """Return the default metric of a kind of plot; with `is_free`, the first metric that the runs have."""
     results = [run.result for run in runs]
     if kind in ("loss", "loss-bytes"):
-        return default_metric(results, first_metric(results, LOSSES) or "test_loss")
+        return default_metric(results, metrics.first_metric(results, metrics.LOSSES) or "test_loss")
     if kind in ("target", *CURVE_KINDS):
-        return default_metric(results, (is_free and first_metric(results)) or "test_accuracy")
+        return default_metric(results, (is_free and metrics.first_metric(results)) or "test_accuracy")
     return None
 
 
@@ -258,11 +250,11 @@ def _select_best_groups(
     """Return each setting at its best values of `keys`, in sweep order, and log the choice."""
     results = [run.result for run in reading.runs]
     if target is None:
-        metric, target = scenario_target(results) or (metric or first_metric(results), None)
+        metric, target = metrics.scenario_target(results) or (metric or metrics.first_metric(results), None)
     ranking = GroupRanking(reading, metric, target)
     order = [group.settings for group in group_runs(reading.runs, *keys)]
     chosen = sorted(ranking.best_of(keys), key=lambda group: order.index(without_keys(group.settings, keys)))
-    label = "time" if metric is None else metric_label(metric, results)
+    label = "time" if metric is None else metrics.metric_label(metric, results)
     criterion = f"final {label}" if target is None else f"time to a {label} of {target:g}"
     logger.info(f"the best by {criterion}: {'; '.join(group.name for group in chosen)}")
     for key in keys:

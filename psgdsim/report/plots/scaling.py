@@ -6,19 +6,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.report.compare import speedup
 from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import WORLD_SIZE, LabelledRun, SeedGroup, group_runs, without_keys
-from psgdsim.report.compare.speedup import (
-    ADDED_BASELINE_NAME,
-    ScalingCurve,
-    baseline_warnings,
-    baselines_by_mode,
-    label_with_models,
-    models_text,
-    runs_in_mode,
-    scaling_curves,
-    speedup_measure,
-)
 from psgdsim.report.plots.colours import group_styles
 from psgdsim.report.plots.curves import plot_speedup
 from psgdsim.report.plots.text import as_label
@@ -32,7 +22,7 @@ _REAL_MODE_KEYS: Final = (MODE, "device", "real")
 
 def mode_specific_keys(runs: Sequence[LabelledRun]) -> list[str]:
     """Return the settings that only tell the real runs from the simulated ones; none unless there are both."""
-    modes = [runs_in_mode(runs, mode) for mode in ("sim", "real")]
+    modes = [speedup.runs_in_mode(runs, mode) for mode in ("sim", "real")]
     if not all(modes):
         return []
     keys = dict.fromkeys(key for run in runs for key in run.settings if key not in (WORLD_SIZE, SEED))
@@ -55,15 +45,15 @@ def plot_scaling(
     """Draw the speed-up of one panel's runs; `among` has the runs of all panels, for styles and labels."""
     omitted = mode_specific_keys(among)
     runs, among = _drop_setting_keys(runs, omitted), _drop_setting_keys(among, omitted)
-    units = baselines_by_mode(runs, among)
-    measure = speedup_measure(units, all_models=all_models)
-    real = runs_in_mode(runs, "real") if omitted else []
-    curves = scaling_curves(runs_in_mode(runs, "sim") if omitted else runs, measure)
+    units = speedup.baselines_by_mode(runs, among)
+    measure = speedup.speedup_measure(units, all_models=all_models)
+    real = speedup.runs_in_mode(runs, "real") if omitted else []
+    curves = speedup.scaling_curves(speedup.runs_in_mode(runs, "sim") if omitted else runs, measure)
     all_groups = group_runs(among, WORLD_SIZE)
-    labels = {group.name: label_with_models(group) for group in all_groups}
-    measured = scaling_curves(real, measure)
+    labels = {group.name: speedup.label_with_models(group) for group in all_groups}
+    measured = speedup.scaling_curves(real, measure)
     if not (curves or measured):
-        raise PsgdsimError(next(baseline_warnings(among), "speed-up: expected runs that took time; got none"))
+        raise PsgdsimError(next(speedup.baseline_warnings(among), "speed-up: expected runs that took time; got none"))
     axes = plot_speedup(
         _curves_by_label(curves, labels, "mean"),
         margins=_curves_by_label(curves, labels, "spread"),
@@ -82,7 +72,7 @@ def _drop_setting_keys(runs: Sequence[LabelledRun], keys: Sequence[str]) -> list
 
 
 def _curves_by_label(
-    curves: Mapping[str, ScalingCurve], labels: Mapping[str, str], field: str
+    curves: Mapping[str, speedup.ScalingCurve], labels: Mapping[str, str], field: str
 ) -> dict[str, dict[int, float]]:
     return {
         labels[name]: {size: getattr(stats, field) for size, stats in curve.items()} for name, curve in curves.items()
@@ -93,12 +83,12 @@ def _label_lines(
     runs: Sequence[LabelledRun], units: Mapping[str, SeedGroup], *, has_curves: bool, all_models: bool
 ) -> Iterator[str]:
     """Yield the lines of the y label, which name the measured models and the baseline."""
-    if not models_text([run.result for run in runs]):
+    if not speedup.models_text([run.result for run in runs]):
         yield "speed-up over one worker"
     else:
         yield f"speed-up of {'all models together' if all_models else 'one model'} over one worker"
     names = dict.fromkeys(group.name for group in units.values())
-    if has_curves or ADDED_BASELINE_NAME in names:
+    if has_curves or speedup.ADDED_BASELINE_NAME in names:
         yield f"baseline: {as_label('; '.join(names))}"
 
 
@@ -108,12 +98,12 @@ def scaling_numbers(
     """Yield the points of `plot_scaling`, each with the name of its curve."""
     omitted = mode_specific_keys(among)
     runs, among = _drop_setting_keys(runs, omitted), _drop_setting_keys(among, omitted)
-    measure = speedup_measure(baselines_by_mode(runs, among), all_models=all_models)
-    has_models = bool(models_text([run.result for run in among]))
-    parts = {mode: runs_in_mode(runs, mode) for mode in ("sim", "real")} if omitted else {"": runs}
+    measure = speedup.speedup_measure(speedup.baselines_by_mode(runs, among), all_models=all_models)
+    has_models = bool(speedup.models_text([run.result for run in among]))
+    parts = {mode: speedup.runs_in_mode(runs, mode) for mode in ("sim", "real")} if omitted else {"": runs}
     for mode, part in parts.items():
-        models = scaling_curves(part, num_models)
-        for name, curve in scaling_curves(part, measure).items():
+        models = speedup.scaling_curves(part, num_models)
+        for name, curve in speedup.scaling_curves(part, measure).items():
             for size, stats in curve.items():
                 point = {WORLD_SIZE: str(size), "speedup": stats.mean, "margin": stats.margin, "runs": stats.num}
                 if has_models:

@@ -25,10 +25,7 @@ from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.real.launchers.torchrun import job_of
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.file_digests import (
-    content_hash,
-    has_changed,
-)
+from psgdsim.scenario.file_digests import content_hash, has_changed
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_plugin
 from psgdsim.scenario.parts.local_code import code_digest, is_local
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, input_files, plugin_folders

@@ -18,10 +18,7 @@ from psgdsim.runs.results.identity import OBJECT_PREFIX, RunIdentity, read_ident
 from psgdsim.scenario.building.initial_metadata import run_metadata
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.file_digests import (
-    content_hash,
-    has_changed,
-)
+from psgdsim.scenario.file_digests import content_hash, has_changed
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, input_files
 from psgdsim.scenario.reading.objects import SourceWithObjects, UserObjects, objects_of

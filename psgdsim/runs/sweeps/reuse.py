@@ -19,9 +19,7 @@ from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.identity import RunIdentity, device_kinds, identify, read_identity
 from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
 from psgdsim.runs.sweeps.table import RECORD_FILE, SweepRecord, read_records
-from psgdsim.scenario.file_digests import (
-    file_hash,
-)
+from psgdsim.scenario.file_digests import file_hash
 from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.stored import scenario_data
 

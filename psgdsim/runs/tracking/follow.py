@@ -23,11 +23,7 @@ MAX_POINTS: Final = 10_000
 
 
 def follow(
-    folder: Path,
-    name: str,
-    pause: Callable[[float], object] = time.sleep,
-    *,
-    is_in_sweep: bool = False,
+    folder: Path, name: str, pause: Callable[[float], object] = time.sleep, *, is_in_sweep: bool = False
 ) -> None:
     """Log a run to a tracker until the run ends; `pause` sleeps [s], and returns true once the run has ended."""
     last, run, has_ended = -1, load_run(folder), False

@@ -9,15 +9,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from psgdsim.runs.results import StoredRun
-from psgdsim.runs.results.progress import (
-    cumulative_bytes,
-    is_lock_step,
-    model_steps,
-    step_means,
-    step_metrics,
-    step_times,
-)
+from psgdsim.runs.results import StoredRun, progress
 from psgdsim.runs.results.summary import final_metrics
 
 if TYPE_CHECKING:
@@ -26,8 +18,8 @@ if TYPE_CHECKING:
 
 def last_complete_step(run: StoredRun) -> int:
     """Return the last step that all workers finished; a worker silent for half of the run's time counts as lost."""
-    if not is_lock_step(run):
-        return int(step_times(run)[0].max(initial=0))
+    if not progress.is_lock_step(run):
+        return int(progress.step_times(run)[0].max(initial=0))
     last, ends = np.zeros((2, run.summary["world_size"]))
     ranks = run.steps["rank"].astype(int)  # an empty column has another type
     is_worker = ranks < len(last)
@@ -43,10 +35,10 @@ def points(run: StoredRun, *, has_bytes: bool = True) -> list[MetricPoint]:
     by all ranks so far. If ranks count their own steps, it covers the rows that ended since the previous point. Unknown
     and non-finite values are omitted, and so are bytes unless `steps.csv` has the rows of all ranks (`has_bytes`).
     """
-    steps, times = step_times(run)
-    places = model_steps(run, steps, times)
-    columns = {"time_s": times, **({"bytes": cumulative_bytes(run, steps, times)} if has_bytes else {})}
-    columns |= {name: step_means(run, name, places, len(steps)) for name in sorted(step_metrics(run))}
+    steps, times = progress.step_times(run)
+    places = progress.model_steps(run, steps, times)
+    columns = {"time_s": times, **({"bytes": progress.cumulative_bytes(run, steps, times)} if has_bytes else {})}
+    columns |= {name: progress.step_means(run, name, places, len(steps)) for name in sorted(progress.step_metrics(run))}
     evaluations = dict(_evaluations(run.evals))
     series: list[MetricPoint] = []
     for step, *values in zip(steps.tolist(), *(column.tolist() for column in columns.values()), strict=True):

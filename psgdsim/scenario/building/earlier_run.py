@@ -13,11 +13,7 @@ from psgdsim.base.output.wording import cli_or_python
 from psgdsim.models import weights
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning
-from psgdsim.scenario.file_digests import (
-    content_hash,
-    has_changed,
-    name_input_files,
-)
+from psgdsim.scenario.file_digests import content_hash, has_changed, name_input_files
 from psgdsim.scenario.spec import PartSpec, parameters_model
 from psgdsim.scenario.yaml.reader import parse
 

@@ -14,14 +14,7 @@ from pydantic.fields import FieldInfo
 from typing_extensions import get_type_hints, is_typeddict
 
 from psgdsim.base.errors import normalize_name
-from psgdsim.base.parts.aliases import (
-    AliasTarget,
-    FamilyAliases,
-    PartPreset,
-    aliased_key,
-    aliases_of,
-    iter_aliases,
-)
+from psgdsim.base.parts.aliases import AliasTarget, FamilyAliases, PartPreset, aliased_key, aliases_of, iter_aliases
 from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
 from psgdsim.base.parts.settings import Settings
 from psgdsim.compat.keys import is_legacy_field
