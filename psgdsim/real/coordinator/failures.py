@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -68,8 +67,9 @@ async def tolerable_loss(
 
 
 async def _wait_until(condition: Callable[[], bool], timeout: float) -> None:
-    end = time.perf_counter() + timeout
-    while time.perf_counter() < end and not condition():
+    clock = asyncio.get_running_loop().time
+    end = clock() + timeout
+    while clock() < end and not condition():
         await asyncio.sleep(_POLL_SECONDS)
 
 
