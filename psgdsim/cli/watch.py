@@ -74,13 +74,14 @@ def _status_details(state: Any) -> Iterator[str]:
 def _running_rows(summary: Mapping[str, Any], left: float | None) -> Iterator[tuple[str, str]]:
     """Yield the rows that apply only to an active run."""
     from psgdsim.base.units import time_left_text
+    from psgdsim.runs.results.time_left import is_paused
 
     if summary["status"] != "running":
         return
     yield "now", summary.get("stage", "starting")
     if summary.get("last_step"):
         yield "last step", f"{summary['last_step']:.0f}"
-    if left is not None and not summary.get("stage", "").startswith("paused"):
+    if left is not None and not is_paused(summary):
         yield "time left", time_left_text(left)
     for rank, trouble in summary.get("trouble", {}).items():
         yield f"rank {rank}", f"{trouble}: {summary['machines'][int(rank)]}"

@@ -15,7 +15,7 @@ from psgdsim.report.compare.differences import differences
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.liveness import is_alive
-from psgdsim.runs.results.time_left import completed_fraction
+from psgdsim.runs.results.time_left import completed_fraction, is_paused
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.run import LOCK_FILE
 from psgdsim.runs.sweeps.table import TABLE_FILE, num_planned
@@ -115,9 +115,7 @@ def _run_progress(folder: Path, changed: float) -> FolderProgress:
     return FolderProgress(
         status,
         what=f"{format_count(summary['world_size'], 'worker')}, {mode}",
-        detail=str(
-            summary.get("error", {}).get("message") or (stage if not part or stage.startswith("paused") else "")
-        ),
+        detail=str(summary.get("error", {}).get("message") or (stage if not part or is_paused(summary) else "")),
         part=part,
         left=summary.get("left_s") if status == "running" else None,
         accuracy=summary["final"]["test_accuracy"],

@@ -17,6 +17,11 @@ def completed_fraction(status: Mapping[str, Any]) -> float | None:
     return min(1.0, max(parts.values())) if parts else None
 
 
+def is_paused(status: Mapping[str, Any]) -> bool:
+    """Return whether a run waits for lost ranks, which its stored status says only in the stage."""
+    return str(status.get("stage", "")).startswith("paused")
+
+
 def _has_independent_workers(status: Mapping[str, Any]) -> bool:
     """Return whether each worker counts its own steps, as in asynchronous gossip."""
     return not status.get("is_lock_step", True) and not status.get("num_servers")
