@@ -243,6 +243,12 @@ def test_a_state_keeps_its_containers():
     assert repr(state["best"]) == repr(best)
 
 
+@pytest.mark.parametrize("holding", [lambda key: {key: 1.0}, lambda key: {key}, lambda key: {("step", key): 1.0}])
+def test_a_tensor_is_refused_as_a_key_of_the_state(holding):
+    with pytest.raises(ValueError, match=r"worker.state\['momentum'\]: expected keys such as the names"):
+        packed({"momentum": holding(nn.Parameter(torch.ones(2)))})
+
+
 def test_a_counter_in_the_state_adds_up_over_rounds(run):
     def train(net, batches, worker):
         batches = list(batches)
@@ -641,6 +647,7 @@ def test_real_mode_has_the_same_bits_and_states_after_a_resume(name, run):
     real = psgdsim.resume(run(model, mode="real", **changes, max_steps=2).folder, overrides="max_steps=4")
     assert real.summary["params_sha256"] == simulated.summary["params_sha256"]
     assert real.evals["test_loss"].tolist() == simulated.evals["test_loss"].tolist()
+    assert "lost-state" not in real.summary.get("remark_codes", ())
     if name == "fedavg":
         got, expected = ([each.client_state(rank).get("rounds") for rank in range(2)] for each in (real, simulated))
         assert got == expected != [None, None]

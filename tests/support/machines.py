@@ -1,6 +1,6 @@
 """Machines for tests: network namespaces with addresses of their own, and an ssh server in each.
 
-Needs Linux, root, `ip` and `sshd`; `MISSING_NUMBER` says what is not there.
+Needs Linux, root, `ip` and `sshd`; `MISSING` says what is not there.
 """
 
 from __future__ import annotations

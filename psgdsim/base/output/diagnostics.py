@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
 from typing import Final, Self
 
@@ -72,7 +73,11 @@ def no_effect(key: str, reason: str) -> Diagnostic:
 def check_silenced_codes() -> None:
     """Raise `PsgdsimError` if the user has silenced a code that does not exist."""
     for label in sorted(_silenced_labels()):
-        code = label.partition(":")[0]
+        code, colon, key = label.partition(":")
+        if colon and not re.fullmatch(r"\w+(\.\w+)*", key):
+            raise PsgdsimError(
+                f"{SILENCE_VARIABLE}: expected CODE or CODE:KEY as in a warning; got {format_value(label)}"
+            )
         if code not in CODES:
             example = closest_name(code, CODES) or "no-effect"
             raise PsgdsimError(

@@ -88,6 +88,16 @@ class TreeWriter(StateWriter):
         self.arrays.append(value)
         return {"array": len(self.arrays) - 1}
 
+    def _key(self, key: Any, path: str) -> Any:
+        num_arrays = len(self.arrays)
+        node = self.write(key, path)
+        if not all(isinstance(array, np.generic) for array in self.arrays[num_arrays:]):
+            raise UnsavableValueError(
+                f"{path}: expected keys such as the names from named_parameters(); got a tensor as a key or in a set, "
+                "which would not be found again after saving"
+            )
+        return node
+
     def _is_array(self, value: Any) -> bool:
         return hasattr(value, "dtype")
 
@@ -109,7 +119,7 @@ class _CheckpointWriter(TreeWriter):
             return {"tuple": [self._key(part, path) for part in key]}
         if type(key) not in _ATOMS and isinstance(key, np.generic):
             key = key.item()
-        return self.write(key, path)
+        return super()._key(key, path)
 
 
 class StateReader:

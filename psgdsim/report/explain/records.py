@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.output.log import warn
+from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.compat.summaries import engine_of
 from psgdsim.report.explain.causes import NetworkAttribution
@@ -30,7 +30,7 @@ from psgdsim.scenario.reading.overrides import section_of
 from psgdsim.scenario.schema import BATCH_TIME_KEYS, NULL_IN_REAL_MODE
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.stored import legacy_overrides, scenario_data
-from psgdsim.scenario.warnings.rules import long_pause_warning
+from psgdsim.scenario.warnings.rules import timing_warnings
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.topologies.placement import Hosts
 
@@ -133,8 +133,9 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
     experiment, outcome = workload_of(changed, "sim").retime(run.folder)
     if outcome.error is not None:
         raise outcome.error
-    if changes and (warning := long_pause_warning(experiment, outcome)):
-        warn("out-of-time", warning)
+    if changes:
+        for warning in timing_warnings(experiment, outcome):
+            logger.warning(warning)
     events = {report.rank: report.events for report in outcome.reports if report.events}
     steps = [StepEnd(row["rank"], row["time"]) for row in outcome.rows]
     links = NetworkAttribution(build_network(changed), {link.name: link.utilisation for link in outcome.links})

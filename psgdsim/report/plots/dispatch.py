@@ -256,7 +256,9 @@ def _select_best_groups(
     chosen = sorted(ranking.best_of(keys), key=lambda group: order.index(without_keys(group.settings, keys)))
     label = "time" if metric is None else metrics.metric_label(metric, results)
     criterion = f"final {label}" if target is None else f"time to a {label} of {target:g}"
-    logger.info(f"the best by {criterion}: {'; '.join(group.name for group in chosen)}")
+    logger.info(
+        Diagnostic("comparison-method", f"the best by {criterion}: {'; '.join(group.name for group in chosen)}")
+    )
     for key in keys:
         for warning in with_code("untuned-setting", ranking.edge_warnings(chosen, key)):
             logger.info(warning)

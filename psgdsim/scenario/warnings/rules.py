@@ -550,6 +550,8 @@ def _reset_programs(experiment: Experiment, outcome: Outcome) -> str | None:
     if lost is None:
         return None
     restarted = {row["rank"] for row in outcome.rows if row.get("incarnation", 1) > 1}
+    if experiment.scenario.strategy.part.is_built_in and outcome.membership is None:
+        restarted &= {downtime.rank for downtime in outcome.downtimes}  # resuming also begins a new incarnation
     if outcome.restarts:  # all ranks have started again, and only the counting ones have saved a state
         restarted.update(range(experiment.counting_ranks[0]))
     if not restarted:
@@ -600,3 +602,16 @@ def warnings_after(experiment: Experiment, outcome: Outcome) -> Iterator[Diagnos
     if outcome.error is None:
         for check, code in CHECKS_AFTER.items():
             yield from with_code(code, [check(experiment, outcome)])
+
+
+def timing_warnings(experiment: Experiment, outcome: Outcome) -> Iterator[Diagnostic]:
+    """Yield the warnings about a run of which only the clock was simulated."""
+    yield from idle_key_warnings(experiment.scenario)
+    for check in (
+        late_event_warning,
+        skipped_fault_warning,
+        long_link_warning,
+        uncertain_time_warning,
+        long_pause_warning,
+    ):
+        yield from with_code(CHECKS_AFTER[check], [check(experiment, outcome)])

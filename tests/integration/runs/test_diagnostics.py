@@ -89,3 +89,22 @@ def test_an_unknown_code_is_refused_with_the_nearest_one(tiny, tmp_path, monkeyp
 def test_remarks_without_stored_codes_keep_their_meaning():
     summary = {"remarks": ["the training loss rose from 2 to 90", "anything else"]}
     assert [remark.code for remark in read_remarks(summary)] == ["diverged", "stored-remark"]
+
+
+@pytest.mark.parametrize("label", ["no-effect:", "no-effect:*", "no-effect:server-rate"])
+def test_a_label_whose_key_cannot_match_is_refused(tiny, tmp_path, monkeypatch, label):
+    monkeypatch.setenv(SILENCE_VARIABLE, label)
+    with pytest.raises(PsgdsimError, match="expected CODE or CODE:KEY"):
+        psgdsim.run(tiny, out=tmp_path / "run")
+
+
+def test_what_if_gives_the_timing_warnings_of_a_new_run(tiny, tmp_path):
+    settings = tiny | {"model": {"kind": "sized", "parameters": 10**8}, "data": {"kind": "none"}}
+    settings["topology"] = {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "50 us"}
+    changes = ["topology.latency=80 ms", "server_rate=1 GB/s"]
+    expected = psgdsim.run(settings, overrides=changes, out=tmp_path / "changed").summary
+    assert expected["remark_codes"] == ["no-effect:server_rate", "long-links"]
+    run, messages = psgdsim.run(settings, out=tmp_path / "run"), []
+    with messages_to(messages.append):
+        psgdsim.what_if(run, changes)
+    assert messages == expected["remarks"]
