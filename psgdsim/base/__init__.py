@@ -1,7 +1,7 @@
 """The lowest layer: errors, units, registries, random streams, pytrees, files and the operating system.
 
-Every other layer imports these helpers, and they import no other layer. A scenario's values pass through `units`,
-and its specs through `parts`, which builds them. Users' tables come in through `tables`, and checkpoints and
+Every other layer imports these helpers, which import no other layer. A scenario's values pass through `units`,
+and `parts` builds the scenario's specs. Users' tables come in through `tables`, and checkpoints and
 results go out through `io`. `xla` wraps jax's compiler, and `system` the operating system. Messages leave
 through `output`.
 

@@ -1,7 +1,7 @@
 """The exceptions that psgdsim raises.
 
-A message states where the error happened, the value found, the value expected and how to fix it. The command line
-prints each error as one readable message and exits with the code of its class; a traceback is a bug.
+A message states where the error happened, the value found, the value expected and the fix. The command line
+prints each error as one readable message and exits with the code of the error class; a traceback is a bug.
 
 An error class takes only positional arguments and passes all of them to `Exception`, because SimPy rebuilds the
 exception of a failed process as `type(error)(*error.args)`.
@@ -35,7 +35,7 @@ class PsgdsimError(Exception):
     exit_code = 1
 
     def _render_traceback_(self) -> list[str]:
-        """Return the traceback for IPython: the message, below the user's own lines that led to it."""
+        """Return the traceback for IPython: the frames in the user's code, followed by the message."""
         frames = _user_frames(self)
         if self.__cause__ is not None:
             frames += _user_frames(self.__cause__)
@@ -49,7 +49,7 @@ class ScenarioError(PsgdsimError):
 
 
 class ResumeMismatchError(ScenarioError):
-    """The replay of a resumed simulation does not make the calls that led to its checkpoint."""
+    """The replay of a resumed simulation does not make the calls that led to the checkpoint."""
 
     def __str__(self) -> str:
         return (
@@ -65,7 +65,7 @@ class DatasetError(PsgdsimError):
 
 
 class CheckpointError(PsgdsimError):
-    """A tree cannot be saved, or a checkpoint file is damaged or does not match what it is loaded into."""
+    """A tree cannot be saved, or a checkpoint file is damaged or does not match the target tree."""
 
     exit_code = 2
 
@@ -79,11 +79,11 @@ class ProtocolError(PsgdsimError):
 
 
 class StrategyError(PsgdsimError):
-    """A strategy found an error in the data that it exchanged."""
+    """A strategy found an error in the exchanged data."""
 
 
 class NodeError(PsgdsimError):
-    """The base class of the errors that a program may get when it communicates."""
+    """The base class of the communication errors that a program may get."""
 
 
 class PeerLost(NodeError):
@@ -92,7 +92,7 @@ class PeerLost(NodeError):
     Args:
         rank: the rank that noticed.
         peer: the rank that was lost.
-        cause: the reason, as far as it is known.
+        cause: the reason, if known.
     """
 
     def __init__(self, rank: int, peer: int, cause: str) -> None:
@@ -109,9 +109,9 @@ class RecvTimeout(NodeError):
 
     Args:
         rank: the rank that waited.
-        src: the rank it waited for, or "any rank".
-        tag: the tag it waited for.
-        timeout: how long it waited [s].
+        src: the expected sender, or "any rank".
+        tag: the expected tag.
+        timeout: the time waited [s].
     """
 
     def __init__(self, rank: int, src: int | str, tag: str, timeout: float) -> None:
@@ -134,7 +134,7 @@ class RankFailed(NodeError):
 
     Args:
         who: the process, such as `"rank 3"` or `"the relay"`.
-        where: its progress, such as `"step 12"`.
+        where: the progress of the process, such as `"step 12"`.
         cause: the reason.
     """
 
@@ -173,7 +173,7 @@ class Deadlock(SimulationError):
 
 
 class Standstill(SimulationError):
-    """A run keeps taking steps without advancing time, although only a time limit can end it."""
+    """A run that only a time limit can end keeps taking steps without advancing time."""
 
 
 @contextmanager
@@ -257,7 +257,7 @@ def correct_typo(name: object, valid: Iterable[str]) -> str | None:
 
 
 def _allowed_typos(a: str, b: str) -> int:
-    """Return how many typing errors may separate two names; in a short one, another letter makes another name."""
+    """Return how many typos may separate two names; short names with different letters never match."""
     length = max(len(a), len(b))
     return sum(length >= least for least in _LETTERS_PER_TYPO) or int(set(a) == set(b))
 
@@ -336,7 +336,7 @@ def format_value(value: object) -> str:
 
 
 def format_error(error: BaseException) -> str:
-    """Return the message of an error in a program, with the location in the user's code that raised it."""
+    """Return the message of an error in a program, with the error's location in the user's code."""
     if not isinstance(error, PsgdsimError):
         in_callback = _CALLBACK_ERROR.search(str(error))
         return in_callback[1] if in_callback else f"{type(error).__name__}: {error}{error_location(error)}"
@@ -382,5 +382,5 @@ def _format_location(frames: Sequence[traceback.FrameSummary]) -> str:
 
 
 def error_notes(error: BaseException) -> list[str]:
-    """Return the notes that were added to an error, without jax's remark on its traceback."""
+    """Return the notes that were added to an error, except jax's note on traceback filtering."""
     return [note for note in getattr(error, "__notes__", []) if "JAX_TRACEBACK_FILTERING" not in note]

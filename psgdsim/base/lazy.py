@@ -1,7 +1,7 @@
-"""jax, numpy, optax and psutil, imported on first use: `--help`, `check` and `list` must not wait for them.
+"""jax, numpy, optax and psutil, imported on first use so that `--help`, `check` and `list` start quickly.
 
-Write `from psgdsim.base.lazy import jax, jnp, np`, and use them only inside functions and in annotations that are not
-evaluated. Type checkers see the real modules.
+Write `from psgdsim.base.lazy import jax, jnp, np`, and use the modules only inside functions and in annotations that
+are not evaluated. Type checkers see the real modules.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ __all__ = ["flatten_util", "jax", "jnp", "np", "optax", "psutil"]
 class LazyModule:
     """A proxy that imports a module when an attribute is first read.
 
-    From then on it shares the module's namespace: attributes are found without a call, and a patch of either is seen by
-    both. It needs no lock, because imports have their own and loading twice changes nothing.
+    From then on the proxy shares the module's namespace: attributes are found without a call, and a patch of either is
+    seen by both. No lock is needed, because the import system has a lock and loading twice changes nothing.
     """
 
     __slots__ = ("__dict__", "_module_name")

@@ -19,7 +19,7 @@ PyTree: TypeAlias = Any
 """Arrays in nested dicts, lists and tuples."""
 
 Params: TypeAlias = Any
-"""A model's parameters, or a pytree of their shapes such as a gradient."""
+"""A model's parameters, or a pytree with the same shapes, such as a gradient."""
 
 Payload: TypeAlias = Any
 """The content of a message: a pytree of arrays, numbers and short strings."""
@@ -29,10 +29,10 @@ class TorchSampleReader(NamedTuple):
     """The functions that read a PyTorch data set in training, with fresh random transforms each time.
 
     Attributes:
-        read: draws from the global generators. With `redraw`, it returns the arrays `(inputs, targets)` for ids of
-            training samples. Without, it returns a `DataLoader`'s batch for some of the data set's inputs.
+        read: draws from the global generators. With `redraw`, returns the arrays `(inputs, targets)` for ids of
+            training samples. Without `redraw`, returns a `DataLoader`'s batch for a subset of the data set's inputs.
         redraw: `(ids, key) -> (inputs, targets)`, the jittable form of `read`; None if samples are not arrays.
-        keeps_axes: whether images have the axes that the user gave them, which may or may not have channels last.
+        keeps_axes: whether images keep the user's axis order, which may or may not have channels last.
     """
 
     read: Callable[[Any], Any]

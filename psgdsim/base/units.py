@@ -1,4 +1,4 @@
-"""Quantities with units. YAML always states the unit; internally they are plain floats in base units.
+"""Quantities with units. YAML always states the unit; internal values are plain floats in base units.
 
 Examples are `10 Gbit/s`, `50 us` and `25 MiB`. Any unambiguous spelling is accepted: `10 Gbps`, `10G`, `125 MB/s`. An
 ambiguous spelling or a bare number is an error that suggests what to write. Values are parsed exactly: `50 us` is the
@@ -36,7 +36,7 @@ class Dimension:
 
     Args:
         name: the name of the quantity, for error messages.
-        units: each unit's size in the base unit, largest first; `format` uses one of these.
+        units: each unit's size in the base unit, largest first; `format` uses only these units.
         example: an example value, for error messages.
         words: case-insensitive aliases of units, in lower case, and their sizes.
         symbols: case-sensitive aliases of units, and their sizes.
@@ -94,7 +94,7 @@ class Dimension:
         return f"no such unit; one of {', '.join(self.units)}"
 
     def format(self, value: float) -> str:
-        """Format a value in the most readable unit, such that `parse` returns it exactly."""
+        """Format a value in the most readable unit, such that `parse` recovers the exact value."""
         exact = Decimal(repr(float(value)))
         texts = [
             (_format_decimal(exact / scale), unit)
@@ -249,7 +249,7 @@ _SHOWN_TIME_UNITS: Final = {"days": 86400.0, "h": 3600.0, "min": 60.0, "s": 1.0,
 
 
 def time_text(seconds: float, digits: int = 3) -> str:
-    """Format a duration for people, with some significant digits; `TIME.format` is exact.
+    """Format a duration for people, with `digits` significant digits; `TIME.format` is exact.
 
     Example:
         >>> time_text(0.0421), time_text(90), time_text(5 * 3600), time_text(290, digits=1)
@@ -269,19 +269,19 @@ def time_left_text(seconds: float) -> str:
 
 
 def time_unit(seconds: float) -> tuple[str, float]:
-    """Return the unit that suits a duration, and its size [s]."""
+    """Return the name and the size [s] of the unit that suits a duration."""
     units = {unit: size for unit, size in _SHOWN_TIME_UNITS.items() if size <= 1 or seconds >= 2 * size}
     return largest_unit(seconds or 1.0, units)
 
 
 def largest_unit(value: float, units: Mapping[str, float]) -> tuple[str, float]:
-    """Return the first of some descending units in which a value rounds to at least 1, or else the last."""
+    """Return the first of the descending `units` in which a value rounds to at least 1, or else the last."""
     fitting = ((unit, size) for unit, size in units.items() if float(f"{value / size:.3g}") >= 1)
     return next(fitting, list(units.items())[-1])
 
 
 def rounded_quantity(value: float, unit: str, size: float, digits: int = 3) -> str:
-    """Format a value in a unit of the given size, with some significant digits."""
+    """Format a value in a unit of the given size, with `digits` significant digits."""
     number = float(f"{value / size:.{digits}g}")
     return f"{number:g} {unit}"
 

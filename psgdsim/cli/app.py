@@ -1,4 +1,4 @@
-"""The commands. Heavy modules are imported inside them, so that help and completion stay fast."""
+"""The commands. Heavy modules are imported inside each command, so that help and completion stay fast."""
 
 from __future__ import annotations
 
@@ -58,10 +58,10 @@ ConnectOption = Annotated[str, typer.Option("--connect", metavar="HOST:PORT", he
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run the `psgdsim` command and end the process with its exit code.
+    """Run the `psgdsim` command and end the process with the command's exit code.
 
     Args:
-        arguments: the command-line arguments; by default those of this process.
+        arguments: the command-line arguments; by default `sys.argv[1:]`.
     """
     # Until a run installs its own handler there is nothing to save, so Ctrl-C ends the process immediately. A
     # KeyboardInterrupt could be swallowed by a library's callback.

@@ -1,4 +1,4 @@
-"""`psgdsim calibrate`: measure machines for the simulator, or fit it to measured step times."""
+"""`psgdsim calibrate`: measure machines for the simulator, or fit the simulator to measured step times."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def calibrate(
 
 
 def _print_yaml(text: str) -> None:
-    """Print a file for scenarios to include. On a terminal its comments are wrapped, and stay comments."""
+    """Print a file for scenarios to include. On a terminal, comments are wrapped, and stay comments."""
     page = output.page()
     for line in text.splitlines():
         is_prose = page.is_terminal and line.startswith("# ")

@@ -1,7 +1,7 @@
 """Runs from flags alone: `psgdsim server` and `psgdsim client`, one machine or terminal per rank.
 
 The flags describe an ordinary scenario whose workers are started by hand, or simulated: an mlp 128-128 with tanh,
-trained by SGD over unicast. Underscores and dashes are the same in their names.
+trained by SGD over unicast. Underscores and dashes are interchangeable in flag names.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ def _node_counts(text: str) -> list[int]:
 def _first_valid_scenario(
     scenario: dict[str, Any], counts: list[int], changes: list[str]
 ) -> tuple[Scenario, dict[str, Any]]:
-    """Return the scenario and its YAML for the first number of clients that fits, or raise the last one's error."""
+    """Return the scenario and YAML for the first valid client count, or raise the last count's error."""
     from psgdsim.scenario.load import read_with_data
 
     for count in counts[:-1]:
@@ -150,7 +150,7 @@ def _first_valid_scenario(
 
 
 def _print_assumptions(written: dict[str, Any], *, has_address: bool) -> None:
-    """Print the network and the machines in a scenario's YAML, as the overrides that change them."""
+    """Print the network and machine settings of a scenario's YAML as `--set` overrides."""
     from psgdsim.scenario.yaml.writer import as_yaml
 
     output.print_message("the simulated times assume these settings, which you can change:")

@@ -1,4 +1,4 @@
-"""`psgdsim compare`: rank runs and test whether their differences are significant."""
+"""`psgdsim compare`: rank runs and test whether the differences are significant."""
 
 from __future__ import annotations
 

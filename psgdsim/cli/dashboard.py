@@ -22,7 +22,7 @@ def dashboard(
 ) -> None:
     """Watch runs and sweeps in a browser.
 
-    It shows running and finished runs, until Ctrl-C.
+    Shows running and finished runs, until Ctrl-C.
     """
     if not folder.is_dir():
         raise PsgdsimError(f"{folder}: no such folder; expected one that runs are written to")

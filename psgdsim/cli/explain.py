@@ -33,7 +33,7 @@ def explain(
 ) -> None:
     """Say what a run waited for: links, codecs or slow ranks.
 
-    Also marks it on the run's timeline, trace.json, which https://ui.perfetto.dev opens.
+    Also marks the critical path on the run's timeline, trace.json, which https://ui.perfetto.dev opens.
     """
     from psgdsim.report import explain as explanations
 

@@ -35,7 +35,7 @@ def export(
 
     An active run is followed until it ends, as with `psgdsim run --track`. A model is saved with its frozen
     parameters: as one safetensors file, as a folder for transformers, or as an adapter for peft. A folder is
-    loaded again, and kept only if its outputs are those of the trained model.
+    loaded again, and kept only if its outputs match the trained model's.
     """
     from psgdsim.runs.export import export as export_run
     from psgdsim.runs.export import save_model

@@ -1,4 +1,4 @@
-"""`psgdsim fidelity`: compare simulated times with measured ones."""
+"""`psgdsim fidelity`: compare simulated and measured times."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def fidelity(
     """Compare simulated times with measured ones.
 
     Runs one scenario or a suite of scenarios in both modes, or compares simulations with published measurements.
-    For a sweep with --hosts, it calibrates the machines, and draws the simulated speed-ups with the measured ones.
+    For a sweep with --hosts, calibrates the machines, and plots the simulated and measured speed-ups.
     """
     chosen = [name for name, value in (("FILE", file), ("--suite", suite), ("--published", published)) if value]
     if len(chosen) != 1:

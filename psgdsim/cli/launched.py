@@ -23,7 +23,7 @@ def ray_job_hosts() -> Path | None:
 
 
 def should_resume(out: Path | None, file: Path | None = None, changes: Sequence[str] = ()) -> bool:
-    """Return whether a restarted job should resume the run in its folder.
+    """Return whether a restarted job should resume the run in `out`.
 
     An earlier attempt without a checkpoint is moved aside, so that the run can begin again.
 
@@ -58,7 +58,7 @@ def _is_env_set(name: str) -> bool:
 
 
 def _is_requeued() -> bool:
-    """Return whether a scheduler says that it has started the job before, whichever job has written the folder."""
+    """Return whether a scheduler reports an earlier start of this job, whichever job wrote the folder."""
     from psgdsim.real.launchers.launch import RESTART_VARIABLE
 
     has_only_count = _is_env_set("TORCHELASTIC_RESTART_COUNT") and "TORCHELASTIC_RUN_ID" not in os.environ
@@ -105,7 +105,7 @@ def _has_checkpoint(folder: Path) -> bool:
 
 
 def refuse_launched_script(file: Path, launcher: str) -> None:
-    """End each of a launcher's processes if the scenario has a script; its plugins must not be imported yet."""
+    """End each launched process if the scenario has a script; plugins must not be imported yet."""
     from psgdsim.scenario.yaml.reader import parse
 
     data = None

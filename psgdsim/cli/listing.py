@@ -48,7 +48,7 @@ EXAMPLE_ENTRIES: Final = {
     "assignments": "cyclic, duplicate, subsets",
     "delay_compensations": "constant, adaptive",
 }
-"""The lists in the order in which a newcomer needs them, each with a few of its entries."""
+"""A few example entries of each list, with the lists ordered by a newcomer's needs."""
 
 
 def index() -> list[DisplayBlock]:

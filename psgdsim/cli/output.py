@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def prepare_streams() -> None:
-    """Redirect a closed standard output or standard error to the null device, and set their encoding."""
+    """Redirect a closed standard output or standard error to the null device, and set both streams' encoding."""
     occupy_standard_streams()
     use_utf8_output()
     sys.stdout = sys.stdout or _open_devnull()
@@ -48,7 +48,7 @@ def page() -> TextLayout:
 
 
 def show(*blocks: DisplayBlock, err: bool = False) -> None:
-    """Print lines and tables so that they fit standard output, or standard error with `err`."""
+    """Print lines and tables to fit standard output, or standard error with `err`."""
     layout = layout_for(sys.stderr if err else sys.stdout)
     typer.echo(as_text(blocks, layout), err=err, color=layout.has_colour)
 
@@ -75,7 +75,7 @@ class StreamingTable:
 
 
 def finish(result: StoredRun, *, is_json: bool, is_named: bool = True) -> None:
-    """Print the summary of a run, and raise its error if it failed; `is_named` if the user knows its folder."""
+    """Print a run's summary, and raise the error of a failed run; `is_named` if the user knows the folder."""
     if is_json:
         print_json(result.summary if is_named else {**result.summary, "folder": str(result.folder)})
     else:
@@ -92,7 +92,7 @@ def finish(result: StoredRun, *, is_json: bool, is_named: bool = True) -> None:
 
 
 def check_target(target: float | None, metric: str | None, flag: str) -> None:
-    """Refuse a target that its metric cannot have; without a metric, which `flag` names, it is a test accuracy."""
+    """Refuse a target outside the metric's range. `flag` sets the metric, by default the test accuracy."""
     if target is not None and not math.isfinite(target):
         raise typer.BadParameter(f"expected a finite number; got {target}", param_hint="'--target'")
     if target is not None and metric in (None, "test_accuracy") and not 0 <= target <= 1:
@@ -110,5 +110,5 @@ def abandon_stdout(error: OSError) -> None:
 
 
 def print_error(error: Exception) -> None:
-    """Print an error's message and its notes to standard error."""
+    """Print an error's message and notes to standard error."""
     show(StyledText(str(error), "error"), *error_notes(error), err=True)

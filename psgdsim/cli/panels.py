@@ -1,4 +1,4 @@
-"""Headings for the commands in `psgdsim --help`, in the order in which a newcomer needs them."""
+"""Headings for the commands in `psgdsim --help`, ordered by a newcomer's needs."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _HINTS: Final = {
 
 
 class PanelGroup(TyperGroup):
-    """A command whose help lists its commands under the headings that they were registered with."""
+    """A command group whose help lists each subcommand under the registered heading."""
 
     def invoke(self, ctx: Any) -> Any:
-        """Run a command; for an unknown option, suggest only those that were probably meant."""
+        """Run a command; for an unknown option, suggest only options that were probably meant."""
         try:
             return super().invoke(ctx)
         except Exception as error:

@@ -43,7 +43,7 @@ def plan(
 ) -> None:
     """Find the method that reaches a target first.
 
-    Tunes the scenario's method and a shortlist, or its sweep. Without a target, it is what all-reduce reaches.
+    Tunes the scenario's method and a shortlist, or the scenario's sweep. The default target is all-reduce's result.
     """
     from psgdsim.base.errors import PsgdsimError
     from psgdsim.planning import plan as make_plan

@@ -28,9 +28,9 @@ def resume(
 ) -> None:
     """Continue a run from its last checkpoint.
 
-    Use it for runs that were killed or stopped, or to extend completed runs. A scenario's `checkpoint` sets how often
-    its runs are saved; an unfinished run without one starts again from the beginning, and a completed one cannot be
-    extended.
+    Use this command for runs that were killed or stopped, or to extend completed runs. A scenario's `checkpoint` sets
+    how often runs are saved; without a checkpoint, an unfinished run starts again from the beginning, and a completed
+    run cannot be extended.
     """
     from psgdsim.runs.console.progress import ProgressLine
 
@@ -53,7 +53,7 @@ def resume(
 
 
 def _scenario_file(folder: Path) -> Path:
-    """Return the scenario of a run, also if a resume was killed while it had set that file aside."""
+    """Return a run's scenario file, even if a killed resume left the file in the backup folder."""
     from psgdsim.runs.results import backup
 
     file, backup_file = folder / backup.SCENARIO, folder / backup.BACKUP_FOLDER / backup.SCENARIO

@@ -86,7 +86,7 @@ def run(
 
 
 def _prepare_ranks(file: Path, changes: list[str], restarts: int, stack: contextlib.ExitStack) -> list[str]:
-    """Join a launcher's ranks and return the overrides for them; without one, get ready to start the ranks."""
+    """Join a launcher's ranks and return the overrides; without a launcher, prepare to start the ranks."""
     from psgdsim.real.launchers.launch import ensure_fork_server
 
     settings = join_group(file, changes, restarts, stack)
@@ -107,7 +107,7 @@ def run_and_print(
     restarts: int = 0,
     is_json: bool,
 ) -> None:
-    """Run a scenario, show its progress and print its summary; a failed run raises its error after the summary."""
+    """Run a scenario, show progress and print the summary; then raise the error of a failed run."""
     from psgdsim.runs.console.progress import ProgressLine
 
     with ProgressLine() as progress:

@@ -1,4 +1,4 @@
-"""`psgdsim init`, `check`, `list` and `schema`: create and validate scenarios, and list their parts."""
+"""`psgdsim init`, `check`, `list` and `schema`: create and validate scenarios, and list the available parts."""
 
 from __future__ import annotations
 
@@ -72,8 +72,8 @@ def check(
 ) -> None:
     """Find mistakes in scenarios without running them.
 
-    If the scenario file alone cannot be validated, the data is also read and described, and the model is traced on it.
-    The invalid settings of a sweep are listed, but are no error.
+    If the scenario file alone cannot be validated, the data is also read and described, and the model is traced on the
+    data. The invalid settings of a sweep are listed, but are no error.
     """
     errors, checked = [], {}
     for file in files:
@@ -163,7 +163,7 @@ def list_parts(
 ) -> None:
     """List what a scenario can name, or explain one entry.
 
-    Without a name, it prints an index; with --json, all parts with their parameters.
+    Without a name, prints an index; with --json, all parts with their parameters.
     """
     from dataclasses import asdict
 

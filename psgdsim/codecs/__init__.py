@@ -3,7 +3,7 @@
 The sender's `encode` turns an update into a payload, and an optional `pack` entropy-codes the payload on the host.
 The receiver's `unpack` and `decode` turn the payload back into an update. The strategy decides who sends to whom.
 
-Read `base` first: it defines the codec interface. `sparsify` and `quantize` hold typical codecs, and `feedback`,
+Read `base` first, for the codec interface. `sparsify` and `quantize` hold typical codecs, and `feedback`,
 `chain` and `layers` wrap other codecs. `shapes` and `purity` check a user's codec before a run.
 """
 

@@ -7,8 +7,9 @@ A codec consists of three pure, jittable functions, like optax's gradient transf
     decode(payload, state, like) -> (update, state)      at the receiver
 
 `update`, `like` and the result of `decode` are pytrees of float arrays with the same shapes and dtypes. A payload is a
-pytree of arrays whose shapes and dtypes depend only on those of `like`, so its size is known before it is computed.
-Encoder and decoder each keep their own state, created by `init`. `key` is a jax random key that differs in every call.
+pytree of arrays whose shapes and dtypes depend only on the shapes and dtypes of `like`, so the payload size is known in
+advance. Encoder and decoder each keep their own state, created by `init`. `key` is a jax random key that differs in
+every call.
 
 Packing and reduction are optional:
 
@@ -16,7 +17,7 @@ Packing and reduction are optional:
     unpack(payload, like) -> payload                     the inverse of `pack`; validates its input
     reduction                                            how an all-reduce sums encoded updates (`Reduction`)
 
-`on_host` makes a codec from a class in numpy or PyTorch. It is not compiled, and its shapes may vary.
+`on_host` makes a codec from a class in numpy or PyTorch. Such a codec is not compiled, and its shapes may vary.
 
 A codec only encodes and decodes. The strategy decides which ranks send, receive and wait.
 """
@@ -48,12 +49,13 @@ class Carried(NamedTuple):
 
 
 def carry_over(*, private: Sequence[str] = (), counters: Sequence[str] = ()) -> Callable[[T], T]:
-    """Return a decorator for a `NamedTuple` in a codec's state; it names the fields that outlast a change of members.
+    """Return a decorator that marks the fields of a codec state's `NamedTuple` that survive member changes.
 
-    In an elastic run, all other state then starts again from `init`, so that it agrees with a new member's.
+    In an elastic run, all other state then starts again from `init`, to match a new member's state.
 
     Args:
-        private: the fields that a sender keeps if it stays, such as a residual; `decode` must not depend on them.
+        private: the fields that a remaining sender keeps, such as a residual; `decode` must not depend on private
+            fields.
         counters: the scalars that all ranks set to the run's step, so that no count of messages recurs.
 
     Raises:
@@ -70,7 +72,7 @@ def carry_over(*, private: Sequence[str] = (), counters: Sequence[str] = ()) -> 
 
 
 def has_momentum(field: str) -> Callable[[T], T]:
-    """Return a decorator for a `NamedTuple` in a codec's state; it names the field that holds a momentum.
+    """Return a decorator that marks the momentum field of a `NamedTuple` in a codec's state.
 
     The algorithm `direct` encodes a mean of decoded updates again. In the states of that second encoding the field is
     None, and the codec must then apply no momentum.
@@ -89,7 +91,7 @@ def has_momentum(field: str) -> Callable[[T], T]:
 
 
 def without_momentum(state: State) -> State:
-    """Return a state with None in all fields that `has_momentum` names, also those of inner codecs."""
+    """Return a state with None in all fields that `has_momentum` names, including in inner codecs."""
 
     def clear_momentum(node: Any) -> Any:
         if not hasattr(node, "_momentum"):
@@ -104,9 +106,9 @@ class Reduction:
     """A codec's protocol for all-reduce: one or more rounds, each of which sums one payload from every rank.
 
     Args:
-        rounds: one function `(update, state, totals, key) -> payload` per round. It returns the rank's contribution,
-            given the sums of the earlier rounds: a pytree of float arrays whose shapes depend only on those of
-            `update`.
+        rounds: one function `(update, state, totals, key) -> payload` per round. Each function returns the rank's
+            contribution, given the sums of the earlier rounds: a pytree of float arrays whose shapes depend only on the
+            shapes of `update`.
         finish: `(update, state, totals, world_size) -> (sum of the updates as decoded, state)`, given the sums of all
             rounds.
         largest: the 0-based rounds that compute the elementwise maximum over all ranks instead of the sum; every rank
@@ -124,17 +126,17 @@ class Reduction:
 class CodecFacts:
     """The properties that a codec declares about its method, for checks, warnings and plans.
 
-    A factory declares only what it adds itself. psgdsim asks the codecs among its parameters separately.
+    A factory declares only the properties that it adds. psgdsim queries inner codecs, passed as parameters, separately.
 
     Args:
-        has_feedback: whether it adds the compression error to the next update. A run warns if the strategy or an outer
-            codec does so too.
-        sends_differences: whether it encodes the difference from the receiver's copy, which already includes the
+        has_feedback: whether the codec adds the compression error to the next update. A run warns if the strategy or an
+            outer codec does so too.
+        sends_differences: whether the codec encodes the difference from the receiver's copy, which already includes the
             compression error. A run warns if an inner codec has feedback.
-        needs_matrices: whether it compresses vectors much less than matrices. A run warns if the model has few.
+        needs_matrices: whether the codec compresses vectors much less than matrices. A run warns if the model has few.
         rank_key: the factory's parameter that sets the rank of a low-rank approximation; `timed_as.scale_rank`
-            multiplies it.
-        suits_state: whether it keeps variances positive, or can be configured to, so that a model may have
+            multiplies this parameter.
+        suits_state: whether the codec keeps variances positive, or can be configured to, so that a model may have
             `state: shared`.
     """
 
@@ -153,22 +155,22 @@ class Codec:
         init: `(like) -> state`, the initial state of an encoder or decoder.
         encode: `(update, state, key) -> (payload, state)`.
         decode: `(payload, state, like) -> (update, state)`.
-        is_summable: whether payloads can be added leaf by leaf, so that an all-reduce can sum them without decoding.
+        is_summable: whether payloads can be added leaf by leaf, so that an all-reduce needs no decoding.
         is_identity: whether payloads are the updates themselves.
         pack: turns a payload into arrays whose sizes may depend on the values (entropy coding), in numpy; None to send
             payloads unchanged.
         unpack: the inverse of `pack`; raises a `CodecError` for invalid input.
-        reduction: how an all-reduce sums payloads that cannot just be added; None if it cannot.
-        is_structured: whether the codec uses names or shapes of arrays and so needs the whole update. A codec that
-            contains another one passes this on.
-        is_ragged: whether `pack` leaves out or hides floats, so that no other codec can encode them. A codec that
-            contains another one passes this on.
-        is_oriented: whether the codec takes the last axis of an array for its outputs. Arrays that a model's `Layout`
-            declares otherwise then reach it as matrices `(inputs, outputs)`. A codec that contains another one passes
-            this on.
+        reduction: how an all-reduce sums payloads that cannot just be added; None if unsupported.
+        is_structured: whether the codec uses names or shapes of arrays and so needs the whole update. A wrapping codec
+            passes this flag on.
+        is_ragged: whether `pack` leaves out or hides floats, so that no other codec can encode the floats. A wrapping
+            codec passes this flag on.
+        is_oriented: whether the codec treats the last axis of an array as the output axis. Arrays that a model's
+            `Layout` declares otherwise then reach the codec as matrices `(inputs, outputs)`. A wrapping codec passes
+            this flag on.
         facts: the declared properties of the codec's method; see `CodecFacts`.
-        is_on_host: whether it contains a codec from `on_host`. Its functions then run uncompiled, and the shapes of its
-            payloads and states may vary. A codec that contains another one passes this on.
+        is_on_host: whether the codec contains a codec from `on_host`. The functions then run uncompiled, and the shapes
+            of payloads and states may vary. A wrapping codec passes this flag on.
     """
 
     init: Callable[[PyTree], State]
@@ -217,7 +219,7 @@ def stateless(
         unpack: as in `Codec`.
 
     Returns:
-        The codec; its state is the empty tuple.
+        A codec whose state is the empty tuple.
     """
     return Codec(
         init=lambda _like: (),
@@ -351,7 +353,7 @@ def flat(codec: Codec) -> Codec:
 
 
 def _as_vector(function: Callable[[Payload, PyTree], Payload] | None) -> Callable[[Payload, PyTree], Payload] | None:
-    """Wrap `pack` or `unpack` so that it receives one vector as `like` instead of a tree."""
+    """Wrap `pack` or `unpack` to receive one vector as `like` instead of a tree."""
     if function is None:
         return None
 

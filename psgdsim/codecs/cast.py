@@ -18,8 +18,8 @@ class _Float(NamedTuple):
 
     Attributes:
         mantissa: the number of mantissa bits.
-        least: the exponent of its smallest normal number.
-        most: its largest number if values are scaled to it, otherwise infinity.
+        least: the exponent of the smallest normal number.
+        most: the largest number if values are scaled to the format's range, otherwise infinity.
     """
 
     mantissa: int
@@ -50,7 +50,7 @@ def cast(
     2^-31 times the largest become 0.
 
     16-bit payloads can be summed in transit, as in a ring all-reduce, and each sum is rounded to the nearest. 8-bit
-    payloads cannot, because each has its own scale; nor can `stochastic` ones, because rounding the sums would bias
+    payloads cannot, because each has its own scale; nor can `stochastic` payloads, because rounding the sums would bias
     them.
 
     Wire size: 16 bits per value; or 8 bits per value and 32 bits per array.

@@ -20,7 +20,8 @@ def chain(codecs: Annotated[list[Codec], Field(min_length=1)]) -> Codec:
     """Encode with one codec, then encode the floats of its payload with the next, and so on.
 
     `{kind: chain, codecs: [{kind: top_k}, {kind: qsgd}]}` sends the indices unchanged and the values quantised.
-    Payloads can be summed in transit if those of all codecs can. If two unbiased codecs have variances of at most a
+    Payloads can be summed in transit if every codec in the chain is summable. If two unbiased codecs have variances of
+    at most a
     ||x||^2 and b ||x||^2, their chain has a variance of at most (ab + a + b) ||x||^2.
 
     Wire size: that of the last codec for the floats it receives, plus the non-float parts of the other payloads.
@@ -104,7 +105,7 @@ def _pair(first: Codec, second: Codec) -> Codec:
 
 
 def _placeholders(floats: list[Any]) -> list[Any]:
-    """Return placeholders for floats that the next codec encodes. They are ones, because zeros might be dropped."""
+    """Return all-ones placeholders for the floats that the next codec encodes; zeros might be dropped."""
     return [np.ones_like(leaf) for leaf in floats]
 
 

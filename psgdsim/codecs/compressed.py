@@ -31,7 +31,7 @@ def compressed(codec: Codec, level: Annotated[int, Field(ge=1, le=22)] = 3) -> C
 
     Needs the package `zstandard`, which the extra `zstd` has.
 
-    Wire size: one Zstandard frame for all arrays of the payload; it differs from message to message.
+    Wire size: one Zstandard frame for all arrays of the payload; the size differs from message to message.
 
     Source: Collet and Kucherawy, "Zstandard Compression and the 'application/zstd' Media Type", RFC 8878, 2021.
 
@@ -81,7 +81,7 @@ def _nbytes(leaf: Array) -> int:
 
 
 def _parse_payload(payload: Payload) -> tuple[Any, Any]:
-    """Validate a packed payload, and return its shapes and its Zstandard frame."""
+    """Validate a packed payload, and return the shapes and the Zstandard frame."""
     if not isinstance(payload, dict) or set(payload) != {"frame", "shapes"}:
         raise CodecError(f"payload: expected a dict of frame and shapes; got {payload!r:.80}")
     frame, shapes = payload["frame"], payload["shapes"]

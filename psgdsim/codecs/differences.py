@@ -1,4 +1,4 @@
-"""Difference codecs: they send the difference between an update and a state that sender and receiver both keep."""
+"""Codecs that send the difference between an update and a state that sender and receiver both keep."""
 
 from __future__ import annotations
 

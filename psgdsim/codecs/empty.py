@@ -1,4 +1,4 @@
-"""Empty arrays: with any codec, nothing is sent for them and they decode unchanged."""
+"""Empty arrays, which are never sent and decode unchanged with any codec."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def passing_empty(codec: Codec) -> Codec:
-    """Wrap a codec of single arrays so that it never sees one of size 0, whose maximum or mean would be an error.
+    """Wrap a single-array codec to skip empty arrays, whose maximum or mean would be an error.
 
     Returns:
         A codec that treats other arrays as before. The payload and state of an empty array are empty tuples.
@@ -42,7 +42,7 @@ def passing_empty(codec: Codec) -> Codec:
 
 
 def _passing(function: Callable[[Any, Any], Any] | None) -> Callable[[Any, Any], Any] | None:
-    """Wrap `pack` or `unpack` so that it accepts empty arrays."""
+    """Wrap `pack` or `unpack` to accept empty arrays."""
     if function is None:
         return None
     return lambda payload, like: () if _is_empty(like) else function(payload, like)

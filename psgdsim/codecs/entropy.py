@@ -53,8 +53,8 @@ def _read_tails(reader: BitReader, widths: IntArray) -> IntArray:
 def write_omega(writer: BitWriter, values: Any) -> None:
     """Write positive integers in Elias omega code.
 
-    A code consists of groups of binary digits and a final zero. Each group begins with a one, and its value is the
-    number of digits that follow the leading one of the next group.
+    A code consists of groups of binary digits and a final zero. Each group begins with a one, and the group's value is
+    the number of digits that follow the leading one of the next group.
     """
     planes: list[tuple[BitWriter, BitWriter]] = []
     for chunk in chunks(np.asarray(values)):

@@ -76,7 +76,7 @@ def error_feedback(codec: Codec) -> Codec:
 
 
 def _compensated(reduction: Reduction) -> Reduction:
-    """Wrap a reduction so that each rank contributes its residual plus its update."""
+    """Wrap a reduction so that each rank contributes the sum of residual and update."""
 
     def compensate(update: PyTree, state: ErrorFeedbackState) -> Any:
         return jax.tree.map(lambda e, g: e + g, state[0], update)

@@ -16,7 +16,7 @@ def laq_grid(bits: Annotated[int, Field(ge=1, le=16)] = 4) -> Codec:
     """Round each value to the nearest of 2^b points between -R and R, with R the largest magnitude.
 
     All arrays are concatenated to one vector of D values. This is the quantiser of LAQ. The paper and the strategy
-    `laq` apply it to the change since the last message.
+    `laq` apply the quantiser to the change since the last message.
 
     Wire size: 32 + 8 ceil(b D / 8) bits.
 
@@ -34,7 +34,7 @@ def laq_grid(bits: Annotated[int, Field(ge=1, le=16)] = 4) -> Codec:
 
 
 def to_grid(vector: jax.Array, bits: int) -> dict[str, Any]:
-    """Return the nearest points of the grid, and its radius.
+    """Return the nearest grid points and the grid's radius.
 
     Returns:
         `points`, ceil(bits size / 8) bytes, and `radius`, a number.

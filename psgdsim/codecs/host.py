@@ -1,6 +1,6 @@
 """Codecs in numpy or PyTorch, with Python state, which run uncompiled.
 
-Programs treat states as values: they keep old ones, use one for several peers, and save them. So a state is a snapshot
+Programs treat states as values that can be kept, shared among several peers, and saved. So a state is a snapshot
 of the object's attributes, and a single object takes on each state for the time of a call.
 """
 
@@ -40,10 +40,10 @@ def on_host(make: Callable[[], Any], *, arrays: Literal["numpy", "torch"] = "num
     Wire size: that of the payload, which may differ from message to message.
 
     Args:
-        make: a class, or a function without arguments that returns a new object. Its method `encode(update)` returns
-            a payload: arrays, numbers and text, in dicts, lists and tuples. `decode(payload, like)` returns the update;
-            `like` is zeros of the update's shapes.
-        arrays: whether the methods get numpy arrays, or PyTorch's tensors on the CPU. They may return either.
+        make: a class, or a function without arguments that returns a new object. The object's method `encode(update)`
+            returns a payload: arrays, numbers and text, in dicts, lists and tuples. `decode(payload, like)` returns the
+            update; `like` is zeros of the update's shapes.
+        arrays: whether the methods get numpy arrays, or PyTorch's tensors on the CPU. The methods may return either.
 
     Raises:
         CodecError: `make` or `arrays` is not valid.
@@ -195,9 +195,9 @@ def _conform_update(update: Any, like: PyTree) -> Any:
 
 
 def uncompiled(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function of a codec that `is_on_host`, ready to be called in place of a compiled one.
+    """Return a function of a codec that `is_on_host`, ready to be called in place of a compiled function.
 
-    The codecs around and beside the one on the host get jax's arrays, as they would if they were compiled. Arrays of 64
+    The codecs around and beside the host codec get jax arrays, as in compiled code. Arrays of 64
     bits stay numpy's, because jax would truncate them to 32 bits.
     """
 

@@ -31,7 +31,7 @@ def pack_indices(indices: IntArray, size: int, coding: IndexCoding) -> IntArray:
     - `bitmap`: D bits;
     - `rice`: for each gap g of at least 1, ((g - 1) >> b) + 1 + b bits with b = round(lg(0.69 D / k));
     - `delta`: for each gap, g - 1 in base 128, one byte per digit, least significant first;
-    - `auto`: whichever of these is the shortest for these indices;
+    - `auto`: the shortest of the codings above for the given indices;
 
     padded with zero bits to whole bytes.
 

@@ -24,7 +24,7 @@ def layers(layers: Annotated[dict[str, Codec], Field(min_length=1)]) -> Codec:
 
     Patterns are matched against an array's whole name, such as `layers.0.weight`: `*` stands for any text, `?` for one
     letter, `[ab]` for one of these letters. The first match decides; `default` takes the rest. All arrays of one
-    pattern go to its codec together: `top_k` sends the largest values of all of them. In a scenario,
+    pattern go to the pattern's codec together: `top_k` sends the largest values across the arrays. In a scenario,
     `codec: {layers: {...}}` is short for `codec: {kind: layers, layers: {...}}`.
 
     Wire size: the sum over the codecs.

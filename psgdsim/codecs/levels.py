@@ -40,7 +40,7 @@ def to_blocks(vector: jax.Array, block_size: int | None) -> jax.Array:
 
     Args:
         vector: a vector of any size.
-        block_size: values per block; None for one block. A shorter vector is one block of its own size.
+        block_size: values per block; None for one block. A shorter vector forms one unpadded block.
     """
     columns = vector.size if block_size is None else min(block_size, vector.size)
     return jnp.pad(vector.astype(jnp.float32), (0, -vector.size % max(1, columns))).reshape(-1, columns)

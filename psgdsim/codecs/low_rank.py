@@ -43,8 +43,8 @@ def power_sgd(rank: Count = 2) -> Codec:
     Optimization", NeurIPS 2019, arXiv 1905.13727.
 
     Note:
-        The columns of Q are made orthonormal, too. A column that depends on the ones before it (after an M that is zero
-        or has a lower rank) is replaced by a fixed orthogonal direction, so that it does not stay zero.
+        The columns of Q are made orthonormal, too. A column that depends on earlier columns (after an M that is zero
+        or has a lower rank) is replaced by a fixed orthogonal direction, so that the column does not stay zero.
 
     Args:
         rank: columns of P and Q, r.
@@ -103,9 +103,9 @@ def _reduction(rank: int) -> Reduction:
 
 @traced_once
 def orthonormalize(matrix: jax.Array) -> jax.Array:
-    """Return orthonormal columns that span those of a matrix, by Gram-Schmidt with reorthogonalisation.
+    """Return orthonormal columns that span a matrix's columns, by Gram-Schmidt with reorthogonalisation.
 
-    A column that depends on those before it is replaced by a fixed direction orthogonal to them.
+    A column that depends on earlier columns is replaced by a fixed direction orthogonal to them.
 
     Args:
         matrix: `(n, r)` with r <= n.
@@ -116,7 +116,7 @@ def orthonormalize(matrix: jax.Array) -> jax.Array:
     spare = jax.random.normal(jax.random.key(1), matrix.shape, jnp.float32).astype(matrix.dtype)
 
     def orthogonalize(column: jax.Array, basis: jax.Array) -> tuple[jax.Array, jax.Array]:
-        """Orthogonalise a column against `basis`; return its direction and whether it is linearly independent."""
+        """Orthogonalise against `basis`; return the direction and whether the column is linearly independent."""
         largest = jnp.max(jnp.abs(column))
         column = column / jnp.where(largest > 0, largest, 1)
         initial_length = jnp.linalg.norm(column)

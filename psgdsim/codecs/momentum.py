@@ -49,7 +49,7 @@ class _DgcState(MomentumState):
 @has_momentum("mean")
 @carry_over(private=["mean"])
 class _RunningMean(NamedTuple):
-    """The state of `worker_momentum`, and that of its inner codec."""
+    """The states of `worker_momentum` and the inner codec."""
 
     mean: Any
     inner: Any
@@ -59,8 +59,8 @@ class _RunningMean(NamedTuple):
 def worker_momentum(codec: Codec, momentum: Decay = 0.9) -> Codec:
     """Send a running mean of the sender's own gradients instead of the latest one.
 
-    For each gradient g: `u <- m u + (1 - m) g`, send `C(u)`; what C drops is lost. With `sign`, these are the votes of
-    Signum. Use an optimizer without momentum of its own.
+    For each gradient g: `u <- m u + (1 - m) g`, send `C(u)`; values that C drops are lost. With `sign`, the messages
+    are the votes of Signum. Use an optimizer without momentum of its own.
 
     Wire size: that of the inner codec.
 
@@ -160,7 +160,7 @@ def dgc(
 
     For each gradient g:
     - `g <- g min(1, clip / ||g||)`
-    - `u <- m u + g` (momentum), `v <- v + u` (what has not been sent)
+    - `u <- m u + g` (momentum), `v <- v + u` (unsent values)
     - send the k largest values of v and set v to 0 there; with `masking`, set u to 0 there, too.
 
     A warm-up sends 25 %, 6.25 %, 1.5625 % and 0.4 % of the values for a quarter of its steps each, but never less than

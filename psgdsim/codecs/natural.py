@@ -35,7 +35,7 @@ def natural() -> Codec:
     1905.10988.
 
     Note:
-        Magnitudes below 2^-126 become 0 or 2^-126, still without bias; those above 2^127 become 2^127.
+        Magnitudes below 2^-126 become 0 or 2^-126, still without bias; magnitudes above 2^127 become 2^127.
     """
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
@@ -62,7 +62,7 @@ def _round_exponents(values: jax.Array, noise: jax.Array) -> jax.Array:
 
 
 def _powers_of_two(exponents: jax.Array) -> jax.Array:
-    """Return the powers of two with these biased exponents; exponent 0 gives 0."""
+    """Return the powers of two with the given biased exponents; exponent 0 gives 0."""
     return jax.lax.bitcast_convert_type(exponents << _MANTISSA_BITS, jnp.float32)
 
 

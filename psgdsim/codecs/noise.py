@@ -1,6 +1,6 @@
 """Random numbers for stochastic rounding: a hashed counter, many times as fast on a CPU as jax's own generators.
 
-The n-th number depends only on n and the key, so it is the same wherever it is computed. Two words k and k' are hashed
+The n-th number depends only on n and the key, and so is the same everywhere. Two words k and k' are hashed
 from the key. With 32-bit arithmetic, the golden ratio g = 0x9E3779B9 and the mixing function m(v) = f(f(f(v) a) b) of
 xor-shifts f and odd factors (the finaliser of MurmurHash3, Appleby 2011), the number is m(m(g n + k) ^ k'). The
 generator is good enough for rounding, but not cryptographically secure.

@@ -43,7 +43,7 @@ def _of_oriented(function: Callable[..., Any], layout: Layout) -> Callable[..., 
 
 
 def _on_host(function: Callable[[Payload, PyTree], Payload], layout: Layout) -> Callable[[Payload, PyTree], Payload]:
-    """Wrap `pack` or `unpack`, which use only shapes and dtypes, so that nothing is transposed for them."""
+    """Wrap `pack` or `unpack`, which use only shapes and dtypes, so that nothing is transposed."""
 
     def blank(like: Any) -> Any:
         return np.broadcast_to(np.zeros((), like.dtype), like.shape)

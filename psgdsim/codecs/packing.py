@@ -131,7 +131,7 @@ def unpack_trits(data: jax.Array, size: int) -> jax.Array:
     """Unpack base-3 digits from a vector of bytes.
 
     Args:
-        data: the output of `pack_trits`; bytes above 242, which it never produces, are clipped to 242.
+        data: the output of `pack_trits`; bytes above 242, which `pack_trits` never produces, are clipped to 242.
         size: the number of digits.
 
     Raises:
@@ -167,7 +167,7 @@ def _pack_groups(codes: jax.Array, size: int, pack: Callable[[jax.Array], jax.Ar
 
 
 def _codes_in_byte(bits: int, byte: int) -> Iterator[tuple[int, int]]:
-    """Yield the index of each code of a group that overlaps the given byte, and its bit offset from that byte."""
+    """For each code of a group that overlaps a byte, yield the index and the bit offset from that byte."""
     for code in range(_group_size(bits)[0]):
         start = bits * code - 8 * byte
         if -bits < start < 8:

@@ -1,6 +1,6 @@
 """Codecs for an update that is cut into one part per rank, each of which is encoded separately.
 
-The parts have equal shapes and are stacked along a first axis, so that one call encodes them all. If N does not divide
+The parts have equal shapes and are stacked along a first axis, so that one call encodes all parts. If N does not divide
 a length, the first parts are one longer than the others, which end with a zero instead.
 """
 
@@ -70,7 +70,7 @@ class UpdateSplitter:
         return jnp.moveaxis(jnp.concatenate(pieces), 0, axis)
 
     def reset_padding(self, part: PyTree, index: Any, like: PyTree) -> Any:
-        """Zero the padding of part `index` of an update shaped as `like`; a codec may have changed it."""
+        """Zero the padding, which a codec may have changed, of part `index` of an update shaped as `like`."""
 
         def pad(array: Any, whole: Any) -> Any:
             axis = _longest_axis(whole)

@@ -1,6 +1,6 @@
 """Find out whether a codec's results depend on more than its arguments.
 
-In a compiled codec, Python's side effects happen only once, while jax traces it. A codec on the host would share a
+In a compiled codec, Python's side effects happen only once, during tracing. A codec on the host would share a
 global among all simulated ranks. The test is by behaviour: a second message must be computed as the first was. So a
 cache passes, as does a count that nothing reads.
 """
@@ -23,9 +23,9 @@ PROBE_COUNTS: Final = (-1, 0, 10**9 + 7)
 
 
 def check_purity(codec: Codec, like: PyTree) -> None:
-    """Raise `CodecError` if a codec draws from a generator, or changes a variable that it reads, outside its state.
+    """Raise `CodecError` if a codec uses a generator, or changes and reads a variable, outside its state.
 
-    It must be called before anything else uses the codec, because a flag may change only once.
+    Call this function before anything else uses the codec, because a flag may change only once.
     """
     start = ReachableState(codec)
     if not start.has_user_code:
@@ -47,7 +47,7 @@ def _clear_jit_caches() -> None:
 
 
 def _find_impurity(codec: Codec, like: PyTree, first: str, start: ReachableState) -> str | None:
-    """Compute a second message; return a description of the codec's impurity, or None if it is pure."""
+    """Compute a second message; return a description of the codec's impurity, or None for a pure codec."""
 
     def is_read(count: ReachableVariable, probe: int) -> bool:
         with count.set_to(probe):

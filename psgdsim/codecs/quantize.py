@@ -39,11 +39,11 @@ def qsgd(
 
     Wire size: with `coding: fixed`, 32 ceil(D / d) + 8 ceil(D b / 8) bits, where b = 1 + ceil(lg(s + 1)). With
     `coding: elias`, 32 bits per bucket and Elias omega codes: the number of levels above 0 plus one, then for each of
-    them the distance to the previous one, the sign and the level. That is about 2.8 D bits for a Gaussian vector with
-    `norm: l2`, s = sqrt(D) and one bucket.
+    these levels the distance to the previous nonzero level, the sign and the level. That is about 2.8 D bits for a
+    Gaussian vector with `norm: l2`, s = sqrt(D) and one bucket.
 
-    Error: unbiased, with variance at most min(d / s^2, sqrt(d) / s) ||x||^2; that of a bucket is (||v|| / s)^2 sum_i
-    p_i (1 - p_i), with p_i the fractional part of s |v_i| / ||v||. Buckets of one value are exact.
+    Error: unbiased, with variance at most min(d / s^2, sqrt(d) / s) ||x||^2; the variance of a bucket is (||v|| / s)^2
+    sum_i p_i (1 - p_i), with p_i the fractional part of s |v_i| / ||v||. Buckets of one value are exact.
 
     Source: Alistarh, Grubic, Li, Tomioka and Vojnovic, "QSGD: Communication-Efficient SGD via Gradient Quantization and
     Encoding", NIPS 2017, arXiv 1610.02132; section 4 and, for `norm: l2`, section 3.

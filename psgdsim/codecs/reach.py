@@ -21,7 +21,7 @@ MAX_ITEMS: Final = 10_000
 
 
 class _ContainerSnapshot(NamedTuple):
-    """A container, class or cell, its name, and a shallow copy of its contents."""
+    """A container, class or cell, with a name and a shallow copy of the contents."""
 
     name: str
     value: Any
@@ -126,7 +126,7 @@ class ReachableState:
         return [(name or str(key), item) for key, item in contents.items()]
 
     def generator_digests(self) -> dict[str, str]:
-        """Return a hash of each generator's present state, by its name."""
+        """Return a hash of each generator's present state, keyed by name."""
         own = {name: content_digest(generator_state(generator)) for name, generator in self._generators.items()}
         return global_generator_digests() | own
 
@@ -140,7 +140,7 @@ class ReachableState:
                     yield ReachableVariable(holder, key)
 
     def undo(self) -> None:
-        """Give all variables their earlier values."""
+        """Restore the earlier values of all variables."""
         for holder, key in list(self.changed_variables()):
             if isinstance(holder.value, list | deque):
                 holder.value.clear()

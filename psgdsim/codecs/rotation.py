@@ -48,8 +48,8 @@ def eden(
 
     Note:
         Only a uniformly random rotation is exactly unbiased. One Hadamard transform, as in the authors' code, leaves
-        some bias if a few values dominate a block; `rotations: 3` reduces it. The paper also covers fractional bit
-        widths.
+        some bias if a few values dominate a block; `rotations: 3` reduces the bias. The paper also covers fractional
+        bit widths.
 
     Args:
         bits: bits per value, b.
@@ -109,7 +109,7 @@ def _next_power_of_two(size: int) -> int:
 
 
 def _block_shape(size: int, block_size: int | None) -> tuple[int, int]:
-    """Return the number of blocks of a vector, and their length."""
+    """Return the number of blocks of a vector, and the block length."""
     length = _next_power_of_two(min(size, block_size or size))
     return -(-size // length), length
 
@@ -135,7 +135,7 @@ def random_signs(seed: jax.Array, shape: tuple[int, int], num: int) -> list[jax.
 
 
 def hadamard(rows: jax.Array) -> jax.Array:
-    """Return the Walsh-Hadamard transform of each row, whose length is a power of two; it is its own inverse."""
+    """Return the self-inverse Walsh-Hadamard transform of each row, whose length is a power of two."""
     from scipy import linalg
 
     num, length = rows.shape

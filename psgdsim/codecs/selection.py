@@ -71,7 +71,7 @@ def _kth_largest(bits: jax.Array, count: int | jax.Array) -> jax.Array:
 
 
 def to_words(bits: jax.Array) -> jax.Array:
-    """Pack booleans into uint32 words, least significant bit first; their number must be a multiple of 32."""
+    """Pack booleans into uint32 words, least significant bit first; `bits.size` must be a multiple of 32."""
     weights = jnp.uint32(1) << jnp.arange(32, dtype=jnp.uint32)
     return jnp.sum(jnp.where(bits.reshape(-1, 32), weights, jnp.uint32(0)), axis=1, dtype=jnp.uint32)
 
@@ -80,7 +80,7 @@ def set_bit_positions(words: jax.Array, count: int) -> jax.Array:
     """Return the positions of the first `count` ones in a bit string of uint32 words.
 
     Args:
-        words: `(n,)`; the result is meaningless if they hold fewer than `count` ones.
+        words: `(n,)`; the result is meaningless if the words hold fewer than `count` ones.
         count: the number of positions.
 
     Returns:

@@ -61,7 +61,7 @@ def has_only_floats(codec: Codec, like: PyTree) -> bool:
 
 
 def size_ratio(codec: Codec, like: PyTree) -> float:
-    """Return the size of a codec's payload before `pack`, over that of an update shaped as `like`."""
+    """Return the payload size before `pack`, divided by the size of an update shaped as `like`."""
     sent, whole = (trees.tree_nbytes(tree) for tree in (payload_shapes(codec, like), like))
     return float(sent / whole) if whole else 0.0
 
@@ -79,10 +79,10 @@ class CodecOutputs(NamedTuple):
 def trace_codec(codec: Codec, like: PyTree) -> CodecOutputs:
     """Trace a codec's `init`, `encode` and `decode` in sequence, for updates shaped as `like`.
 
-    A codec on the host is called with an example, and the result has its values.
+    A codec on the host is called with an example, and the result holds concrete values.
 
     Raises:
-        CodecError: a function fails, or does not return a pair where it should; the message names it.
+        CodecError: a function fails, or does not return a required pair; the message names the function.
     """
     call = functools.partial(_trace_or_call, is_on_host=codec.is_on_host)
     if codec.is_on_host:
@@ -99,7 +99,7 @@ def check_functions(codec: Codec, like: PyTree) -> None:
     """Check with `trace_codec` that a codec supports updates shaped as `like`.
 
     Raises:
-        CodecError: a function fails or returns the wrong structure; the message names it.
+        CodecError: a function fails or returns the wrong structure; the message names the function.
     """
     outputs = trace_codec(codec, like)
     ends = ("encode returns a state of", outputs.encoder), ("decode returns a state of", outputs.decoder)

@@ -70,7 +70,7 @@ def scaled_sign() -> Codec:
 def one_bit() -> Codec:
     """Send one bit per value, and the mean of the positive and of the negative values: 1-bit SGD.
 
-    Each array is coded separately. A matrix has a column with its own two means for each of its outputs; a vector
+    Each array is coded separately. A matrix has one column per output, and each column has two means; a vector
     is one column. 0 counts as positive. Two different values are exact, and the sum of a column is preserved.
 
     Wire size: D bits in whole bytes per array, and 64 bits per column.

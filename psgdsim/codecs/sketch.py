@@ -62,7 +62,7 @@ class Sketch(NamedTuple):
         return jnp.zeros_like(like).at[indices].set(estimates[indices], indices_are_sorted=True)
 
     def _hash(self, row: jax.Array, like: jax.Array) -> tuple[Any, Any]:
-        """Return the bucket of each value in one row, and its sign."""
+        """Return the bucket and the sign of each value in one row."""
         start = hash_word(jnp.asarray(self.seed, jnp.uint32) + jnp.uint32(0x9E3779B9) * (row + 1))
         words = hash_word(hash_word(jnp.arange(like.size, dtype=jnp.uint32) ^ start) + start)
         buckets = hash_word(words) % self.columns
@@ -84,7 +84,7 @@ def count_sketch(rows: SketchRows = 5, columns: SketchColumns = 1000, ratio: Sha
     Wire size: 32 r c bits.
 
     Error: the estimate from one row is unbiased, with variance at most ||x||^2 / c. Keep k well below c: otherwise
-    noise is decoded, and error feedback lets it grow.
+    noise is decoded, and error feedback lets the noise grow.
 
     Source: Charikar, Chen and Farach-Colton, "Finding frequent items in data streams", ICALP 2002; Ivkin et al.,
     "Communication-efficient Distributed SGD with Sketching", NeurIPS 2019, arXiv 1903.04488.
@@ -136,7 +136,7 @@ def fetch_sgd(
     - decode d, the k largest values in E
     - set to 0 all buckets of U and E that a value of d hashes to.
 
-    In an all-reduce every rank does what the paper's server does. A parameter server decodes each worker's sketch
+    In an all-reduce every rank acts as the paper's server. A parameter server decodes each worker's sketch
     separately and keeps U and E for each. Use an optimizer without momentum of its own.
 
     Wire size: 32 r c bits.

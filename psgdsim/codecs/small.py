@@ -1,4 +1,4 @@
-"""Arrays that are too small to benefit from a codec, because its scales, seeds or tables would outweigh them."""
+"""Arrays too small to benefit from a codec, whose scales, seeds or tables would outweigh the values."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from psgdsim.codecs.shapes import size_ratio
 def unless_larger(codec: Codec) -> Codec:
     """Apply a codec to each array separately, but send arrays that it would enlarge unchanged.
 
-    Both ends can tell from the shapes which arrays these are, so no flag is sent. If a codec's size depends on the
-    values, its size before entropy coding is used.
+    Both ends can tell from the shapes which arrays are sent unchanged, so no flag is sent. If a codec's size depends on
+    the values, the size before entropy coding is used.
 
-    Wire size: for each array the smaller of its own size and the codec's.
+    Wire size: for each array the smaller of the raw size and the encoded size.
 
     Args:
         codec: encodes the other arrays.
     """
 
     def either(coded: Callable[..., Any] | None, plain: Callable[..., Any], place: int) -> Any:
-        """Return a function that calls `plain` or `coded`, depending on the size of its argument at index `place`."""
+        """Return a function that calls `plain` or `coded`, depending on the size of the argument at index `place`."""
 
         def call(*arguments: Any) -> Any:
             like = arguments[place]
@@ -49,7 +49,7 @@ def unless_larger(codec: Codec) -> Codec:
 
 
 def _reduction(reduction: Reduction, either: Callable[..., Any]) -> Reduction:
-    """Return a reduction that sends small arrays unchanged in its first summing round."""
+    """Return a reduction that sends small arrays unchanged in the first summing round."""
     first = min(set(range(len(reduction.rounds))) - reduction.largest)
 
     def addend(update: PyTree, _state: Any, totals: tuple[Any, ...], _key: Key) -> Any:

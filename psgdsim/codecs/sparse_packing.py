@@ -25,7 +25,7 @@ def num_kept(ratio: float, size: int) -> int:
 
 
 def sparse_pack(coding: IndexCoding) -> Callable[[Any, Any], dict[str, Any]]:
-    """Return a `pack` function that encodes the indices (`raw`: plain int32) and drops those out of range."""
+    """Return a `pack` function that encodes the indices (`raw`: plain int32) and drops out-of-range entries."""
 
     def pack(payload: Payload, like: PyTree) -> dict[str, Any]:
         indices, values = np.asarray(payload["indices"]), np.asarray(payload["values"])

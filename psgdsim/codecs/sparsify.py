@@ -60,14 +60,14 @@ def top_k(ratio: Share = DEFAULT_RATIO, index_coding: IndexCoding = "raw", k: Co
 
 
 def _counter(ratio: float, k: int | None) -> Callable[[int], int]:
-    """Return the function from the size of a vector to the number of its values that is sent."""
+    """Return a function that maps a vector's size to the number of values sent."""
     if k is not None and ratio != DEFAULT_RATIO:
         raise ValueError(f"k: expected either k or ratio; got both, {k} and {ratio}")
     return lambda size: num_kept(ratio, size) if k is None else max(1, min(k, size))
 
 
 def place_values(payload: dict[str, Any], like: jax.Array) -> jax.Array:
-    """Return zeros of the shape of `like` with the payload's values at its indices.
+    """Return zeros of the shape of `like` with the payload's values at the payload's indices.
 
     The indices may come from a damaged message. Values at negative or out-of-range indices are dropped. For a duplicate
     index only one value is used (on a CPU, the last).
@@ -126,7 +126,7 @@ DrawIndices = Callable[[Any, int], Any]
 
 @carry_over(counters=["num"])
 class _MessageCount(NamedTuple):
-    """The number of messages so far. If it restarted at 0 for new members, the same few values would always be sent."""
+    """The number of messages so far. Restarting at 0 for new members would always send the same few values."""
 
     num: Any
 

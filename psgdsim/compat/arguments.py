@@ -1,4 +1,4 @@
-"""The flat arguments that `Strategy` and `Model` had up to 0.2, before their fields moved into groups.
+"""The flat arguments that `Strategy` and `Model` had up to 0.2, before the fields moved into groups.
 
 `Task` had `last_ended` up to 0.9.
 """
@@ -29,7 +29,7 @@ STRATEGY_ARGUMENTS: Final = {
     "is_attackable": "updates.is_attackable", "depends_on_time": "steps.depends_on_time",
     "elasticity": "recovery.elasticity",
 }  # fmt: skip
-"""The arguments of `Strategy` in their order, and where each is now. New fields do not belong here."""
+"""The arguments of `Strategy` in order, with the current location of each. New fields do not belong here."""
 
 MODEL_ARGUMENTS: Final = {
     "init": "init", "apply": "apply", "loss": "loss", "is_correct": "is_correct", "stages": "stages",
@@ -43,7 +43,7 @@ MODEL_ARGUMENTS: Final = {
 
 
 def with_last_ended(cls: type[T]) -> type[T]:
-    """Give `Task` the keyword and the attribute `last_ended`, which belong to its schedule."""
+    """Give `Task` the keyword and the attribute `last_ended`, which belong to the task's schedule."""
     task_type: Any = cls
     plain_init = task_type.__init__
 

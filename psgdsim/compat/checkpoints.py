@@ -1,6 +1,6 @@
-"""Run checkpoints in format 1, which releases up to 0.2 wrote. They differ from format 2 only in their keys.
+"""Run checkpoints in format 1, which releases up to 0.2 wrote. Only the keys differ from format 2.
 
-Simulations of releases up to 0.10 also made other calls, by whose numbers a checkpoint names its tensors.
+Simulations of releases up to 0.10 also made different calls, and a checkpoint names tensors by call number.
 In real elastic runs of releases up to 0.18, only `steps.csv` has the rows of workers that a checkpoint lacks.
 Releases up to 0.20 saved a `Counter` or a `defaultdict` as a dict.
 """
@@ -47,7 +47,7 @@ FORMER_KEYS: Final = {
 """The keys that the states of built-in strategies had in format 1, and their present names."""
 
 CURRENT_CALLS_KEY: Final = "fuses_steps"
-"""The key that is true in the first rank's state if a simulation's calls are numbered as they are now."""
+"""The key that is true in the first rank's state if a simulation's calls have the current numbering."""
 
 
 CURRENT_COLLECTIVES_KEY: Final = "has_meetings"
@@ -55,7 +55,7 @@ CURRENT_COLLECTIVES_KEY: Final = "has_meetings"
 
 
 def has_former_collectives(first_rank: Mapping[str, Any]) -> bool:
-    """Return whether a checkpoint is from before 0.11, when other collectives were computed without their messages."""
+    """Return whether a checkpoint is from before 0.11, when other collectives were computed without messages."""
     return CURRENT_COLLECTIVES_KEY not in first_rank
 
 
@@ -87,9 +87,9 @@ def _upgrade_state(state: Any, like: Any) -> Any:
 
 
 def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:
-    """Return a component's state under the keys with which it is copied to a new member.
+    """Return a component's state under the keys used to copy the state to a new member.
 
-    These are the keys of format 1, because the size of a frame and its checksum in a record depend on them.
+    The keys of format 1 are used, because a frame's size and recorded checksum depend on the keys.
     """
     former = {new: old for old, new in FORMER_KEYS.items()}
     return {former.get(key, key): value for key, value in entries.items()}

@@ -18,13 +18,13 @@ def newer_inputs(folder: Path, inputs: Inputs, spared: Collection[Path] = ()) ->
 
 
 def input_warnings(folder: Path, inputs: Inputs) -> Iterator[str]:
-    """Warn of the inputs that may have changed; without a fingerprint, only their times can tell."""
+    """Warn of the inputs that may have changed; without a fingerprint, only the file times can tell."""
     for name in newer_inputs(folder, inputs):
         yield f"the input {name} is newer than the run; if its data has changed, the results mix both versions"
 
 
 def is_killed_without_status(folder: Path) -> bool:
-    """Whether a folder that does not open as a run holds only the files of these releases' killed runs."""
+    """Whether a folder that does not open as a run has only files of a killed run of the first two releases."""
     names = {path.name for path in folder.glob("[!.]*")}
     is_ours = "scenario.yaml" in names and all(name.startswith(("scenario.", "live", "log.")) for name in names)
     return is_ours and not (folder / "live" / "status.json").exists()

@@ -1,7 +1,7 @@
-"""Scenario keys that exist only so that the runs of releases up to 0.4 continue as they began (see `settings`).
+"""Scenario keys that exist only so that runs of releases up to 0.4 keep the original behaviour (see `settings`).
 
-They are accepted, and every `scenario.yaml` has them, because their absence marks an old run. No list of keys and no
-hint names them.
+The keys are accepted, and written to every `scenario.yaml`, because a missing key marks an old run. The keys appear in
+no list of keys and in no hint.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pydantic.fields import FieldInfo
 from pydantic_core import CoreSchema
 
 _UNSUGGESTED: Final = "doNotSuggest"
-"""The keyword with which the YAML and JSON language servers leave a key out of their completions."""
+"""The keyword with which the YAML and JSON language servers leave a key out of completions."""
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,7 @@
-"""Overrides that keep the original behaviour of an earlier release's run, so that its saved state fits.
+"""Overrides that keep the original behaviour of an earlier release's run, so that the saved state fits.
 
-Such a run's `scenario.yaml` lacks these keys, which all later runs write. The list is closed: a correction adds no key.
+Such a run's `scenario.yaml` lacks the keys below, which all later runs write. The list is closed: a correction adds no
+key.
 
 | runs up to | get |
 |---|---|
@@ -22,7 +23,7 @@ from typing import Any, Final
 _ExplainedOverrides = Iterator[tuple[str, str]]
 
 _MATRIX_KINDS: Final = frozenset({"power_sgd", "one_bit", "muon", "demo", "sparse_loco"})
-"""The parts of those releases that depend on the layout."""
+"""The parts of earlier releases that depend on the layout."""
 
 
 def former_settings(
@@ -55,7 +56,7 @@ def resume_warnings(explanations: Mapping[str, str]) -> Iterator[str]:
 
 
 def overridden_sections(settings: Mapping[str, Any], overrides: Iterable[str]) -> dict[str, Any]:
-    """Return the top-level sections of a scenario's plain data that `former_settings` change, with these changes."""
+    """Return the top-level sections of a scenario's plain data that `former_settings` change, as changed."""
     sections: dict[str, Any] = {}
     for override in overrides:
         section = override.partition(".")[0]

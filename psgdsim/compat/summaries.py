@@ -1,4 +1,4 @@
-"""The values that the summaries of earlier releases lack, computed from their other keys."""
+"""The values that the summaries of earlier releases lack, computed from the other keys."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Final
 Summary = Mapping[str, Any]
 
 FIRST_VERSION: Final = "0.1.0"
-"""The version of the first three releases, whose folders do not record the version that began them."""
+"""The version of the first three releases, whose folders do not record the version that began the run."""
 
 EARLY_RELEASE: Final = f"{FIRST_VERSION} before 7c463f5"
 """The name of the first two releases in messages."""
@@ -54,7 +54,7 @@ def former_num_models(summary: Summary) -> int:
 
 
 def former_is_lock_step(summary: Summary) -> bool:
-    """Return `is_lock_step` where it is missing; only ranks that run freely have a histogram of staleness."""
+    """Infer a missing `is_lock_step`; only ranks that run freely have a histogram of staleness."""
     return "histogram" not in summary.get("staleness", {})
 
 
@@ -70,14 +70,14 @@ def former_samples(summary: Summary, scenario: Mapping[str, Any], *, is_lock_ste
 
 
 def former_step(summary: Summary) -> dict[str, float]:
-    """Return `step_s` and `utilisation` for a summary of 0.15 or earlier, as means over its whole run."""
+    """Return `step_s` and `utilisation` for a summary of 0.15 or earlier, as means over the whole run."""
     num_ranks = summary["world_size"] + summary.get("num_servers", 0)
     computing = summary["seconds"].get("compute", math.nan) * num_ranks / summary["world_size"]
     return {"step_s": summary["time_s"] / summary["steps"], "utilisation": min(computing / summary["time_s"], 1.0)}
 
 
 def former_worker_seconds(summary: Summary, steps: Mapping[str, Any]) -> dict[str, float]:
-    """Return `worker_seconds` where it is missing, by taking the servers' rows of `steps.csv` out of `seconds`."""
+    """Compute a missing `worker_seconds`, by taking the servers' rows of `steps.csv` out of `seconds`."""
     seconds, num_workers, num_servers = summary["seconds"], summary["world_size"], summary["num_servers"]
     is_server = steps["rank"] >= num_workers
     busy = {}

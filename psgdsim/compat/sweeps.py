@@ -1,4 +1,4 @@
-"""The runs in a sweep of release `bba5c55`, which have no fingerprint, but a lookup key of their own."""
+"""The runs in a sweep of release `bba5c55`, which have a lookup key instead of a fingerprint."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ class LegacySweepRun:
 
     Attributes:
         folder: the run folder.
-        key: the lookup key in its record.
+        key: the lookup key in the run's record.
         stored: the content of the run's `scenario.yaml`.
-        version: the version in its summary.
+        version: the version in the run's summary.
         file_hash: returns the SHA-256 of a file.
     """
 
@@ -64,7 +64,7 @@ class LegacySweepRun:
 
 
 def _without_later_keys(compute: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a compute model as release bba5c55 wrote it, unless it uses a key that has been added since."""
+    """Return a compute model in the form of release bba5c55, unless the model uses a key added since."""
     return {key: value for key, value in compute.items() if value is not None or key not in _LATER_KEYS}
 
 

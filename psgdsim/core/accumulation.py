@@ -29,17 +29,17 @@ def micro_batch_sizes(rows: int, num: int) -> tuple[int, ...]:
 
 
 def with_accumulation(model: Model, gradient: GradientFunction, num: int, *, is_loop: bool) -> GradientFunction:
-    """Return a function like `gradient` that computes a batch in micro-batches, weighted by their samples.
+    """Return a function like `gradient` that computes a batch in micro-batches, weighted by sample count.
 
-    Each micro-batch starts from the shared state that the last one left, so the changes of the state (see
+    Each micro-batch starts from the shared state that the previous micro-batch left, so the changes of the state (see
     `Model.train_loss`) are added without weights.
 
     Args:
         model: the model that `gradient` belongs to.
         gradient: `(params, inputs, targets, ids, *draw) -> (loss, gradient)`.
         num: the number of micro-batches.
-        is_loop: whether they are one compiled loop, or separate calls. Traced into one program, separate calls save no
-            memory, because XLA keeps the activations of all of them.
+        is_loop: whether the micro-batches run as one compiled loop, or separate calls. Traced into one program,
+            separate calls save no memory, because XLA keeps the activations of all calls.
     """
 
     def add(sums: _LossAndGradient, share: float, share_of_loss: Any, params: Params, *batch: Any) -> _LossAndGradient:

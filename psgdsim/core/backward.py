@@ -1,7 +1,7 @@
 """Split the gradient of one block into several kernels, by groups of samples or by stages of the model.
 
 However many kernels a gradient is split into, a simulation charges the time that `Task.gradients` takes on the same
-samples: the time is drawn once, and each kernel takes its share.
+samples: the time is drawn once, and each kernel takes a share.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class BackwardKernels:
 
     @property
     def has_stages(self) -> bool:
-        """Whether the gradient can be computed stage by stage; each stage would draw its random numbers again."""
+        """Whether the gradient can be computed stage by stage; each stage would draw the random numbers again."""
         return not (self.model.is_random or self.model.is_opaque or self.model.stateful_apply)
 
     @cached_property
@@ -71,7 +71,7 @@ class BackwardKernels:
     def first_rows(self) -> Kernel:
         """`(params, ids, whole, *draws) -> (loss, gradient)`: the first samples' contribution to the means.
 
-        `whole` is the number of all samples, or their ids; a mean over tokens needs those.
+        `whole` is the number or the ids of all samples; a mean over tokens needs the ids.
         """
         model = self.model
 
@@ -124,7 +124,7 @@ class BackwardKernels:
         """One backward kernel per stage: `(stage parameters, inputs, slope) -> (gradient, slope)`.
 
         A slope is a gradient of the mean loss: the argument is taken with respect to the stage's outputs, the result
-        with respect to its inputs. The first stage returns None as its slope.
+        with respect to the stage's inputs. The first stage returns None as the slope.
         """
         return tuple(self._stage_kernel(i) for i in range(len(self.stages)))
 
@@ -151,7 +151,7 @@ class BackwardKernels:
     def work(self) -> tuple[int, ...]:
         """The multiplications per sample in each stage, counting each parameter once per output position.
 
-        The positions of an image are its pixels; a dense layer's output has one position.
+        An image has one position per pixel; a dense layer's output has one position.
         """
         inputs = shape_struct((1, *self.dataset.input_shape), self.dataset.train_inputs.dtype)
         params, work = self.shapes, []
@@ -163,7 +163,7 @@ class BackwardKernels:
 
     @cached_property
     def leaves(self) -> tuple[tuple[int, ...], ...]:
-        """For each stage, the indices of its leaves among the model's parameters."""
+        """The indices of each stage's leaves among the model's parameters."""
         numbers = self.whole(range(len(self.leaf_nbytes)))
         return tuple(tuple(jax.tree.leaves(stage.own(numbers))) for stage in self.stages)
 
@@ -171,7 +171,7 @@ class BackwardKernels:
 
     @cached_property
     def leaf_work(self) -> dict[int, int]:
-        """The multiplications of each leaf by its index, from the last one used to the first; state comes last."""
+        """The multiplications by leaf index, in reverse order of use; state comes last."""
         names, prepared = self.leaf_names, self.model.setup.prepared
         if prepared is not None and prepared.work is not None:
             indices = {name: i for i, name in enumerate(names)}
@@ -184,11 +184,11 @@ class BackwardKernels:
 
     @property
     def early_share(self) -> float:
-        """The share of a gradient's time that passes before its last backward pass."""
+        """The share of a gradient's time that passes before the last backward pass."""
         return (self.accumulation - 1 + FORWARD_SHARE) / self.accumulation
 
     def ready(self, leaves: tuple[int, ...]) -> Kernel:
-        """Return `(gradient) -> (gradient,)`, which takes these leaves' share of the time of the last backward pass."""
+        """Return `(gradient) -> (gradient,)`, which takes the share of `leaves` in the last backward pass's time."""
         if leaves not in self._ready_kernels:
             work = self.leaf_work
             share = (1 - self.early_share) * (sum(work[i] for i in leaves) / (sum(work.values()) or 1))

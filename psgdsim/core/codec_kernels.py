@@ -47,8 +47,8 @@ class CodecKernels:
         purpose: the name of the random stream that supplies the codec's keys.
         on_nonfinite: how to handle an update that contains NaN or infinity, or that overflows the codec. `fail` ends
             the run; `skip` encodes zeros instead; None ends the run unless the codec is the identity.
-        postprocessors: applied in this order to each update before it is encoded.
-        is_whole: whether whole models are encoded. These cannot be skipped, because zeros would be a different model.
+        postprocessors: applied in this order to each update before encoding.
+        is_whole: whether whole models are encoded. A model cannot be skipped, because zeros would be a different model.
     """
 
     codec: Codec
@@ -172,7 +172,7 @@ class CodecKernels:
         return update, key, mark
 
     def _mark_nonfinite(self, update: PyTree) -> tuple[Any, Any]:
-        """Return the update to encode, and the 1-based index of its first non-finite leaf (0: none)."""
+        """Return the update to encode, and the 1-based index of the first non-finite leaf (0: none)."""
         is_nonfinite = jnp.stack([~jnp.isfinite(leaf).all() for leaf in jax.tree.leaves(update)])
         mark = jnp.where(is_nonfinite.any(), 1 + jnp.argmax(is_nonfinite), 0)
         if self._skips_nonfinite:
@@ -180,7 +180,7 @@ class CodecKernels:
         return update, mark
 
     def _deferred_check(self, update: PyTree, _state: Any, rank: int, step: int) -> Callable[[Any], bool]:
-        """Return the deferred check of an update's mark; it raises if the update must not be used."""
+        """Return the deferred check of an update's mark, which raises if the update must not be used."""
         structure: Any = jax.tree.structure(update)
 
         def check(mark: Any) -> bool:
@@ -209,7 +209,7 @@ class CodecKernels:
     def decode(self) -> Kernel:
         """`(payload, state, like) -> (update, state)`.
 
-        Raises `CodecError` if the payload's shapes differ from those that the codec produces.
+        Raises `CodecError` if the payload's shapes differ from the codec's output shapes.
         """
 
         def decode(payload: Payload, state: Any, like: PyTree) -> tuple[Any, Any]:
@@ -270,7 +270,7 @@ def _has_nonfinite(payload: Payload) -> Any:
 
 
 def _with_zero_template(decode: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a decoder that cannot read its template, so that all receivers of a message get the same result."""
+    """Return a decoder that cannot read the template, so that all receivers of a message get the same result."""
 
     def zeros(leaf: Any) -> Any:
         return np.zeros(leaf.shape, leaf.dtype)

@@ -41,9 +41,9 @@ def clear_time_cache() -> None:
 
 
 def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerator) -> float:
-    """Return the time of a call [s]: for each of its passes, the longest of its launch, operations and bytes.
+    """Return the time of a call [s]; each pass takes the longest of launch, compute and memory time.
 
-    Only the shapes and dtypes of arrays matter. A kernel that jax cannot trace takes one pass over its arguments.
+    Only the shapes and dtypes of arrays matter. A kernel that jax cannot trace takes one pass over the arguments.
     """
     first = kernel.function.first if isinstance(kernel.function, TimedFunction) else 0
     leaves, tree = jax.tree.flatten(arguments[first:])
@@ -83,7 +83,7 @@ def _leaf_cache_key(leaf: Any, is_static: bool) -> Any:  # noqa: FBT001 - privat
 
 
 def _trace_passes(kernel: Kernel, tree: Any, leaves: Sequence[Any], *, is_static: bool) -> Counter[MemoryPass] | None:
-    """Return the passes of a call, without those of its check for NaN; None if it needs values."""
+    """Return the passes of a call, excluding the NaN check; None if the kernel needs concrete values."""
     data = {i: shape_struct(leaf.shape, leaf.dtype) for i, leaf in enumerate(leaves) if hasattr(leaf, "dtype")}
     data |= {i: leaf for i, leaf in enumerate(leaves) if isinstance(leaf, int | float) and not is_static}
 

@@ -1,4 +1,4 @@
-"""The columns that psgdsim fills in `steps.csv`; programs record further ones. All engines build their rows here."""
+"""The columns that psgdsim fills in `steps.csv`; programs may record more. All engines build rows here."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ class StepMeasurements(NamedTuple):
         time: the end of the step [s].
         nbytes: the bytes that the rank has sent by then.
         seconds: the step's time in each of `ACTIVITIES`.
-        samples: the samples that it computed gradients on.
-        staleness: its staleness, unless the program records it.
+        samples: the samples that the rank computed gradients on.
+        staleness: the step's staleness, unless recorded by the program.
     """
 
     rank: Any
@@ -42,11 +42,11 @@ class StepColumn(NamedTuple):
     """A column of `steps.csv`.
 
     Attributes:
-        name: its name.
+        name: the column name.
         value: computes the column's value for each row; None if not every row has a value.
         if_recorded: what happens when a program records this name. `moved`, under `RECORDED_PREFIX`, breaks no program.
-        is_leading: whether it is in the header from the start, before all columns that are not.
-        is_metric: whether its mean over ranks means something, so that it can be plotted.
+        is_leading: whether the column is in the header from the start, before all non-leading columns.
+        is_metric: whether the mean over ranks is meaningful, so that the column can be plotted.
     """
 
     name: str
@@ -82,12 +82,12 @@ _COMPUTED_COLUMNS: Final = tuple((column.name, column.value) for column in COLUM
 
 
 def step_row(step: StepMeasurements) -> dict[str, Any]:
-    """Return the row of a step, without the values that its program records."""
+    """Return the row of a step, without the values that the program records."""
     return {name: value(step) for name, value in _COMPUTED_COLUMNS}
 
 
 def recorded_columns(rank: int, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values that a rank's program records, by their columns in a step's row.
+    """Return the values that a rank's program records, by column name in a step's row.
 
     Raises:
         ProgramError: a name is reserved, or a value is not a number.

@@ -1,7 +1,7 @@
-"""The node of a user's program, which may change its arrays in place.
+"""The node of a user's program, which may change arrays in place.
 
 Drivers share arrays between ranks, and read them long after a call has returned: in deferred kernels, evaluations and
-checkpoints, and in frames that wait for a socket. psgdsim's own programs never change an array, so they pay for no
+checkpoints, and in frames that wait for a socket. Built-in programs never change an array, and so pay for no
 copies. Every other program gets this node, in both modes.
 """
 
@@ -26,7 +26,7 @@ from psgdsim.core.wrapped_node import WrappedNode
 
 
 class CopyingNode(WrappedNode):
-    """Copies the writable arrays that pass between a program and its driver, and makes ranks and steps plain integers.
+    """Copies the writable arrays that pass between a program and the driver, and makes ranks and steps plain integers.
 
     Args:
         node: the driver's node.
@@ -151,7 +151,7 @@ def to_python_int(number: Any) -> Any:
 
 
 def to_python_ints(numbers: Any) -> Any:
-    """Return a collection of ranks as a list of Python's integers; a range stays, because groups search it faster."""
+    """Return ranks as a list of Python integers; a range is kept, because groups search a range faster."""
     return numbers if isinstance(numbers, range) else [to_python_int(number) for number in numbers]
 
 

@@ -20,14 +20,14 @@ def _seeds(ids: Array, *draws: Any) -> Array:
 
 
 BATCH_SEED: Final = lazy_jit(_seed)
-"""`(ids, *draw) -> seed`, as `Model.train_loss` gives it to PyTorch."""
+"""`(ids, *draw) -> seed`: the seed that `Model.train_loss` passes to PyTorch."""
 
 BATCH_SEEDS: Final = lazy_jit(_seeds)
 """`BATCH_SEED` for each row of the arguments."""
 
 
 def is_traced(*trees: PyTree) -> bool:
-    """Return whether jax is tracing, given a function's arguments and the result of some operation within it."""
+    """Return whether jax is tracing, given a function's arguments and any intermediate result."""
     return any(isinstance(leaf, jax.core.Tracer) for leaf in jax.tree.leaves(trees))
 
 

@@ -30,16 +30,16 @@ MAX_OUTPUTS = 2**23
 """The maximum number of outputs per call; for language models, this bounds the samples per call."""
 
 MAX_PIXELS = 2**17
-"""The pixels per call of a convolutional network; with more, its activations take gigabytes, and twice the time."""
+"""The pixels per call of a convolutional network; with more, the activations take gigabytes, and twice the time."""
 
 STATE_ROWS = 32
 """The size of the batches from which a model's state is recomputed."""
 
 MAX_VALUES = 2**28
-"""If samples times parameters exceeds this, an evaluation uses the model's `expected_loss`, if it has one."""
+"""If samples times parameters exceeds this, an evaluation uses the model's `expected_loss`, if any."""
 
 BACKWARD_FACTOR = 8
-"""A call that computes a gradient gets fewer samples by this factor, because it keeps the activations of all layers."""
+"""A gradient call keeps the activations of all layers, and so gets fewer samples by this factor."""
 
 MAX_KEPT_OUTPUTS = 2**28
 """The maximum number of outputs that are kept for a metric without `per_sample`."""
@@ -60,14 +60,14 @@ class Evaluator:
     measures: MetricSet = field(default_factory=MetricSet)
 
     def evaluate(self, params: Params, replicas: Mapping[int, Params] | None = None) -> EvaluationRow:
-        """Return `train_loss`, `test_loss`, `test_accuracy` and the measures; None where they do not apply.
+        """Return `train_loss`, `test_loss`, `test_accuracy` and the measures; None where not applicable.
 
-        A metric that fails does not raise, so that the training is not lost; its error is in the row.
+        A metric that fails does not raise, so that the training is not lost; the error is in the row.
 
         Args:
             params: the parameters.
-            replicas: each worker's parameters, by rank, if the measures need them; empty if all workers have `params`,
-                and None if they are not known.
+            replicas: each worker's parameters, by rank, if needed by the measures; empty if all workers have `params`,
+                and None if unknown.
         """
         with explain_param_mismatch("the model to evaluate", params, self.model, self.dataset):
             full_params = self.with_state(params)
@@ -104,7 +104,7 @@ class Evaluator:
         return set()
 
     def with_state(self, params: Params) -> Any:
-        """Return the parameters with their state; unless it is shared, it is recomputed from fixed training batches."""
+        """Return the parameters with the model state; unshared state is recomputed from fixed training batches."""
         if self.model.stateful_apply is None or self.model.has_shared_state:
             return params
         params, size = jax.device_put(params), (self.model.facts.state_batches, self._state_rows)
@@ -280,7 +280,7 @@ class Evaluator:
     def _select_predictions(
         self, predictions: SamplePredictions, ids: np.ndarray, shard: np.ndarray, /
     ) -> SamplePredictions:
-        """Return the predictions for `shard` among those for `ids`."""
+        """Select the predictions for `shard` from the predictions for `ids`."""
         return predictions.select(np.searchsorted(ids, shard))
 
     @cached_property

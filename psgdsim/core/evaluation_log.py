@@ -12,16 +12,16 @@ from psgdsim.core.stop_rules import Schedule
 
 
 class EvaluationLog:
-    """The rows of `evals.csv` so far, and how much of the patience they have used.
+    """The rows of `evals.csv` so far, and how much of the patience is used up.
 
     Args:
         schedule: the run's schedule, with the patience of early stopping.
-        file: takes the older rows; without one, they stay in memory.
+        file: takes the older rows; with None, all rows stay in memory.
         earlier: the rows of the checkpoint that the run continues.
 
     Attributes:
-        rows: the evaluations, in the order of their steps.
-        since_best: their `Schedule.since_best`.
+        rows: the evaluations, in step order.
+        since_best: the result of `Schedule.since_best` for `rows`.
     """
 
     def __init__(self, schedule: Schedule, file: RowFile | None, earlier: Sequence[Row] = ()) -> None:

@@ -1,4 +1,4 @@
-"""The hooks through which a driver speeds up psgdsim's own collectives; a strategy's program needs none of them."""
+"""Hooks through which a driver speeds up the built-in collectives; not needed by a strategy's program."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class CollectivePattern(enum.Enum):
-    """The messages and the result of a collective; most are named after their function in `core.collectives`."""
+    """The messages and the result of a collective; most are named after a function in `core.collectives`."""
 
     RING_ALL_REDUCE = enum.auto()
     RING_REDUCE_SCATTER = enum.auto()
@@ -41,11 +41,11 @@ class CollectiveSpec(NamedTuple):
 
     Attributes:
         pattern: the collective's pattern of messages.
-        ranks: its members in their order, a root first. It is a range where possible, and otherwise a tuple.
+        ranks: the members in order, a root first. A range where possible, and otherwise a tuple.
         chunk: for a ring in chunks, the amount that each member forwards at once [byte].
-        group_size: for leaders, the number of members that each one leads, itself included.
+        group_size: for leaders, the number of members that form a group, including the leader.
         segments: for pipelined trees, the number of segments of each half.
-        is_gossip: whether its members are drawn anew each time, so that no process group pays off.
+        is_gossip: whether the members are drawn anew each time, so that no process group pays off.
     """
 
     pattern: CollectivePattern
@@ -63,7 +63,7 @@ class CollectiveSpec(NamedTuple):
 
 
 class FastPaths:
-    """The base of `Node`. With these defaults a driver runs every operation as it is written.
+    """The base of `Node`. With these defaults a driver runs every operation as written.
 
     Attributes:
         fuses_steps: whether the calls of a step may be joined into one kernel.
@@ -72,9 +72,9 @@ class FastPaths:
     fuses_steps: bool = True
 
     def shortcut(self, _exchange: CollectiveSpec, _value: Payload, _tag: str, /) -> Coroutine[Any, Any, Any] | None:
-        """Return a collective as one event of its group; None if the caller must send its messages.
+        """Return a collective as one event of the group; None if the caller must send the messages.
 
-        All members get the same kind of answer, and must await it at once.
+        All members get the same kind of answer, and must await the coroutine at once.
         """
         return None
 
@@ -86,6 +86,7 @@ class FastPaths:
     async def as_one(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine whose operations, all on `unpaired`, may differ between the two models of `timed_as`.
 
-        With the large model, the coroutine must not end before every rank that the small model needs has begun it.
+        With the large model, the coroutine must not end before every rank that the small model needs has begun the
+        coroutine.
         """
         return await coroutine

@@ -1,4 +1,4 @@
-"""Matching of a rank's incoming messages with its pending receives, shared by both drivers."""
+"""Matching of a rank's incoming messages with pending receives, shared by both drivers."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Mailbox:
     def put_back(self, message: Message) -> None:
         """Requeue a message that woke a receive but was never consumed; call this before `cancel` for that receive.
 
-        The message keeps its arrival number: it goes to another receive, or is queued ahead of all later messages.
+        The message keeps its arrival number, and goes to another receive, or is queued ahead of all later messages.
         """
         numbers = (number for number, handed in self._delivered.values() if handed is message)
         number = next(numbers, 0)
@@ -97,7 +97,7 @@ class Mailbox:
         return None if number is None else self._remove(number, queued[number])
 
     def _remove(self, number: int, message: Message) -> Message:
-        """Remove the oldest message of its sender and tag."""
+        """Remove a message that is the oldest with the same sender and tag."""
         queued, numbers = self._queued[message.tag], self._arrival_numbers[message.src, message.tag]
         del queued[number]
         numbers.popleft()
@@ -119,7 +119,7 @@ class Mailbox:
         self._waiters.append(waiter)
 
     def cancel(self, waiter: PendingReceive) -> None:
-        """Remove a pending or woken receive when it ends, so that it cannot consume a later message."""
+        """Remove a pending or woken receive that has ended and must not consume a later message."""
         self._delivered.pop(waiter, None)
         if waiter in self._waiters:
             self._waiters.remove(waiter)
@@ -144,7 +144,7 @@ class Mailbox:
         return waiting
 
     def take_loss(self, tag: str) -> PeerLoss | None:
-        """Remove and return the oldest queued loss, unless a message with this tag arrived before it."""
+        """Remove and return the oldest queued loss, unless a message with this tag arrived earlier."""
         if not self._losses:
             return None
         number, loss = self._losses[0]

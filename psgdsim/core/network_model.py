@@ -28,7 +28,7 @@ def _parse_cross_traffic(value: object) -> object:
 
 
 ACK_SHARE: Final = 0.05
-"""The fraction of a flow's rate that its acknowledgements use on the reverse route, as in SimGrid."""
+"""The fraction of a flow's rate that acknowledgements use on the reverse route, as in SimGrid."""
 
 INITIAL_SEGMENTS: Final = 10
 """The initial congestion window in segments (RFC 6928)."""
@@ -54,8 +54,8 @@ class TcpModel(Section):
     The first five settings have the same meaning as in SimGrid. `window`, `streams`, `slow_start` and `mtu` describe
     real connections and replace some of the others.
 
-    With a TCP model, flows share a link in inverse proportion to a penalty that represents their round-trip time: the
-    sum of the physical latencies of the route plus `weight_s / bandwidth` of each of its links. (A route without any
+    With a TCP model, flows share a link in inverse proportion to a penalty that represents the round-trip time: the
+    sum of the physical latencies of the route plus `weight_s / bandwidth` of each link. (A route without any
     latency has the penalty 1, as in SimGrid.)
 
     Sources: Velho, Legrand, "Accuracy study and improvement of network simulation in the SimGrid framework",
@@ -68,8 +68,8 @@ class TcpModel(Section):
         weight_s: unfairness between short and long routes [byte].
         gamma: the largest window [byte]: a rate is at most `gamma / (2 * physical latency)`; null for no limit.
         cross_traffic: the fraction of the rate that acknowledgements use on the reverse route; true for 0.05.
-        window: the maximum data in flight per stream, and thus per round trip [byte]; replaces `gamma`. It is 3 MiB
-            with the Linux defaults: half of the 6 MiB in `tcp_rmem`.
+        window: the maximum data in flight per stream, and thus per round trip [byte]; replaces `gamma`. The window is 3
+            MiB with the Linux defaults: half of the 6 MiB in `tcp_rmem`.
         streams: the number of parallel connections that carry each message.
         slow_start: whether an idle connection restarts with a window of 10 segments that doubles every round trip;
             replaces `latency_factor`.
@@ -77,8 +77,8 @@ class TcpModel(Section):
         pause_every: the amount of data after which the sender waits one round trip for the receiver, as in Gloo's
             collectives [byte].
         chunks_in_flight: for rings with `chunk`: the number of chunks per channel that go through all phases of the
-            ring before the next ones start. NCCL has 2 of 1 MiB, half of its buffer of 4 MiB (`runRing` in its
-            all_reduce.h, and `ALLREDUCE_CHUNKSTEPS`), so latency limits it once it exceeds the time of one chunk.
+            ring before the next chunks start. NCCL has 2 of 1 MiB, half of a 4 MiB buffer (`runRing` in NCCL's
+            all_reduce.h, and `ALLREDUCE_CHUNKSTEPS`), so a latency above the time of one chunk limits NCCL.
     """
 
     bandwidth_factor: Share = Field(default=1.0, description="payload per byte on the wire")
@@ -157,9 +157,9 @@ TCP_PRESETS: Final[Mapping[str, TcpModel | None]] = {
 }
 """The TCP presets by name.
 
-`cm02` (Casanova, Marchal, RR-LIP 2002-40) and `lv08` are SimGrid's models; LV08 is its default. `linux` has the Linux
-defaults, and `nccl` and `gloo` add the behaviour of those libraries' collectives. `unlimited` is `none` on purpose:
-a run then does not warn about long links.
+`cm02` (Casanova, Marchal, RR-LIP 2002-40) and `lv08` are SimGrid's models; LV08 is SimGrid's default. `linux` has the
+Linux defaults, and `nccl` and `gloo` add the behaviour of those libraries' collectives. `unlimited` is `none` on
+purpose: a run then does not warn about long links.
 """
 
 
@@ -179,9 +179,9 @@ class MessageOverhead(Section):
     """The fixed overhead of each message.
 
     Attributes:
-        nbytes: headers that the network adds to each message; links carry them, but they do not count as sent by a
+        nbytes: headers that the network adds to each message; carried by links, but not counted as sent by a
             rank.
-        cpu: the CPU time that a message costs the sender before it leaves, and the receiver after it arrives: `o` of
+        cpu: the CPU time that a message costs the sender before departure, and the receiver after arrival: `o` of
             LogGP (Alexandrov et al., SPAA 1995).
     """
 
@@ -200,9 +200,9 @@ class NetworkModel(Section):
         model: one of the models above.
         tcp: corrections for TCP: a name in `TCP_PRESETS`, or the settings of a `TcpModel`; needs `fluid`.
         message_overhead: the fixed overhead of each message.
-        burst: what a host sends of one message in a row, so that its simultaneous messages end this far apart; needs
-            `fluid`.
-        send_buffer: the largest message that a sender leaves to its socket, instead of waiting for its arrival.
+        burst: the amount of one message that a host sends in a row, so that the host's simultaneous messages end this
+            far apart; needs `fluid`.
+        send_buffer: the largest message that a sender leaves to the socket, instead of waiting for delivery.
     """
 
     model: Literal["fluid", "fifo", "ideal"] = Field(
@@ -229,7 +229,7 @@ class NetworkModel(Section):
 
     @property
     def has_queues(self) -> bool:
-        """Whether messages wait for each other, on a link, in a socket or for a CPU, so that their order matters."""
+        """Whether messages wait for each other, on a link, in a socket or for a CPU, so that the order matters."""
         return self.model == "fifo" or bool(self.message_overhead.cpu or self.burst or self.send_buffer)
 
     @property
@@ -238,7 +238,7 @@ class NetworkModel(Section):
         return self.tcp if isinstance(self.tcp, TcpModel) else TCP_PRESETS[self.tcp]
 
     def num_laps(self, part: float, chunk: float) -> float:
-        """Return how many times in a row a ring runs through its phases, given the sizes of a part and a chunk."""
+        """Return how many times in a row a ring runs through all phases, given the sizes of a part and a chunk."""
         limit = self.tcp_model and self.tcp_model.chunks_in_flight
         return max(1.0, part / (limit * chunk)) if limit else 1.0
 
@@ -268,7 +268,7 @@ def tcp_model(tcp: str | Mapping[str, Any] | TcpModel | None) -> TcpModel | None
         tcp: a preset's name, settings of a `TcpModel`, or None for plain fairness.
 
     Raises:
-        ValidationError: the value is none of these (pydantic's error, a `ValueError`).
+        ValidationError: the value is invalid (pydantic's error, a `ValueError`).
 
     Example:
         >>> tcp_model("lv08").bandwidth_factor, tcp_model("none")

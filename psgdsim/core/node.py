@@ -1,14 +1,15 @@
 """The `Node` interface that a strategy's program uses, and the rules that both drivers share.
 
-A program is an `async def` that takes `(node, task)`. It has no access to a clock, a socket or the simulator: this
-module defines everything it may await. `sim.node` implements it in virtual time, `real.worker.node` over TCP.
+A program is an `async def` that takes `(node, task)`. A program has no access to a clock, a socket or the simulator:
+this module defines everything that may be awaited. `sim.node` implements the interface in virtual time,
+`real.worker.node` over TCP.
 
 Values are opaque to programs: a tensor may be a handle to a result that has not been computed yet. All arithmetic uses
 `Node.compute` with a `Kernel`; a program that must branch on a number fetches it with `Node.read`. Containers (tuples,
-lists, dicts, `TrainState`) are transparent; only their leaves are opaque.
+lists, dicts, `TrainState`) are transparent; only the leaves are opaque.
 
-A program may also hold numpy's arrays and PyTorch's tensors, and change them in place: the node copies those that it is
-given, and those that it returns belong to the program. Ranks and steps may be numpy's integers.
+A program may also hold numpy's arrays and PyTorch's tensors, and change them in place: the node copies the arrays that
+are passed in, and returned arrays belong to the program. Ranks and steps may be numpy's integers.
 """
 
 from __future__ import annotations
@@ -37,45 +38,46 @@ class Kernel:
     """A deterministic function of values and plain numbers that a program passes to `Node.compute`.
 
     Args:
-        name: its name in traces and errors.
-        function: the function itself; wrap it in `jax.jit` to compile it.
-        kind: selects its simulated duration. A `gradient` takes the time given by the scenario's `compute`, and a
+        name: the name in traces and errors.
+        function: the function to run; use `jax.jit` for a compiled kernel.
+        kind: selects the simulated duration. A `gradient` takes the time given by the scenario's `compute`, and a
             `codec` the time given by `codec_rate`. An `update` takes no time, except on a server, where `server_rate`
             applies.
-        rows: `(*arguments) -> int`, the number of samples that it processes; the compute time is proportional to it.
-        share: `(*arguments) -> float`, for one of several kernels that form one computation: its share of the time,
-            which is drawn once for all of them.
-        continues: whether it continues the previous kernel's computation; a rank has at most one such computation at a
-            time.
-        is_concurrent: whether it runs beside other kernels, such as the additions of a collective in their own thread;
-            only for kernels that take no time.
-        is_mapped: whether it maps lists to lists of the same length, element by element.
-        is_weighted_sum: whether it is `(weights, trees) -> tree`, the sum of weight times tree; `execution: batched`
-            may then add in another order.
-        is_linear: whether its result is linear in the trees among its arguments; a weighted sum is.
-        objective: for a kernel that returns `(values, gradients)`, `(*arguments) -> values`; the gradients are those of
-            the values with respect to the first argument.
+        rows: `(*arguments) -> int`, the number of samples processed, to which the compute time is proportional.
+        share: `(*arguments) -> float`, for one of several kernels that form one computation: this kernel's share of the
+            time, which is drawn once for the whole computation.
+        continues: whether the kernel continues the previous kernel's computation; a rank has at most one such
+            computation at a time.
+        is_concurrent: whether the kernel runs beside other kernels, such as the additions of a collective in a separate
+            thread; only for kernels that take no time.
+        is_mapped: whether the kernel maps lists to lists of the same length, element by element.
+        is_weighted_sum: whether the kernel is `(weights, trees) -> tree`, the sum of weight times tree; `execution:
+            batched` may then add in another order.
+        is_linear: whether the result is linear in the tree arguments, as in a weighted sum.
+        objective: for a kernel that returns `(values, gradients)`, `(*arguments) -> values`; the gradients are the
+            derivatives of the values with respect to the first argument.
         judge: a deferred check, for a function that returns `(result, mark)`, of which programs get only the result:
-            `(*arguments) -> check`. `check(mark)` is called once the number is known. It raises an error if the
+            `(*arguments) -> check`. `check(mark)` is called once the number is known. The check raises an error if the
             result must not be used, and returns whether the input was replaced.
-        forwards: for a kernel that only returns a tuple of some of its arguments: their indices.
+        forwards: for a kernel that only returns a tuple of selected arguments: the indices of the selected arguments.
         on_host: a quicker way to the same bits where values are in this machine's memory, or `NotImplemented` for some
             arguments; need not be traceable.
         timed: for a codec: the indices of the arguments whose bytes take time, none for a kernel that codes nothing;
             None for the larger of all arguments and the result.
-        has_template: whether its last argument is meant to give only shapes and dtypes, so that a simulation may share
-            one result among ranks that differ only in that argument. A trace must confirm that, unless it is `unread`.
+        has_template: whether the last argument is meant to give only shapes and dtypes, so that a simulation may share
+            one result among ranks that differ only in that argument. A trace must confirm that, unless the value is
+            `unread`.
         chained: for a `gradient` kernel `(state, *inputs) -> (number, state)`: `(state, [inputs, ...]) -> (numbers,
             state)`, several consecutive calls with the same bits. A simulation then defers calls to compute them at
             once.
-        donating: the same bits as `function`, but it may overwrite arguments that the program never uses again, except
-            the models of a checkpoint. Real mode calls it unless it keeps earlier states, to save or repeat a step.
-            A copy of the kernel with another `function` must replace this too.
-        is_reduction: whether its first two arguments are lists with an entry for each worker, whose length does not
-            affect the shapes of its result; a weighted sum is.
-        is_pure: whether its result depends only on its arguments, and it changes nothing. A simulation may then trace
-            it, share a result among ranks, and skip it when a run resumes. Otherwise it runs once per call, on the
-            program's own arrays and containers. With None, it is pure if it is wrapped in `jax.jit`.
+        donating: the same bits as `function`, but may overwrite arguments that the program never uses again, except
+            the models of a checkpoint. Real mode calls this variant unless earlier states are kept to save or repeat a
+            step. A copy of the kernel with another `function` must replace this too.
+        is_reduction: whether the first two arguments are lists with an entry for each worker, whose length does not
+            affect the shapes of the result, as in a weighted sum.
+        is_pure: whether the result depends only on the arguments, with no side effects. A simulation may then trace
+            the kernel, share a result among ranks, and skip calls when a run resumes. An impure kernel runs once per
+            call, on the program's own arrays and containers. With None, a function wrapped in `jax.jit` counts as pure.
     """
 
     name: str
@@ -101,7 +103,7 @@ class Kernel:
 
     @cached_property
     def as_impure(self) -> Kernel | None:
-        """This kernel with `is_pure=False`; None if it is pure by its declaration, or by the rule for None."""
+        """This kernel with `is_pure=False`; None if the kernel is declared pure, or is pure by the rule for None."""
         is_compiled = hasattr(self.function, "lower")
         is_taken_as_pure = is_compiled or is_built_in(self.function) or self.judge is not None
         if self.is_pure or (self.is_pure is None and is_taken_as_pure):
@@ -130,19 +132,19 @@ class Collective(Protocol):
 
 
 class Job(Protocol):
-    """A background coroutine started with `Node.spawn`; it never outlives its program.
+    """A background coroutine started with `Node.spawn`; a job never outlives the program.
 
     If a job fails while no coroutine is waiting for it, the error ends the run.
     """
 
     def cancel(self) -> None:
-        """Cancel the job at its current `await`; do nothing if it has already ended.
+        """Cancel the job at the current `await`; do nothing if the job has already ended.
 
-        Its `finally` blocks run, but a driver may also cancel anything that they await.
+        The job's `finally` blocks run, but a driver may also cancel anything awaited there.
         """
 
     async def wait(self) -> Any:
-        """Return the job's result or raise its error; return `None` if it was cancelled."""
+        """Return the job's result or raise the job's error; return `None` for a cancelled job."""
 
 
 class Node(FastPaths, ABC):
@@ -150,8 +152,8 @@ class Node(FastPaths, ABC):
 
     Attributes:
         rank: this node's rank, 0-based.
-        world_size: the number of workers; they are ranks 0 .. world_size - 1.
-        num_servers: the number of servers, whose ranks come after those of the workers.
+        world_size: the number of workers, which are ranks 0 .. world_size - 1.
+        num_servers: the number of servers, whose ranks come after the workers' ranks.
     """
 
     rank: int
@@ -170,10 +172,10 @@ class Node(FastPaths, ABC):
 
     @property
     def view(self) -> View:
-        """The workers that train together, with a number that all of them agree on.
+        """The workers that train together, with a number that all members agree on.
 
-        It changes only in a strategy made by `psgdsim.strategies.elastic`. There `rank` and `world_size` refer to the
-        current members, and `view.members[rank]` is the rank in the whole run.
+        The view changes only in a strategy made by `psgdsim.strategies.elastic`. There `rank` and `world_size` refer to
+        the current members, and `view.members[rank]` is the rank in the whole run.
         """
         return View(0, tuple(range(self.world_size)))
 
@@ -188,20 +190,20 @@ class Node(FastPaths, ABC):
 
     @abstractmethod
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        """Run a kernel on values (or pytrees of them) and return its result, a pytree of values.
+        """Run a kernel on values or pytrees of values, and return the result, a pytree of values.
 
-        Kernels run one at a time, in the order of the calls, except concurrent ones.
+        Kernels run one at a time, in the order of the calls, except concurrent kernels.
         """
 
     async def iterate(self, kernel: Kernel, num: int, carry: PyTree, *arguments: Any) -> Any:
         """Run `num` iterations of a kernel, each timed like one `compute`, and return the last carry.
 
-        A simulation computes them all in one call. A kernel that loops from `first` to `stop` with `jax.lax.fori_loop`
-        gives the same bits either way, because both run the same compiled program.
+        A simulation computes all iterations in one call. A kernel that loops from `first` to `stop` with
+        `jax.lax.fori_loop` gives the same bits either way, because both run the same compiled program.
 
         Args:
-            kernel: `(carry, first, stop, *arguments) -> carry`, the iterations from `first` to before `stop`. Its
-                `rows` are those of one iteration; it is no codec and has no `judge`.
+            kernel: `(carry, first, stop, *arguments) -> carry`, the iterations from `first` to before `stop`. The
+                kernel's `rows` are per iteration; the kernel is not a codec and has no `judge`.
             num: the number of iterations, at least 1.
             carry: the values that each iteration updates.
             arguments: the values that all iterations share.
@@ -216,14 +218,14 @@ class Node(FastPaths, ABC):
 
     @abstractmethod
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
-        """Send a payload to one rank; return once the network has accepted all of it.
+        """Send a payload to one rank; return once the network has accepted the whole payload.
 
-        Messages to one rank arrive in the order of the calls, even of simultaneous ones. The same holds for multicasts,
-        but a multicast and a `send` may overtake each other. The payload is copied before the call waits. Each
-        receiver gets numpy's arrays and PyTorch's tensors as its own, the tensors on the CPU.
+        Messages to one rank arrive in the order of the calls, even of simultaneous calls. The same holds for
+        multicasts, but a multicast and a `send` may overtake each other. The payload is copied before the call waits.
+        Each receiver gets private copies of numpy arrays and PyTorch tensors, the tensors on the CPU.
 
         Args:
-            dst: the receiver's rank, not this one.
+            dst: the receiver's rank, which must differ from this rank.
             payload: a pytree (dicts, lists, tuples, None) of values, arrays, tensors, numbers and short strings.
             tag: identifies the message and its step, in at most 32 bytes.
 
@@ -243,7 +245,7 @@ class Node(FastPaths, ABC):
         """Wait for a message with this tag, from `src` or from any rank; first come, first served.
 
         When receiving from any rank, each loss of a peer raises `PeerLost` once, after the messages that arrived before
-        it; further calls continue with the remaining ranks.
+        the loss; further calls continue with the remaining ranks.
 
         Raises:
             PeerLost: `src` is lost and all its messages have been received; or, when receiving from any rank, a peer
@@ -252,7 +254,7 @@ class Node(FastPaths, ABC):
         """
 
     async def recv_each(self, srcs: Sequence[int], take: Take, *, tag: str) -> Sequence[Any]:
-        """Receive one message from each of several ranks, and handle each as it arrives.
+        """Receive one message from each of several ranks, and handle each message on arrival.
 
         As an optimization, a driver may call `take` once for all messages.
 
@@ -263,7 +265,7 @@ class Node(FastPaths, ABC):
             tag: the tag of the messages.
 
         Returns:
-            The results of `take`, in the order of `srcs`; they may only be passed to a weighted sum.
+            The results of `take`, in the order of `srcs`. May only be passed to a weighted sum.
         """
         results: dict[int, Any] = {}
         while len(results) < len(srcs):
@@ -272,14 +274,14 @@ class Node(FastPaths, ABC):
         return [results[src] for src in srcs]
 
     async def send_each(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
-        """Send a payload to several ranks, one message each; return once the network has accepted them all."""
+        """Send a payload to several ranks, one message each; return once the network has accepted every message."""
         await self.gather(*(self.send(dst, payload, tag=tag) for dst in dsts))
 
     async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
-        """Run a collective operation with all workers and return its result; a driver may use a fast path.
+        """Run a collective operation with all workers and return the result; a driver may use a fast path.
 
-        All workers call it with the same operation, the same tag and vectors of one shape and type, and send, receive
-        and compute nothing else until it has returned.
+        All workers pass the same operation, the same tag and vectors of one shape and type, and send, receive
+        and compute nothing else until the call has returned.
 
         Args:
             operation: such as `collectives.ring_all_reduce`.
@@ -294,7 +296,7 @@ class Node(FastPaths, ABC):
 
     @abstractmethod
     async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
-        """Run coroutines at the same time and return their results in order.
+        """Run coroutines at the same time and return the results in order.
 
         The first error cancels the others and is raised.
         """
@@ -307,11 +309,12 @@ class Node(FastPaths, ABC):
     def record(self, **values: Any) -> None:
         """Add named numbers to this rank's row of the current step in `steps.csv`.
 
-        The names `samples`, `incarnation` and `time_s`, and `members` in an elastic strategy, belong to psgdsim: their
-        values go to the columns `recorded_samples` and so on. `loss` and `staleness` fill the columns of these names.
+        The names `samples`, `incarnation` and `time_s`, and `members` in an elastic strategy, belong to psgdsim: the
+        recorded values go to the columns `recorded_samples` and so on. `loss` and `staleness` fill the columns of these
+        names.
 
         Raises:
-            ProgramError: the name is that of another built-in column, such as `time` or `bytes`.
+            ProgramError: the name belongs to another built-in column, such as `time` or `bytes`.
         """
 
     async def restore(self, state: PyTree) -> Any:
@@ -323,10 +326,10 @@ class Node(FastPaths, ABC):
         return state
 
     def keep_local(self, local: Mapping[str, Array]) -> None:
-        """Declare the parameters, by name, in which this worker's model differs from its server's.
+        """Declare the parameters, by name, in which this worker's model differs from the server's.
 
-        With `Models.is_personal`, they are evaluated and saved as they are at the server's `checkpoint`. A worker calls
-        this before its next message to the server. Their bytes are not counted as the program's.
+        With `Models.is_personal`, these parameters are evaluated and saved as of the server's `checkpoint`. A worker
+        calls this before its next message to the server. The parameters' bytes are not counted as the program's.
         """
 
     def saved_local(self) -> Mapping[str, Array]:
@@ -337,38 +340,39 @@ class Node(FastPaths, ABC):
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         """End a step: submit the models for evaluation, and return whether to continue.
 
-        In lock step, all ranks call it after every step. It is a barrier after the last step of `max_steps` or
-        `epochs`, and after a step whose evaluation may end the run (`target_accuracy`). In real mode it is also one
-        after every evaluated step, after each period if `evaluate.every` is a time, and after the step with which
-        `max_time` ends the run. Evaluations take no time of the run.
+        In lock step, all ranks call this method after every step. The call is a barrier after the last step of
+        `max_steps` or `epochs`, and after a step whose evaluation may end the run (`target_accuracy`). In real mode
+        there is also a barrier after every evaluated step, after each period if `evaluate.every` is a time, and after
+        the step with which `max_time` ends the run. Evaluations take no time of the run.
 
-        A single server that ends a step with messages of only some workers leads the run from then on, if its models
-        are replicas: they are evaluated at its own time, and it waits at no barrier. Workers wait only for its answer.
+        A single server that ends a step with messages of only some workers leads the run from then on, if the server's
+        models are replicas: the models are evaluated at the server's time, and the server waits at no barrier. Workers
+        wait only for the server's answer.
 
-        If ranks run freely (`is_lock_step=False`), only the counting ranks call it, and each continues by its own step
-        and time. It is a barrier only at the end of a run with several counting ranks. In real mode, models are
-        evaluated after the run, unless the evaluation may end it.
+        If ranks run freely (`is_lock_step=False`), only the counting ranks call this method, and each continues by its
+        own step and time. The call is a barrier only at the end of a run with several counting ranks. In real mode,
+        models are evaluated after the run, unless the evaluation may end the run.
 
         Args:
             step: the step that ended; the first is 1.
             models: the parameters of each model that is trained, usually one.
             state: everything else that the next step depends on, so that the run can be saved and resumed: a pytree
                 like a payload, which may also contain named tuples, sets, `deque`, `Counter`, `defaultdict` and
-                `OrderedDict`. A program retrieves it with `restore` before its first step.
+                `OrderedDict`. A program retrieves the state with `restore` before the first step.
 
         Returns:
             True to continue, False to end; in lock step, all ranks get the same answer.
 
         Raises:
-            StrategyError: the ranks are at different steps, or the program of one has already ended.
+            StrategyError: the ranks are at different steps, or a rank's program has already ended.
         """
 
     async def is_last(self, step: int) -> bool:  # noqa: ARG002 - unused if the driver ends no run by time
         """Return whether the run ends with the current step, so that a program can finish its round.
 
-        In lock step, all ranks call it before `checkpoint` and get the same answer. If ranks run freely, the answer is
-        for this rank only. It covers `max_steps`, `epochs` and `max_time`; a `target_accuracy` is judged only after
-        the step.
+        In lock step, all ranks call this method before `checkpoint` and get the same answer. If ranks run freely, the
+        answer is for this rank only. The answer covers `max_steps`, `epochs` and `max_time`; a `target_accuracy` is
+        judged only after the step.
 
         Args:
             step: the current step.
@@ -380,7 +384,7 @@ class Node(FastPaths, ABC):
         return None
 
     def count_work(self, worker: int, *, received: int = 0, used: int = 0) -> None:
-        """On a server, count a worker's work in any unit; the throughput has the used share of its samples.
+        """On a server, count a worker's work in any unit; throughput includes only the used share of the samples.
 
         A worker that learns which of its updates were dropped calls `drop_samples` instead.
         """
@@ -390,11 +394,11 @@ class Node(FastPaths, ABC):
 
     @abstractmethod
     def end_step(self, step: int, moment: Any = None) -> None:
-        """End a step on a rank that does not count steps; this only closes its row in `steps.csv`.
+        """End a step on a rank that does not count steps; this only closes the step's row in `steps.csv`.
 
         Args:
             step: the step that ended, by this rank's own count; the first is 1.
-            moment: when it ended, if not now.
+            moment: when the step ended, if not now.
         """
 
 

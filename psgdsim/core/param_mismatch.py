@@ -16,7 +16,7 @@ from psgdsim.models.base import Model
 
 @contextmanager
 def explain_param_mismatch(where: str, params: Params, model: Model, data: Dataset) -> Iterator[None]:
-    """Raise `ProgramError` in place of a block's error, if its parameters have other names or shapes than the model."""
+    """Raise `ProgramError` in place of a block's error, if `params` has other names or shapes than the model."""
     try:
         yield
     except Exception:

@@ -1,4 +1,4 @@
-"""The hook on updates: functions that change what a worker sends, before the codec encodes it."""
+"""Postprocessors: functions that change a worker's update before encoding."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ class UpdateContext(NamedTuple):
     """The context that a postprocessor receives with an update.
 
     Attributes:
-        key: `(purpose, *numbers) -> key`, a jax random key from the stream with that name. It differs for each worker,
-            step and piece, and is the same in both modes.
-        step: a number that grows with each update of this worker, in lock step the run's step; it may be traced.
+        key: `(purpose, *numbers) -> key`, a jax random key from the stream with that name. The key differs for each
+            worker, step and piece, and is the same in both modes.
+        step: a number that grows with each update of this worker, in lock step the run's step; may be traced.
         is_model: whether the worker sends its parameters, as in gossip, instead of a gradient or a change.
     """
 
@@ -32,10 +32,11 @@ class Postprocessor:
     """A change to each update of a worker, such as clipping, noise or an attack; see `postprocessed`.
 
     Args:
-        name: its name in the trace and in errors.
-        apply: `(update, context) -> update`, with the same shapes and dtypes; `context` is an `UpdateContext`. It must
-            be pure and traceable by jax.
-        is_elementwise: whether it treats each value alike and on its own, so that it can be given pieces of an update.
+        name: the name in the trace and in errors.
+        apply: `(update, context) -> update`, with the same shapes and dtypes; `context` is an `UpdateContext`. The
+            function must be pure and traceable by jax.
+        is_elementwise: whether `apply` treats each value alike and independently, and so can be given pieces of an
+            update.
     """
 
     name: str
@@ -48,7 +49,7 @@ class Postprocessor:
             raise ValueError(f"Postprocessor: expected a name and a function of (update, context); got {got}")
 
     def __call__(self, update: PyTree, context: UpdateContext) -> PyTree:
-        """Return the changed update; raise `CodecError` if it has another form, or `apply` takes other arguments."""
+        """Return the changed update; raise `CodecError` if the form changes, or `apply` takes other arguments."""
         try:
             changed = self.apply(update, context)
             got = jax.tree.structure(changed), trees.shapes(changed)

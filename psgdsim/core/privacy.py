@@ -31,7 +31,7 @@ class PrivacyAccountant:
         sampling_rate: the probability that a client is drawn in a round.
         noise: the standard deviation of the noise in a round's sum, divided by the bound on one client's part.
         delta: the delta of each epsilon.
-        earlier: the private runs that have led to the initial weights; each epsilon includes theirs.
+        earlier: the private runs that have led to the initial weights; each epsilon includes these runs.
     """
 
     sampling_rate: float
@@ -108,7 +108,7 @@ def _calibrate_noise(budget: PrivacyBudget, rounds: int, earlier: tuple[Training
 
 @functools.cache
 def _rdp_of_round(sampling_rate: float, noise: float) -> tuple[np.ndarray, np.ndarray]:
-    """Return the orders, and the Renyi divergences of one round; those of several rounds add up."""
+    """Return the orders, and the Renyi divergences of one round, which add up over rounds."""
     with _quiet_dp_accounting() as library:
         accountant = library.rdp.RdpAccountant().compose(_round_event(library, sampling_rate, noise))
     return accountant.orders, accountant.rdp
@@ -120,7 +120,7 @@ def _round_event(library: Any, sampling_rate: float, noise: float) -> Any:
 
 @contextlib.contextmanager
 def _quiet_dp_accounting() -> Iterator[Any]:
-    """Yield `dp_accounting`, silenced: it reports each order that it leaves out, which only raises an epsilon."""
+    """Yield `dp_accounting`, silencing the reports of omitted orders; an omission only raises an epsilon."""
     try:
         import dp_accounting
     except ImportError:

@@ -1,6 +1,6 @@
 """Decisions about the processes of a real run, as pure functions of state and time: no clock and no I/O.
 
-The driver records what has happened in a `ProcessGroupState`, and acts on the results of `group_status` and
+The driver records events in a `ProcessGroupState`, and acts on the results of `group_status` and
 `choose_recovery`.
 """
 
@@ -21,7 +21,7 @@ class ProcessGroupState:
 
     Attributes:
         size: the number of members that the run starts with.
-        last_heartbeat: for each member that has joined, the time of its last heartbeat [s].
+        last_heartbeat: for each member that has joined, the time of the last heartbeat [s].
         lost: the members that have joined and were lost, and have not been replaced.
         awaited: the lost members that the run waits for.
         expendable: the members whose loss does not end the run.
@@ -49,8 +49,8 @@ class GroupStatus:
     Attributes:
         present: the members that have joined and are not lost.
         missing: the members that have not joined yet.
-        vacant: the numbers that a new process may take: missing members, and lost ones that may be replaced.
-        silent: for each present member that is silent, the time since its last heartbeat [s].
+        vacant: the numbers that a new process may take: missing members, and lost members that may be replaced.
+        silent: for each present member that is silent, the time since the last heartbeat [s].
         deadline: when the wait for a missing or awaited member times out [s]; None if there is no such limit.
         is_timed_out: whether the deadline has passed.
     """
@@ -64,7 +64,7 @@ class GroupStatus:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the rendezvous is complete: every member has joined, even if it was lost later."""
+        """Whether the rendezvous is complete: every member has joined, even if lost later."""
         return not self.missing
 
 
@@ -101,7 +101,7 @@ class RecoveryAction(enum.Enum):
 
 
 def can_replace(state: ProcessGroupState) -> bool:
-    """Return whether an expendable member could be replaced if it were lost now."""
+    """Return whether an expendable member could be replaced if lost now."""
     return state.allows_rejoin and (state.restarts_left is None or state.restarts_left > 0)
 
 

@@ -1,7 +1,7 @@
 """Checkpoints from which runs can resume: `checkpoints/` in a run folder.
 
-Each file (see `psgdsim.checkpoint`) stores all arrays, equal ones only once. Its metadata holds the tree structure.
-The rows of steps and evaluations grow with a run, so checkpoints share them: they have links into one `RowFile`.
+Each file (see `psgdsim.checkpoint`) stores each distinct array once. The metadata holds the tree structure.
+The rows of steps and evaluations grow with a run, so checkpoints share the rows through links into one `RowFile`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from psgdsim.compat.checkpoints import FORMER_FORMAT, with_present_keys
 FOLDER: Final = "checkpoints"
 
 ROW_INDEX: Final = Path(FOLDER, "rows.index")
-"""The links to the rows of all processes of a real run, if its checkpoints may lack some."""
+"""The links to the rows of all processes of a real run, if the checkpoints may lack rows."""
 
 ROW_TAIL: Final = Path(FOLDER, "rows.tail")
 """The rows that have arrived since that index was written."""
@@ -60,12 +60,12 @@ class RunState(NamedTuple):
 
     @property
     def time(self) -> float:
-        """When the last rank ended the step [s]; only the states of real runs record it."""
+        """When the last rank ended the step [s]; recorded only for real runs."""
         return float(max(rank["log"]["rows"][-1]["time"] for rank in self.ranks.values()))
 
 
 class PackedTree(NamedTuple):
-    """A tree whose arrays are named after their content, so that equal ones are saved and sent only once.
+    """A tree whose arrays are named by content, so that equal arrays are saved and sent only once.
 
     Attributes:
         outline: see `base.state.serialiser.outline`.
@@ -83,7 +83,7 @@ class PackedTree(NamedTuple):
 
 
 def pack(tree: Any) -> PackedTree:
-    """Return a tree with its arrays as `StoredArray`; raise `CheckpointError` if it cannot be saved."""
+    """Convert a tree's arrays to `StoredArray`; raise `CheckpointError` if the tree cannot be saved."""
     structure, arrays = outline(tree)
     distinct = {id(array): array for array in arrays}  # the same array often occurs many times
     named = {array_id: _name_by_digest(to_stored_array("checkpoint", array)) for array_id, array in distinct.items()}
@@ -105,12 +105,12 @@ def row_file(folder: Path) -> RowFile:
 
 
 def row_tails(folder: Path) -> list[Path]:
-    """Return the coordinator's `ROW_TAIL`, and then those that ranks have left."""
+    """Return the coordinator's `ROW_TAIL`, and then the tail files that ranks have left."""
     return sorted(folder.glob(f"{ROW_TAIL}*"))
 
 
 def remove_unused_rows(folder: Path) -> None:
-    """Remove the file of rows of a run that has ended, unless a checkpoint or a rank's last steps may refer to it."""
+    """Remove an ended run's row file, unless a checkpoint or a rank's last steps may refer to the rows."""
     if not (saved_steps(folder) or any((folder / FOLDER).glob("rank-*"))):
         with contextlib.suppress(OSError):
             for path in (folder / ROW_INDEX, *row_tails(folder), row_file(folder).path):
@@ -156,7 +156,7 @@ def remove_after(folder: Path, last: int, spared: Collection[int] = ()) -> None:
 
 
 def write(path: Path, tree: Any) -> None:
-    """Write a tree to a file (see `base.state.serialiser.outline` for its types), or raise `CheckpointError`."""
+    """Write a tree to a file (see `base.state.serialiser.outline` for the types), or raise `CheckpointError`."""
     packed = pack(tree)
     try:
         path.parent.mkdir(exist_ok=True)
@@ -207,19 +207,19 @@ def load_arrays(tree: Any) -> Any:
 
 
 def to_program_state(saved: Any, like: Any) -> Any:
-    """Convert a loaded state back to the program's types, using its initial state `like` as the template."""
+    """Convert a loaded state back to the program's types, using the initial state `like` as the template."""
     structure, arrays = outline(saved)
     return with_present_keys(from_outline(structure, list(map(_to_program_array, arrays))), like)
 
 
 def _to_program_array(array: Any) -> Any:
-    """Return an array as jax's, unless that would narrow it: a program's numpy array may have 64 bits."""
+    """Convert to a jax array, unless the dtype would narrow: a program's numpy array may have 64 bits."""
     is_wide = isinstance(array, np.ndarray) and jax.dtypes.canonicalize_dtype(array.dtype) != array.dtype
     return array if is_wide else jax.device_put(array)  # on a CPU, in the same memory
 
 
 def load(folder: Path, step: int) -> RunState:
-    """Load a run as it was after a step.
+    """Load the state of a run after a step.
 
     Raises:
         CheckpointError: the file cannot be read, or is damaged.
@@ -229,7 +229,7 @@ def load(folder: Path, step: int) -> RunState:
 
 
 def _state_with_rows(folder: Path, step: int, ranks: dict[int, Any], evals: Any) -> RunState:
-    """Return a state with all its evaluations; raise `CheckpointError` if any rows that it refers to are damaged."""
+    """Return a state with all evaluations; raise `CheckpointError` if any linked rows are damaged."""
     file = row_file(folder)
     for rank in (rank for rank in ranks.values() if isinstance(rank, dict)):
         replayed = rank.get("updates", rank).get(EARLIER_KEY, {})

@@ -25,7 +25,7 @@ class StopTarget(NamedTuple):
 
 
 class ServerVerdict(NamedTuple):
-    """The latest step that a leading server has judged, and whether the run continues after it."""
+    """The latest step that a leading server has judged, and whether the run continues after that step."""
 
     step: int = 0
     continues: bool = True
@@ -41,7 +41,7 @@ class Schedule:
 
     Args:
         steps_per_epoch: the number of steps that consume as many samples as the training set has.
-        last_step: the step after which a run ends; infinite if only `max_time` ends it.
+        last_step: the step after which a run ends; infinite if only `max_time` ends the run.
         evaluate_every: steps between evaluations, or None to evaluate only at the end.
         target_accuracy: test accuracy that ends the run, or None.
         max_time: time [s] at which the run ends, or None.
@@ -50,10 +50,10 @@ class Schedule:
         target: another metric's value that ends the run, instead of `target_accuracy`, or None.
         evaluates_start: whether the initial models are evaluated, as step 0.
         keep_best: the metric by which the best evaluated model is saved, or None.
-        former_ends: the steps at which a resumed simulation had ended before it was extended.
+        former_ends: the steps at which a resumed simulation had ended before being extended.
         evaluate_seconds: the time between evaluations [s], or None. An `EvaluationTimer` then chooses among the steps
             of `evaluate_every`.
-        last_ended: returns the last step that the rank has ended, if its driver may skip some.
+        last_ended: returns the last step that the rank has ended, if the driver may skip steps.
     """
 
     steps_per_epoch: int
@@ -86,7 +86,7 @@ class Schedule:
         return self.checkpoint_every is not None or self.checkpoint_seconds is not None
 
     def step_after(self, step: int, /) -> int:
-        """Return the step that a rank makes after one that it has ended."""
+        """Return a rank's next step after ending `step`."""
         if self.last_ended is not None:
             step = self.last_ended()
         return step + 1
@@ -96,11 +96,11 @@ class Schedule:
         return self.checkpoint_every is not None and step % self.checkpoint_every == 0
 
     def is_evaluation(self, step: int) -> bool:
-        """Whether the models are evaluated after this step; with `evaluate_seconds`, whether they may be."""
+        """Whether the models are evaluated after this step, or with `evaluate_seconds`, may be evaluated."""
         return step >= self.last_step or (self.evaluate_every is not None and step % self.evaluate_every == 0)
 
     def is_interval_over(self, since: float, now: float) -> bool:
-        """Whether a multiple of `evaluate_seconds` lies after `since` and not after `now` [s]; true if it is None."""
+        """Whether `evaluate_seconds` is None, or has a multiple after `since` and not after `now` [s]."""
         seconds = self.evaluate_seconds
         return seconds is None or math.floor(horizon(now) / seconds) > math.floor(horizon(since) / seconds)
 
@@ -118,21 +118,22 @@ class Schedule:
     def score(self, rows: Iterable[Mapping[str, Any]], so_far: Iterable[Mapping[str, Any]] = ()) -> TargetScore:
         """Return the best value of the target's metric in an evaluation's rows; None without a target or a value.
 
-        It is `stalled` if the patience has run out in `so_far`: all rows including these, or their `since_best`.
+        The result is `stalled` if the patience has run out in `so_far`: all rows including `rows`, or the `since_best`
+        of all rows.
         """
         if self.is_stalled(so_far):
             return "stalled"
         return None if self._target is None else self._target.criterion.best(rows)
 
     def is_reached(self, score: TargetScore) -> bool:
-        """Whether a result of `score` reaches the target, or the end of its patience."""
+        """Whether a result of `score` reaches the target or shows that the patience has run out."""
         target = self._target
         if score == "stalled" or target is None or target.value is None:
             return score == "stalled"
         return target.criterion.merit(score) >= target.criterion.merit(target.value)
 
     def since_best(self, evaluations: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
-        """Return step and metric of the best evaluation and of those after it, as far as the patience lasts."""
+        """Return step and metric of the best evaluation and of later evaluations, as far as the patience lasts."""
         if (target := self.target) is None or target.patience is None:
             return []
         metric, merit = target.criterion.metric, target.criterion.merit
@@ -146,15 +147,15 @@ class Schedule:
         return streak
 
     def is_stalled(self, evaluations: Iterable[Mapping[str, Any]]) -> bool:
-        """Whether `patience` evaluations in a row were no better than the best one before them."""
+        """Whether `patience` evaluations in a row were no better than the previous best."""
         return self.target is not None and len(self.since_best(evaluations)) > (self.target.patience or 0)
 
     def is_stopped(self, evaluations: Sequence[Mapping[str, Any]]) -> bool:
-        """Whether an evaluation ended the run, at the target or at the end of its patience."""
+        """Whether an evaluation ended the run, by reaching the target or exhausting the patience."""
         return self.is_target_met(evaluations) or self.is_stalled(evaluations)
 
     def is_target_met(self, evaluations: Iterable[Mapping[str, Any]]) -> bool:
-        """Whether an evaluation ended the run at the target; those at the start or after the end do not count."""
+        """Whether an evaluation ended the run at the target, ignoring evaluations at the start or after the end."""
         judged = (row for row in evaluations if row["step"] and self.is_evaluation(row["step"]))
         return self.is_reached(self.score(judged))
 

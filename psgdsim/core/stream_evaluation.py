@@ -12,7 +12,7 @@ from psgdsim.core.custom_loss_evaluation import CustomLossEvaluator
 
 @dataclass(frozen=True)
 class StreamEvaluator(CustomLossEvaluator):
-    """An evaluator that weights batches by their samples; in `BatchSlots` all have equally many ids."""
+    """An evaluator that weights batches by sample count; in `BatchSlots` all batches have equally many ids."""
 
     def _scores(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
         scores = super()._scores(params, inputs, targets, ids)

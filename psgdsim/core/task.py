@@ -1,6 +1,6 @@
 """The training task: model, data, optimizer and codec, bound into the kernels that a program runs.
 
-A block's gradient is the mean over its samples, and blocks are combined weighted by their sample counts. The learning
+A block's gradient is the mean over its samples, and blocks are combined weighted by sample count. The learning
 rate is applied in one place, `Task.apply`.
 """
 
@@ -62,11 +62,11 @@ class TrainState(NamedTuple):
 T = TypeVar("T")
 
 _NON_KERNEL_FIELDS: Final = frozenset({"schedule", "first_step", "has_former_views", "postprocessors", "origin"})
-"""The fields in which tasks may differ and still share their kernels."""
+"""The fields in which tasks may differ and still share kernels."""
 
 
 def _shared_property(make: Callable[[Task], T]) -> cached_property[T]:
-    """Like `cached_property`, but a derived task takes the value of its origin if it would be the same."""
+    """Like `cached_property`, but a derived task reuses the origin's value if the inputs are the same."""
 
     @wraps(make)
     def get(task: Task) -> T:
@@ -92,13 +92,13 @@ class Task:
         seed: the scenario's seed.
         global_rows: the global batch size: samples per step of one model, over all ranks.
         schedule: decides when to evaluate and when to stop.
-        on_nonfinite: what to do with updates that contain NaN or infinity, as in the scenario.
+        on_nonfinite: how to handle updates that contain NaN or infinity, as in the scenario.
         first_step: the step at which programs start; greater than 1 in a resumed run.
-        has_former_views: whether elastic workers make the calls of psgdsim 0.5, to replay one of its records.
+        has_former_views: whether elastic workers make the calls of psgdsim 0.5, to replay a record of that version.
         evaluated_rows: if given, evaluation uses at most this many training samples and this many test samples.
         measures: the values that an evaluation reports besides loss and accuracy.
         postprocessors: applied in this order to each update that `encode` is given.
-        origin: the task that this one is `derived` from.
+        origin: the task that this task is `derived` from.
         accumulation: the number of micro-batches in which `gradients` and `training_kernel` compute a batch.
         inherited: the metadata of the initial weights.
     """
@@ -122,7 +122,7 @@ class Task:
     inherited: ModelMetadata = field(default_factory=ModelMetadata, kw_only=True)
 
     def derived(self, **changes: Any) -> Task:
-        """Return a changed task with the same blocks of samples; it shares all kernels that do not change."""
+        """Return a changed task with the same blocks of samples, sharing all kernels that do not change."""
         return replace(self, origin=self.origin or self, **changes)
 
     def from_step(self, first_step: int) -> Task:
@@ -144,14 +144,14 @@ class Task:
 
     @property
     def direct(self) -> DirectCalls | None:
-        """The model's calls without jax. They read the run's own data, so a task with wrong labels has none."""
+        """The model's calls without jax, which read the run's original data; None for a task with wrong labels."""
         return self.model.direct if self.origin is None or self.dataset is self.origin.dataset else None
 
     def blocks(self, num_blocks: int) -> SampleOrder:
         """Partition the training samples into blocks; `ids(step, block)` gives a block's samples in one step.
 
         Args:
-            num_blocks: the number of blocks per step; together they have `global_rows` samples.
+            num_blocks: the number of blocks per step, which together have `global_rows` samples.
 
         Raises:
             ValueError: there are more blocks than samples per step.
@@ -221,12 +221,12 @@ class Task:
 
     @_shared_property
     def start(self) -> Kernel:
-        """`(params) -> TrainState`: a model, or a part of one, that begins at these parameters."""
+        """`(params) -> TrainState`: a model, or a part of a model, that begins at these parameters."""
         return Kernel("start", lambda params: self._initial_state(params, np.float32(self.optimizer.learning_rate)))
 
     @_shared_property
     def gradients(self) -> Kernel:
-        """`([params, ...], [ids, ...]) -> (losses, gradients)`: one of each per block, a model and its sample ids.
+        """`([params, ...], [ids, ...]) -> (losses, gradients)`: each list has one entry per block of samples.
 
         Each block is computed by a separate call of the same compiled function, so ranks that compute the same block
         get the same bits whatever else they compute. Append `*task.draws(step, len(blocks))` for fresh dropout masks.
@@ -267,14 +267,14 @@ class Task:
         *facts: Hashable,
         wrap: Callable[[Kernel], Kernel] = lambda kernel: kernel,
     ) -> Kernel:
-        """Return a kernel that computes gradients and applies them in one compiled program; calls share one kernel.
+        """Return a kernel that computes and applies gradients in one compiled program; calls share one kernel.
 
         Args:
-            function: `(gradient, apply, *facts, *arguments) -> result`, defined at the top level of a module. It is
-                given `gradient(params, ids, *draw) -> (loss, gradient)` and the function of `Task.apply`.
+            function: `(gradient, apply, *facts, *arguments) -> result`, defined at the top level of a module. The
+                function is given `gradient(params, ids, *draw) -> (loss, gradient)` and the function of `Task.apply`.
             rows: as in `Kernel`.
             facts: the settings that are compiled into the program.
-            wrap: turns the kernel into the one that is shared, such as one that prepares the arguments.
+            wrap: turns the kernel into the shared kernel, for example to prepare the arguments.
         """
         key = (function, *facts)
         if key not in self._training_kernels:
@@ -292,7 +292,7 @@ class Task:
 
     @_shared_property
     def has_convolutions(self) -> bool:
-        """Whether jax computes convolutions for the model; their gradients are far slower in a compiled loop."""
+        """Whether jax computes convolutions for the model; such gradients are far slower in a compiled loop."""
         if not self.model.facts.has_values or self.model.is_opaque:
             return False
         primitives = (equation.primitive for equation in equations(trace_train_loss(self.backward)))
@@ -310,7 +310,7 @@ class Task:
     def draws(self, step: Any, num_blocks: int = 1) -> tuple[list[Any], ...]:
         """Return the last argument of `gradients`, which makes dropout depend on the seed and the step.
 
-        Without it a mask depends on the sample ids alone. A model without random numbers gets no argument.
+        Without this argument, a mask depends on the sample ids alone. A model without random numbers gets no argument.
 
         Args:
             step: a number that differs each time a rank uses the same samples.
@@ -355,7 +355,7 @@ class Task:
     def apply_sum(self) -> Kernel:
         """`(TrainState, total, weight) -> TrainState`: one optimizer step with the gradient `weight * total`.
 
-        The program must not use `total` or the old optimizer state again: real mode donates their buffers to the step.
+        The program must not use `total` or the old optimizer state again: real mode donates both buffers to the step.
         """
         apply = self.apply.function
 
@@ -377,7 +377,7 @@ class Task:
         return Kernel("apply", of_state(plain), donating=donating)
 
     async def evaluated(self, node: Node, state: TrainState) -> Params:
-        """Return the parameters for `Node.checkpoint`: those of `state`, or a schedule-free optimizer's average.
+        """Return the parameters for `Node.checkpoint`: `state.params`, or a schedule-free optimizer's average.
 
         Args:
             node: this rank.
@@ -401,8 +401,8 @@ class Task:
 
         Args:
             codec: the codec.
-            purpose: the name of the random stream for its keys.
-            layout: the layout of the updates, if their arrays lack the model's names.
+            purpose: the name of the random stream for the codec's keys.
+            layout: the layout of the updates, if the arrays lack the model's names.
         """
         hooks = self.postprocessors if purpose.startswith(UPLINK) else ()
         adapted = adapt_to_layout(codec, layout or self.model.layout)
@@ -412,7 +412,7 @@ class Task:
 
     @cached_property
     def _codings(self) -> dict[CodecKernels, CodecKernels]:
-        """The codings in use, each with its kernels."""
+        """The `CodecKernels` in use."""
         return {} if self.origin is None else self.origin._codings  # noqa: SLF001 (the same class)
 
     @cached_property
@@ -436,7 +436,7 @@ class Task:
 
     @property
     def encode(self) -> Kernel:
-        """`(update, state, rank, step) -> (payload, state)`; the random key is that of the rank and the step."""
+        """`(update, state, rank, step) -> (payload, state)`; the random key depends on the rank and the step."""
         return self.uplink.encode
 
     @property
@@ -446,7 +446,7 @@ class Task:
 
     @_shared_property
     def weighted_sum(self) -> Kernel:
-        """`(weights, trees) -> tree`: the weighted sum of the trees, added in the given order, with their dtypes."""
+        """`(weights, trees) -> tree`: the weighted sum of the trees, added in the given order, keeping dtypes."""
 
         def call(weights: Sequence[float], addends: Sequence[PyTree]) -> Any:
             is_plain = all(isinstance(weight, int | float) for weight in weights)

@@ -1,7 +1,7 @@
 """The trace of a run: typed rows with the same schema in both drivers.
 
 A `RankLog` collects one rank's timeline events, seconds by activity, bytes, and one row per step. The driver supplies
-its clock.
+the clock.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 _SAVED_COUNTERS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remote_nbytes", "num_replaced", "samples")
 
 _SHARE_TOLERANCE = 1e-9
-"""The share of a computation that rounding may leave after all its kernels have finished."""
+"""The share of a computation that rounding may leave after all kernels have finished."""
 
 _NUMBER_TYPES = frozenset({int, float, bool})
 _ACTIVITY_INDEX = {activity: index for index, activity in enumerate(ACTIVITIES)}
@@ -58,13 +58,14 @@ class TraceEvent(NamedTuple):
     """One thing that took time on one rank, or happened to the network.
 
     A collective without single messages has two events on each member, which begin at the last entry: a `send` of all
-    its bytes over its slowest route, and a `receive` without a peer that lasts until the member has finished.
+    the member's bytes over the member's slowest route, and a `receive` without a peer that lasts until the member has
+    finished.
 
     Attributes:
         kind: `compute`, `encode`, `send`, `receive`, `pause`, `fault` or `change`.
         name: the kernel, the message's tag, or a description of the event.
-        start: when it began [s].
-        end: when it ended [s].
+        start: the start time [s].
+        end: the end time [s].
         step: the current step.
         peer: the other rank of a message, -1 where there is none or there are several.
         nbytes: the frame's size [byte], 0 where there is none.
@@ -108,7 +109,7 @@ class StepTotals(NamedTuple):
 
 
 class RewindPoint(NamedTuple):
-    """The end of a rank's step: its samples and seconds by activity until then, and the step's row."""
+    """The end of a rank's step: the samples and seconds by activity until then, and the step's row."""
 
     samples: int = 0
     seconds: Sequence[float] = (0.0,) * len(ACTIVITIES)
@@ -140,13 +141,13 @@ class RankLog:
     Args:
         rank: the rank that owns the log.
         clock: returns the time [s].
-        max_events: how many events are kept; with 0, they are not even counted.
-        keeps_rows: whether the rows of all steps are kept; if not, only the last one of each incarnation.
-        timeline_steps: the number of steps whose events are kept; those of faults always are.
+        max_events: how many events are kept; with 0, events are not even counted.
+        keeps_rows: whether the rows of all steps are kept; if not, only the last row of each incarnation.
+        timeline_steps: the number of steps whose events are kept; fault events are always kept.
         num_awaited: the number of workers, if the rank is a server in lock step; otherwise 0.
 
     Attributes:
-        rows: the rows of its steps, after the first `num_released`, which the driver has on disk.
+        rows: the step rows, after the first `num_released`, which the driver has on disk.
         stored: in real mode, the link to the released rows.
     """
 
@@ -274,7 +275,7 @@ class RankLog:
             self._senders.add(src)
 
     def count_samples(self, kernel: Kernel, arguments: tuple[Any, ...]) -> None:
-        """Count the samples of a kernel that has finished; a gradient in several kernels counts with its last one."""
+        """Count the samples of a finished kernel; a gradient split over several kernels counts at the last kernel."""
         if kernel.rows is None:
             return
         if not kernel.continues:
@@ -286,7 +287,7 @@ class RankLog:
             self._count_open_samples()
 
     def count_work(self, worker: int, received: int, used: int) -> None:
-        """Add to the work that this server has received from a worker, and to the part that it has used."""
+        """Add to the work that this server has received from a worker, and to the used part."""
         received_before, used_before = self.work.get(worker, (0, 0))
         self.work[worker] = received_before + received, used_before + used
 
@@ -304,7 +305,7 @@ class RankLog:
         self._values.update(recorded_columns(self.rank, values))
 
     def record_incarnation(self, incarnation: int) -> None:
-        """Mark the row of the current step as that of a restarted rank."""
+        """Mark the row of the current step as belonging to a restarted rank."""
         self._values["incarnation"] = incarnation
 
     def moment(self) -> RankLogSnapshot:
@@ -313,7 +314,7 @@ class RankLog:
         return RankLogSnapshot(self.clock(), self.sent_nbytes, self._seconds[:], self.samples)
 
     def close_step(self, step: int, moment: RankLogSnapshot | None = None) -> dict[str, Any]:
-        """End the current step, now or at an earlier `moment` within it, and return its row."""
+        """End the current step, now or at an earlier `moment` within the step, and return the step's row."""
         self._count_open_samples()  # the shares of a user's kernels need not add up to 1
         end = moment or self.moment()
         seconds = list(map(operator.sub, end.seconds, self._at_step_start))
@@ -341,7 +342,7 @@ class RankLog:
         return StepTotals(self.sent_nbytes, self.payload_nbytes, self.relay_nbytes, self.samples, self.moment().seconds)
 
     def add_steps(self, num: int, counts: StepTotals, rows: Sequence[dict[str, Any]]) -> None:
-        """Record steps that were skipped since the last one ended, given their counts and the rows to keep."""
+        """Record the steps skipped since the last ended step, given the total counts and the rows to keep."""
         self._charge_elapsed()
         self._seconds = list(map(operator.add, self._at_step_start, counts.seconds))
         self._at_step_start = self._seconds[:]
@@ -352,7 +353,7 @@ class RankLog:
         self.rows[len(self.rows) if self.keeps_rows else -1 :] = rows
 
     def rewind(self, step: int, mark: RewindPoint) -> None:
-        """Drop the steps after `step`, which ended at the given point; their time goes to the next row."""
+        """Drop the steps after `step`, which ended at the given point; the dropped time goes to the next row."""
         while self.rows and self.rows[-1]["step"] > step:
             self.staleness -= Counter([self.rows.pop()["staleness"]])
         if mark.row is not None and mark.row["step"] <= step and not (self.rows and self.rows[-1] is mark.row):
@@ -369,7 +370,7 @@ class RankLog:
         return self.num_released + len(self.rows)
 
     def release_rows(self, num: int) -> None:
-        """Forget the `num` oldest rows; a reference to the earlier `rows` keeps them."""
+        """Forget the `num` oldest rows; a reference to the earlier `rows` list stays complete."""
         self.rows = self.rows[num:]
         self.num_released += num
 
@@ -447,7 +448,7 @@ class RankLog:
 
 
 def plain_rows(rows: Iterable[dict[str, Any]], read: Callable[[Any], Any]) -> list[dict[str, Any]]:
-    """Return step rows with their recorded values converted to numbers by `read`."""
+    """Return step rows with the recorded values converted to numbers by `read`."""
     return [{name: _to_number(value, read) for name, value in row.items()} for row in rows]
 
 
@@ -467,11 +468,13 @@ class RankReport:
         staleness: the number of steps with each staleness, including steps whose rows are not kept.
         num_replaced: the number of non-finite updates that were replaced by zeros before encoding.
         control_nbytes: control traffic: heartbeats, barriers, results [byte].
-        remote_nbytes: in real mode, its messages and their copies that went from one machine to another [byte].
-        host: the name of its machine, if there are several.
-        samples: the number of samples that it computed gradients on in its finished steps.
-        has_several_blocks: whether it computed several blocks at once, as ranks do that share blocks with others.
-        has_skipped_workers: whether it is a server in lock step that ended a step with messages of only some workers.
+        remote_nbytes: in real mode, the rank's messages, including copies, that went from one machine to another
+            [byte].
+        host: the name of the rank's machine, if there are several.
+        samples: the number of samples that the rank computed gradients on in finished steps.
+        has_several_blocks: whether the rank computed several blocks at once, as ranks do that share blocks with others.
+        has_skipped_workers: whether the rank is a server in lock step that ended a step with messages of only some
+            workers.
         work: for each worker, the work that this server has received and used; see `Node.count_work`.
     """
 
@@ -496,7 +499,7 @@ class RankReport:
     work: dict[int, tuple[int, int]] = field(default_factory=dict)
 
     def seconds_until(self, end: float) -> dict[str, float]:
-        """Return `seconds` up to `end` [s]; a rank that worked for longer counts at its mean shares."""
+        """Return `seconds` up to `end` [s]; a rank that worked for longer has all activities scaled down alike."""
         busy_seconds = math.fsum(self.seconds.values()) - self.seconds["wait"]
         own_end = max(busy_seconds, self.rows[-1]["time"] if self.rows else 0.0)
         share = end / own_end if own_end > end else 1.0
@@ -510,7 +513,7 @@ class LinkReport(NamedTuple):
     Attributes:
         name: the link's name.
         nbytes: the traffic carried, including headers that the network adds [byte].
-        utilisation: the fraction of its capacity that was used over the whole run.
+        utilisation: the fraction of the capacity that was used over the whole run.
         queue_mean: the mean number of messages in transit or queued; None if the link has no queue.
         queue_max: the maximum of that number.
     """
@@ -530,7 +533,7 @@ class LinkBin(NamedTuple):
         end: the end of the interval [s].
         name: the link's name.
         nbytes: the traffic carried in the interval [byte]; the bins sum to the link's total.
-        utilisation: the fraction of its capacity that was used in the interval.
+        utilisation: the fraction of the capacity that was used in the interval.
     """
 
     start: float
@@ -542,19 +545,19 @@ class LinkBin(NamedTuple):
 
 @dataclass
 class Outcome:
-    """The result of a driver: all data of a run, before it is written to a folder.
+    """The result of a driver: all data of a run, not yet written to a folder.
 
     Attributes:
         time: virtual or wall seconds from the start of training to the final model, pauses left out.
         reports: one per rank that could report.
-        evals: rows with `time`, `step`, `model` and what the task's `evaluate` returns.
+        evals: rows with `time`, `step`, `model` and the results of the task's `evaluate`.
         models: the final parameters as pytrees of numpy arrays; empty if there are none.
         error: why the run failed, or None.
-        links: one per link of the simulated network, in its order.
+        links: one per link of the simulated network, in link order.
         link_bins: the link statistics over time, bin by bin.
         network_events: the network's events in a simulation.
         dropped_network_events: the number of further network events, beyond the limit.
-        engine: the engine that simulated it; None for a real run.
+        engine: the engine that simulated the run; None for a real run.
         ways: the names of the fast paths that the simulation used besides plain events.
         warnings: messages for the user, one line each.
         machines: the machine of each rank of a real run.
@@ -562,17 +565,17 @@ class Outcome:
         is_exact: whether identical computations gave identical bits on all ranks.
         drift: in a simulation, the largest difference between replicas, relative to the largest parameter.
         lost_rows: the step rows received from ranks that were lost before their final report.
-        lost_nbytes: the bytes that those ranks had sent by then, by rank.
+        lost_nbytes: the bytes that the lost ranks had sent by then, by rank.
         lost_samples: the samples of lost ranks that no row has.
-        values_from: the name of the run whose values it has, if only its clock was simulated.
+        values_from: the name of the run whose values were reused, if only the clock was simulated.
         membership: the views of a run whose workers may leave and join.
         personal: the workers' local parameters that belong to `models`, as numpy arrays.
         restarts: the restarts of a simulation that could restart from checkpoints; otherwise None.
-        calm: the same steps without faults or the time for checkpoints, if they were simulated.
+        calm: the same steps without faults or the time for checkpoints, if simulated.
         lost_control_nbytes: the control traffic of a real run's earlier attempts [byte].
-        relay: the machine of a real run's relay; None without one.
-        downtimes: the absences of lost ranks; `membership` takes their place if there is one.
-        earlier_rows: for each process of earlier attempts that this attempt has not continued, its rows up to the
+        relay: the machine of a real run's relay; None without a relay.
+        downtimes: the absences of lost ranks; superseded by `membership`, if present.
+        earlier_rows: for each process of earlier attempts that this attempt has not continued, the rows up to the
             checkpoint.
     """
 
@@ -607,7 +610,7 @@ class Outcome:
 
     @property
     def rows(self) -> Sequence[dict[str, Any]]:
-        """The rows of all steps that are known, except `earlier_rows`; those of a long run are read from disk."""
+        """The rows of all steps that are known, except `earlier_rows`; a long run's rows are read from disk."""
         return chain_rows([*(report.rows for report in self.reports), self.lost_rows])
 
 
@@ -640,7 +643,7 @@ class PartialResults(Protocol):
         """Return the rows of all evaluations whose models are available, computing any deferred ones."""
 
     def num_rows(self) -> int:
-        """Return the number of new step rows since the last call of `rows`, computing the values that they need."""
+        """Return the number of new step rows since the last call of `rows`, computing the needed values."""
 
     def rows(self, every: int) -> Iterable[dict[str, Any]]:
         """Return the new rows of one step in `every`; rows with deferred values are returned by a later call."""
@@ -666,7 +669,7 @@ class RunJournal(Protocol):
 
     @property
     def is_due(self) -> bool:
-        """Whether it is time to write; cheap to check."""
+        """Whether a write is due; cheap to check."""
 
     def write(self, findings: PartialResults) -> None:
         """Write the results that are new since the last call."""

@@ -1,4 +1,4 @@
-"""The base of all nodes that wrap another one."""
+"""The base of all nodes that wrap another node."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ T = TypeVar("T")
 
 
 class WrappedNode(Node):
-    """Forwards every operation to another node, so that a wrapper has only the differences that it spells out.
+    """Forwards every operation to another node, so that a wrapper differs only by explicit overrides.
 
-    `iterate`, `recv_each`, `send_each` and `collective` consist of other operations. Forwarded, they bypass the
-    wrapper's versions of those. A wrapper that must see them takes the definition from `Node` instead, as in
-    `collective = Node.collective`, and refuses the fast paths.
+    `iterate`, `recv_each`, `send_each` and `collective` consist of other operations. When forwarded, the four methods
+    bypass the wrapper's versions of the inner operations. A wrapper that must see the inner operations takes the
+    definition from `Node` instead, as in `collective = Node.collective`, and refuses the fast paths.
     """
 
     def __init__(self, node: Node) -> None:

@@ -1,6 +1,6 @@
 """Data sets, their partition into blocks, and the order of samples.
 
-A registered factory returns a `DatasetPart`, whose `load` generates samples or reads them (`tabular`, `vision`,
+A registered factory returns a `DatasetPart`, whose `load` generates or reads samples (`tabular`, `vision`,
 `language`, `pytorch`) into a `Dataset`. A `Partition` splits the training sample ids into blocks, and `SampleOrder`
 gives each block's ids in each step. Programs pass only ids around; kernels look up the samples.
 

@@ -29,16 +29,18 @@ class Dataset:
         source: the record of the user's files that were read; None for built-in data.
         augment: `(inputs, ids, key) -> inputs`, a jittable function that changes a training batch at random.
         has_images: whether a sample is an image, `(height, width)` or `(height, width, channels)`.
-        test_groups: the group of each test sample, if known; `evaluate.per_worker` tests a worker on its own groups.
+        test_groups: the group of each test sample, if known; `evaluate.per_worker` tests a worker on that worker's
+            groups.
         drop_last: whether a pass over a worker's samples leaves out a last batch that is not full.
         has_worker_groups: whether group i is the data of worker i.
         reader: how PyTorch's samples are read in training.
-        tokenizer: the tokenizer that made the inputs, as the scenario names it; None for bytes and for other data.
+        tokenizer: the tokenizer that made the inputs, as named in the scenario; None for bytes and for other data.
         pixel_moments: the mean and the standard deviation of each channel, with which the images were standardized.
-        has_masks: whether the targets are tokens, with -1 where the loss ignores one; -1 in the inputs is padding.
-            Inputs of shape `(rows, length, 2)` are for text to text: the tokens of the prompt and of the answer.
+        has_masks: whether the targets are tokens, with -1 for targets that the loss ignores; -1 in the inputs is
+            padding. Inputs of shape `(rows, length, 2)` are for text to text: the tokens of the prompt and of the
+            answer.
         ignores_template: whether conversations were written without the tokenizer's chat template.
-        answer_length: with masks, the mean number of targets that count in a training sample; None to count them.
+        answer_length: with masks, the mean number of targets that count in a training sample; None to compute the mean.
         stop_tokens: with masks, the tokens with which answers end.
         input_scale: how the columns of a table were scaled to give the inputs.
         target_scale: likewise for the target.
@@ -73,7 +75,7 @@ class Dataset:
 
     @property
     def group_names(self) -> list[str]:
-        """The names of the groups by number, if they are users or clients that the files name."""
+        """The group names by number, if the groups are users or clients named in the files."""
         return [] if self.source is None else self.source.groups
 
     @property
@@ -93,7 +95,7 @@ class Dataset:
 
 
 class Known(NamedTuple):
-    """The kind of a data set's targets, as in `Model.targets`, and its number of training samples."""
+    """A data set's kind of targets, as in `Facts.targets`, and number of training samples."""
 
     targets: Literal["classes", "numbers", "none"]
     num_samples: int
@@ -120,10 +122,10 @@ class DatasetPart:
     """The result of a data set's factory: a way to load the samples.
 
     Args:
-        load: seed -> the data; reads files or generates, and downloads only if the scenario asks for it. If it has a
-            parameter `demand`, it also gets the scenario's `DataDemand`, and so does `load_batches`.
-        known: the facts that are known without loading the data, if any; `psgdsim check` then need not load it.
-        load_batches: `(seed, needs_labels=)`, replaces `load` for a PyTorch model with its own loss.
+        load: seed -> the data; reads files or generates, and downloads only if the scenario requests a download. If the
+            function has a parameter `demand`, it also gets the scenario's `DataDemand`, and so does `load_batches`.
+        known: the facts that are known without loading the data, if any; `psgdsim check` can then skip loading.
+        load_batches: `(seed, needs_labels=)`, replaces `load` for a PyTorch model with a user-defined loss.
     """
 
     load: Callable[[int], Dataset]
@@ -139,9 +141,10 @@ class Partition:
         split: `(targets, num_blocks, generator)` -> the sample ids of each block; every id in exactly one block,
             and no block empty.
         has_rates: whether a step samples each block in proportion to its size, rather than equally.
-        needs_labels: whether `split` reads the targets, not only their number.
-        skews_sizes: whether its purpose is blocks of unequal sizes; a run warns if the strategy weights them equally.
-        keeps_groups: whether each group of samples stays in one block, so that it suits one `Dataset` per worker.
+        needs_labels: whether `split` reads the targets, not only the sample count.
+        skews_sizes: whether block sizes are unequal by design; a run warns if the strategy weights the blocks equally.
+        keeps_groups: whether each group of samples stays in one block, so that the partition suits one `Dataset` per
+            worker.
     """
 
     split: Callable[[np.ndarray, int, np.random.Generator], list[np.ndarray]]

@@ -1,4 +1,4 @@
-"""Scale and standardise images, and augment them with random crops and flips."""
+"""Image scaling, standardization, and augmentation with random crops and flips."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PixelScale = Literal["unit", "centered"]
 CropPadding = Annotated[int, Field(ge=0, le=4096)]
 
 MAX_MEASURED_VALUES: Final = 2**26
-"""Mean and standard deviation are those of a fixed subset of the images if all have more values than this."""
+"""Above this many values in total, mean and standard deviation come from a fixed subset of the images."""
 
 
 def scale_pixels(pixels: np.ndarray, largest: int, scale: PixelScale) -> np.ndarray:
@@ -36,7 +36,7 @@ def preprocess_images(data: Dataset, *, standardize: bool, crop: int, flip: bool
     Args:
         data: images of shape `(height, width)` or `(height, width, channels)`; arrays are changed in place.
         standardize: scale each channel to mean 0 and variance 1 over the training images.
-        crop: in training, shift each image by up to this many pixels each way; the border is that of black pixels.
+        crop: in training, shift each image by up to this many pixels each way; the border is filled with black pixels.
         flip: in training, mirror each image left to right with probability 1/2.
     """
     data = replace(data, has_images=True)

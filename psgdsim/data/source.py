@@ -1,4 +1,4 @@
-"""The record that a loader keeps of the user's files: what it read, left out and guessed."""
+"""A loader's record of the user's data: files read, data skipped, and guesses made."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from dataclasses import dataclass, field
 
 @dataclass
 class DataProvenance:
-    """Where a data set came from; `report` turns it into text.
+    """The origin of a data set, which `report` formats as text.
 
     Args:
-        files: `train` or `test` -> the files read for it.
+        files: `train` or `test` -> the files read for that split.
         skipped: reason -> the files, folders or arrays that were not read.
         dropped: reason -> the number of samples left out.
         inputs: names of the columns that the model sees.
-        target: what the model predicts.
+        target: a description of the prediction target.
         classes: class names, by class number; empty for regression and for text.
         guesses: decisions that the scenario left open.
-        warnings: signs that the data is not what the user means.
-        groups: the names of the groups, by number, if a column or the format gives each sample one, such as its user.
-        example: a sample of tokens as a text, with what is learnt between « and ».
-        warning_codes: the code of each warning, by its text; kept apart, because caches store plain data.
+        warnings: signs that the data is not as the user intends.
+        groups: the names of the groups, by number, if a column or the format gives each sample a group, such as a user.
+        example: a sample of tokens as a text, with the learnt parts between « and ».
+        warning_codes: the code of each warning, by warning text; kept apart, because caches store plain data.
     """
 
     files: dict[str, list[str]] = field(default_factory=dict)

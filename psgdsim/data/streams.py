@@ -1,4 +1,4 @@
-"""Samples that are read only when a step needs them, for data that is larger than memory."""
+"""Samples that are read on demand, for data that is larger than memory."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class StreamedRows:
 
 
 class RedrawnRows(StreamedRows):
-    """Streamed rows for evaluations. Training draws its rows anew, so its kernels get None (see `Model.train_loss`).
+    """Streamed rows for evaluations; training kernels get None and redraw the rows (see `Model.train_loss`).
 
     Any array operation other than indexing reads all rows.
     """
@@ -70,8 +70,8 @@ class RedrawnRows(StreamedRows):
 class BatchSlots:
     """The inputs of a stream of batches: an array-like object whose row i is the number `offset + i`.
 
-    Each batch that evaluations use has `width` consecutive rows, whatever its number of samples in `sizes`. Ids beyond
-    them are those of training batches.
+    Each batch that evaluations use has `width` consecutive rows, regardless of the sample count in `sizes`. Ids beyond
+    the last row belong to training batches.
     """
 
     def __init__(self, sizes: Sequence[int], width: int, offset: int = 0) -> None:
@@ -94,12 +94,12 @@ class BatchSlots:
 
 
 def some_rows(read: Callable[[np.ndarray], np.ndarray], places: np.ndarray, *, stream: bool | None = None) -> Any:
-    """Return inputs or targets for a `Dataset`: an array, or an object that reads its rows on demand.
+    """Return inputs or targets for a `Dataset`: an array, or an object that reads rows on demand.
 
     Args:
-        read: maps indices to their rows, deterministically; the indices may be empty.
+        read: maps indices to rows, deterministically; the indices may be empty.
         places: the integer index of each row.
-        stream: whether to read them only when they are needed; None if they take more than 1 GiB, or too much
+        stream: whether to read rows on demand; None to do so if the rows take more than 1 GiB, or too much
             for `ulimit -v`.
     """
     rows = StreamedRows(read, places)
@@ -136,7 +136,7 @@ def as_kernel_argument(rows: np.ndarray | StreamedRows | BatchSlots, *, is_redra
 
 @dataclass(frozen=True, eq=False)
 class _HostRowFetcher:
-    """Fetches rows from the host. The reference is weak, because jax keeps compiled functions after their run."""
+    """Fetches rows from the host. The reference is weak, because jax keeps compiled functions after a run ends."""
 
     rows: StreamedRows | None
 
@@ -149,7 +149,7 @@ class _HostRowFetcher:
 
 @dataclass(frozen=True)
 class _IdentityRows:
-    """The training inputs of `BatchSlots`, which are their ids."""
+    """The training inputs of `BatchSlots`: row i is the id i."""
 
     def __getitem__(self, ids: Any) -> Any:
         return ids

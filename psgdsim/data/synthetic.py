@@ -98,7 +98,7 @@ def synthetic_classification(
 def none(num_samples: Count = NUM_IDS) -> DatasetPart:
     """Provide sample ids only, for models that generate their own data, such as `quadratic`.
 
-    An input is its id, an int32 of shape `()`; targets are zeros. There are no test rows.
+    Each input is the sample id, an int32 of shape `()`; targets are zeros. There are no test rows.
 
     Args:
         num_samples: number of training ids.

@@ -26,7 +26,7 @@ from psgdsim.models.weights import ZEROS, Translate, defining_files, weight_file
 StateMode = Literal["auto", "recomputed", "shared"]
 
 STATE_KEY: Final = "state"
-"""The key of a model's state among its parameters."""
+"""The key that holds the model state in the parameter dict."""
 
 _AUGMENTATION_SALT: Final = 2**31
 """Folded into a batch's key; models fold small numbers into the same key, one for each dropout layer."""
@@ -34,14 +34,14 @@ _AUGMENTATION_SALT: Final = 2**31
 
 @dataclass(frozen=True)
 class Stage:
-    """One part of a model: a function of its own parameters and the previous stage's output.
+    """One part of a model: a function of the stage's parameters and the previous stage's output.
 
     A stage should end with its parameterized operation (a matrix product, a convolution), and the next stage should
     begin with the activation. The backward pass then recomputes only activations, never a product.
 
     Args:
         path: the keys, indices or attributes that lead from the model's parameters to the stage's; empty if the stage
-            owns all of them.
+            owns all parameters.
         apply: `(stage parameters, inputs) -> outputs`; the first axis of inputs and outputs is the batch axis.
     """
 
@@ -74,13 +74,13 @@ def compose(stages: Sequence[Stage]) -> Callable[[Params, jax.Array], jax.Array]
 
 
 class ModelContext(NamedTuple):
-    """The data that a model is built for: some training samples, facts as in `Dataset`, and the scenario's seed.
+    """The data that a model is built for: a few training samples, facts as in `Dataset`, and the scenario's seed.
 
-    A model with its own loss gets one batch of samples, and any other gets two. `is_binary()` says whether all
-    targets are 0 or 1, and `read_tokenizer()` returns the data's `tokenizers.Tokenizer`, if it has one.
-    `train_rows` has all training inputs and targets. `no_round_reason` says why a worker's round cannot be one call of
-    the model's own code, and is None if it can. `is_divided` says whether workers or micro-batches share a step.
-    `inherited` is the metadata of the initial weights.
+    A model with a user-defined loss gets one batch of samples; other models get two samples. `is_binary()` says whether
+    all targets are 0 or 1, and `read_tokenizer()` returns the data's `tokenizers.Tokenizer`, if any. `train_rows` has
+    all training inputs and targets. `no_round_reason` says why a worker's round cannot be one call of the user's
+    training code, and is None if such a call is possible. `is_divided` says whether workers or micro-batches share a
+    step. `inherited` is the metadata of the initial weights.
     """
 
     inputs: Any
@@ -139,7 +139,7 @@ class RoundContext(NamedTuple):
         rank: the worker.
         world_size: the number of workers.
         round: the round's number, from 1.
-        serial: a number that differs in each of this worker's rounds; it selects the random numbers.
+        serial: a number that differs in each of this worker's rounds and selects the random numbers.
         is_fresh: whether each round has a new optimizer, whose schedule counts rounds.
         num_samples: the size of the worker's data; 0 for a stream without a length.
         total_samples: the size of all workers' data, or 0.
@@ -161,20 +161,20 @@ class RoundContext(NamedTuple):
 
 
 class RoundReport(NamedTuple):
-    """The batches that a round has taken, as runs of `(size, number)`, and the numbers that it has returned."""
+    """The batches consumed by a round, as runs of `(size, number)`, and the returned metrics."""
 
     taken: list[tuple[int, int]]
     values: dict[str, float]
 
 
 class UserRound(NamedTuple):
-    """A worker's whole round, which the user's PyTorch code makes.
+    """A worker's whole round, computed by the user's PyTorch code.
 
     Attributes:
-        begin: announces the next call of `end`, with its arguments; it may then run in the background.
-        end: `(params, state, [ids, ...], Turn) -> (params, state, report)`. The state is a vector of bytes, at first
-            empty, and the report is a `RoundReport` in MessagePack.
-        is_optimizer: whether the code is only an optimizer: it then takes each batch once, and the state is the
+        begin: announces the next call of `end`, with the same arguments; that call may then run in the background.
+        end: `(params, state, [ids, ...], RoundContext) -> (params, state, report)`. The state is a vector of bytes, at
+            first empty, and the report is a `RoundReport` in MessagePack.
+        is_optimizer: whether the code is only an optimizer: the round then takes each batch once, and the state is the
             optimizer's.
     """
 
@@ -184,12 +184,12 @@ class UserRound(NamedTuple):
 
 
 class DirectCalls(NamedTuple):
-    """Calls of a PyTorch model without jax, for plain arrays; the seeds are those of `torch_seed`.
+    """Calls of a PyTorch model on plain arrays, without jax; the seeds come from `torch_seed`.
 
     Attributes:
         gradient: `(params, ids, seed) -> (loss, gradient)` of `Model.train_loss`.
-        steps: `(params, momenta, ids, seeds, learning_rate, Descent) -> (losses, params, momenta)`, one step for each
-            row of `ids`. The parameters have float32, and the momenta are a list in the order of their names.
+        steps: `(params, momenta, ids, seeds, learning_rate, SgdSettings) -> (losses, params, momenta)`, one step for
+            each row of `ids`. The parameters are float32, and the momenta are a list ordered by parameter name.
     """
 
     gradient: Callable[..., tuple[Any, Params]]
@@ -204,7 +204,7 @@ class PreparedModelInfo:
         num_trained: the number of trained parameters, adapters included.
         num_frozen: the number of frozen parameters.
         notes: notes for the user about the weights, one line each.
-        writers: by format, `(params, path)` saves the model; it cannot be trained afterwards.
+        writers: by format, `(params, path)` saves the model, which cannot be trained afterwards.
         held: the frozen arrays, if jax computes with them.
         is_opaque: whether jax sees only callbacks, and so cannot count or merge the operations.
         mean_loss: `(params, inputs, targets, ids, key) -> (loss, state)`, a faster way to the training loss than
@@ -216,12 +216,12 @@ class PreparedModelInfo:
             count them.
         frozen: `() -> arrays`, the frozen parameters and the constant buffers by name, which a run does not save.
         token_scores: `(params, inputs, targets) -> (losses, hits)` of each target that is not -1, in the targets'
-            shape; it needs less memory than the outputs.
+            shape; needs less memory than computing the outputs.
         direct: quicker ways to the results of `mean_loss`, if PyTorch can read the samples itself.
         own_round: the user's code for a worker's local steps, which then replaces gradients and the optimizer.
         optimizer: `(learning_rate) -> (optimizer, scheduler, names by id)`, the user's PyTorch objects, which replace
             the scenario's optimizer.
-        classes: the data's classes in the order of the saved model's outputs, if the model has its own order.
+        classes: the data's classes in the order of the saved model's outputs, if the model defines an order.
         formats_with_units: the formats whose models undo the scale of the data's target.
     """
 
@@ -253,21 +253,24 @@ class Facts:
         expected_loss: `(params) -> loss`, the limit of the mean loss over infinitely many samples, if known. An
             evaluation uses it when there are too many samples to process.
         least_values: a lower bound on the number of parameters, whatever the shape of the data.
-        has_values: whether the model can be trained; if not, it has only shapes, and only its timing can be simulated.
-        is_language: whether the loss is the mean over tokens [nat], so that its exponential is the perplexity.
+        has_values: whether the model can be trained; if not, the model has only shapes, and only timing can be
+            simulated.
+        is_language: whether the loss is the mean over tokens [nat], so that `exp(loss)` is the perplexity.
         state_batches: the number of batches used to recompute the state; enough for the initial running means to decay.
         targets: the kind of targets, for a model that accepts inputs of any shape. None if compatibility depends on the
             data; `psgdsim check` then loads the data.
         min_loss: `(inputs, targets) -> loss`, the lowest mean loss on these samples, if known; for a model with
-            `expected_loss`, the minimum of that.
+            `expected_loss`, the minimum of the expected loss.
         translate: `(arrays, shapes, folder) -> arrays`, converts the arrays of a `weights` file that another library
             wrote to the model's names and shapes.
-        has_own_loss: whether it will have an `UserLoss`, whose metrics are known only once it is built for its data.
-        layout: the axis of the outputs in each array, if it is not the last, and which arrays are embeddings.
-        classifies_texts: whether it computes on each token of a sample, as a language model does, to predict one class.
-        blocks: the number and the width of its transformer blocks, from which the cost of attention follows.
-        of_optimizer: the keys of the scenario's `optimizer` that its own training code uses; None if it has no such
-            code.
+        has_own_loss: whether the model will have a `UserLoss`, whose metrics are known only once the model is built for
+            the data.
+        layout: the output axis of each array, if not the last axis, and which arrays are embeddings.
+        classifies_texts: whether the model processes each token of a sample, as a language model does, to predict one
+            class.
+        blocks: the number and the width of the transformer blocks, from which the cost of attention follows.
+        of_optimizer: the keys of the scenario's `optimizer` that the user's training code uses; None if there is no
+            such code.
         active_parameters: the number of parameters that each token uses, if not all.
     """
 
@@ -332,15 +335,15 @@ class Model:
         loss: `(outputs, targets) -> losses` of shape `(samples,)`; a block's loss is their mean.
         is_correct: `(outputs, targets) -> bools` of shape `(samples,)`, or the correct fraction of each sample; None if
             accuracy does not apply.
-        stages: the parts that make up `apply` (see `compose`); each parameter belongs to exactly one. Empty for a model
-            with a single stage.
+        stages: the parts that make up `apply` (see `compose`); each parameter belongs to exactly one stage. Empty for a
+            model with a single stage.
         noisy_apply: `(params, inputs, key) -> outputs`, replaces `apply` in training if the model needs random numbers,
             as for dropout. Such a model has no stages.
         stateful_apply: `(params, inputs, key) -> (outputs, state)`, replaces `apply` in training if the model has
-            state, such as the running means of batch normalisation. Its parameters are then a dict with the state under
-            `"state"`, and it has no stages.
-        state: how the state is handled. `recomputed`: it is neither kept nor sent, and each evaluation recomputes it
-            from training samples. `shared`: it is sent with the parameters and averaged whenever the strategy averages.
+            state, such as the running means of batch normalisation. The parameters are then a dict with the state under
+            `"state"`, and the model has no stages.
+        state: how the state is handled. `recomputed`: neither kept nor sent, but recomputed for each evaluation
+            from training samples. `shared`: sent with the parameters and averaged whenever the strategy averages.
             `auto`: the strategy decides (`Models.averages_state`).
         facts: the model's declared properties; see `Facts`.
         setup: set by psgdsim.
@@ -394,12 +397,12 @@ class Model:
 
     @property
     def direct(self) -> DirectCalls | None:
-        """The calls of a PyTorch model that need no jax, once it is built for its data."""
+        """The PyTorch calls that bypass jax, once the model is built for the data."""
         return None if self.setup.prepared is None else self.setup.prepared.direct
 
     @property
     def own_round(self) -> UserRound | None:
-        """The user's code for a worker's local steps, once the model is built for its data and its strategy."""
+        """The user's code for a worker's local steps, once the model is built for the data and strategy."""
         return None if self.setup.prepared is None else self.setup.prepared.own_round
 
     @property
@@ -433,8 +436,8 @@ class Model:
         averages the changes of the state.
 
         Args:
-            params: the parameters, in the form that `plain` gives them.
-            inputs: `(samples, *input_shape)`; None for those that `Setup.redraw` draws.
+            params: the parameters, as converted by `plain`.
+            inputs: `(samples, *input_shape)`; None to draw the inputs with `Setup.redraw`.
             targets: the targets of the samples; likewise.
             ids: the sample ids, `(samples,)`.
             draw: as in `batch_key`.
@@ -458,7 +461,7 @@ class Model:
         return (targets[some] >= 0).sum() / (targets[whole] >= 0).sum()
 
     def _transform_batch(self, inputs: Any, targets: Any, ids: jax.Array, draw: Any) -> tuple[jax.Array, jax.Array]:
-        """Return a training batch after its random transforms."""
+        """Apply the random transforms to a training batch."""
         redraw, augment = self.setup.redraw, self.setup.augment
         if redraw is not None and (inputs is None or targets is None):
             drawn = redraw(ids, jax.random.fold_in(batch_key(ids, draw), _AUGMENTATION_SALT + 1))
@@ -491,7 +494,7 @@ class Model:
 
 
 def split_state(arrays: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Split named arrays into the trainable ones and those of the state."""
+    """Split named arrays into trainable parameters and model state."""
     state = {name: array for name, array in arrays.items() if name.partition("/")[0] == STATE_KEY}
     return {name: array for name, array in arrays.items() if name not in state}, state
 
@@ -522,7 +525,7 @@ def with_tuning(
     outputs_last: LegacyFlag = False,
     legacy_loading: LegacyFlag = False,
 ) -> Model:
-    """Note the keys that every model has; they take effect when the model is built for its data.
+    """Record the keys common to all models, to be applied when the model is built for the data.
 
     Args:
         model: the product of a factory.

@@ -23,7 +23,7 @@ def binary_linear(
     """Separate two classes by the sign of x w + b: logistic regression, a linear SVM, or a non-convex variant.
 
     The first class has y = -1 and the second y = 1. The loss of a sample depends on its margin m = y (x w + b), and the
-    regularisers are added to it, in training and in evaluations. They leave out the bias.
+    regularisers are added to the loss, in training and in evaluations. The bias is not regularised.
 
     Parameters, in float32: `{"bias": (1,), "weight": (features, 1)}`, with a Glorot-uniform weight and a zero bias.
 

@@ -60,7 +60,7 @@ def max_pool(images: jax.Array) -> jax.Array:
 
 @functools.cache
 def _window_maximum() -> Any:
-    """Return `max(axis=(2, 4))` without reductions; equal pixels share the gradient equally, as they do there."""
+    """Return `max(axis=(2, 4))` without reductions; as with `max`, tied pixels share the gradient equally."""
 
     def corners(windows: jax.Array) -> list[jax.Array]:
         return [windows[:, :, i, :, j] for i in range(2) for j in range(2)]
@@ -104,7 +104,7 @@ def attend_on_accelerator(queries: jax.Array, keys: jax.Array, values: jax.Array
 
 
 def _causal_weights(products: jax.Array, size: int) -> jax.Array:
-    """Return the softmax, computed in float32, of the scaled products of each query with the keys up to its own."""
+    """Return the softmax, computed in float32, of the scaled query-key products under a causal mask."""
     scores = products.astype(jnp.float32) / math.sqrt(size)
     mask = jnp.tril(jnp.ones(scores.shape[-2:], bool))
     return jax.nn.softmax(jnp.where(mask, scores, -jnp.inf)).astype(products.dtype)

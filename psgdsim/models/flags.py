@@ -1,6 +1,6 @@
-"""The training flags of flax, equinox and haiku modules: find them, and check that training switches the module on.
+"""Find the training flags of flax, equinox and haiku modules, and check that training mode takes effect.
 
-These libraries have no standard name for the flag, so it is guessed from the usual ones, and the guess is reported.
+These libraries have no standard name for the flag, so psgdsim guesses from the common names and reports the guess.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _FALSE_IN_TRAINING: Final = (
 TRAINING_FLAGS: Final = dict.fromkeys(_TRUE_IN_TRAINING.split(), True) | dict.fromkeys(
     _FALSE_IN_TRAINING.split(), False
 )
-"""The names that modules use for their training flag, and each flag's value in training."""
+"""The common names of the training flag, and each flag's value in training."""
 
 _LIBRARIES: Final = ("flax.", "equinox.")
 _DROPOUT_ATTRIBUTES: Final = ("rate", "p", "dropout_rate")
@@ -36,10 +36,10 @@ class ModuleDescription(NamedTuple):
     """The parts of a module that tell training from evaluation.
 
     Attributes:
-        arguments: the defaults of its call's arguments.
+        arguments: the default arguments of the module's call.
         fields: the values of the fields that psgdsim can set.
-        layers: all modules in it.
-        layout: the layout of its arrays.
+        layers: all contained modules.
+        layout: the layout of the module's arrays.
     """
 
     arguments: Mapping[str, Any]
@@ -49,7 +49,7 @@ class ModuleDescription(NamedTuple):
 
 
 class CheckedModuleCall:
-    """The function that calls a module, with the lines to tell the user about it and the layout of its arrays."""
+    """The function that calls a module, with notes and warnings for the user and the array layout."""
 
     def __init__(self, call: Callable[..., Any], notes: Iterable[str], warnings: Iterable[str], layout: Layout) -> None:
         self._call, self.notes, self.warnings, self.layout = call, tuple(notes), tuple(warnings), layout
@@ -60,7 +60,7 @@ class CheckedModuleCall:
 
 
 def argument_defaults(function: Callable[..., Any]) -> dict[str, Any]:
-    """Return the default of each of a function's arguments; None if it has none."""
+    """Return the default of each argument of a function; None for arguments without a default."""
     parameters = inspect.signature(function).parameters
     return {name: None if param.default is param.empty else param.default for name, param in parameters.items()}
 
@@ -132,7 +132,7 @@ def _unknown_flag_warnings(survey: ModuleDescription) -> Iterator[str]:
 
 
 def _eval_mode_warnings(call: Callable[..., Any], params: Params, state: Any, inputs: Array) -> Iterator[str]:
-    """Warn if an evaluation computes state from its samples, or outputs from random numbers."""
+    """Warn if, in evaluation, the state depends on the samples or the outputs on random numbers."""
     from jax.interpreters.partial_eval import dce_jaxpr
 
     trace = jax.make_jaxpr(lambda inputs, params, state: call(params, state, inputs, None))
@@ -150,7 +150,7 @@ def _has_dropout(layer: Any) -> bool:
 
 
 def _is_random(traced: Any) -> bool:
-    """Whether a jaxpr, or one inside it, draws random numbers."""
+    """Whether a jaxpr, or any nested jaxpr, draws random numbers."""
     for equation in getattr(traced, "eqns", ()):
         if equation.primitive.name == "random_bits" or any(map(_is_random, jax.tree.leaves(equation.params))):
             return True

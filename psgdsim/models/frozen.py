@@ -1,6 +1,6 @@
-"""Give a jax model its initial weights, freeze parameters, and add LoRA adapters.
+"""Load the initial weights of a jax model, freeze parameters, and add LoRA adapters.
 
-Strategies, codecs and optimizers see only the trained arrays. The frozen ones are held once per process, and reach
+Strategies, codecs and optimizers see only the trained arrays. Frozen arrays are held once per process, and reach
 compiled functions as arguments (see `jit.HeldArrays`).
 """
 
@@ -27,7 +27,7 @@ LORA_FACTORS: Final = ("lora_a", "lora_b")
 
 
 def tuned(model: Model, problem: ModelContext) -> Model:
-    """Return a model from `plain` with its `tuning` applied.
+    """Apply the `tuning` settings to a model returned by `plain`.
 
     Raises:
         ValueError: the weights or a pattern do not fit the model.
@@ -105,7 +105,7 @@ class _ParameterSplit:
         return self._model.init(key, self._problem.inputs.shape[1:], self._problem.num_outputs)
 
     def _factor_shapes(self, target: str) -> dict[str, Any]:
-        """Return the shapes of a matrix's adapter: A has the outputs if the matrix has them first, else B."""
+        """Return a matrix's adapter shapes; the output axis is in A for an outputs-first matrix, else in B."""
         lora: Any = self._model.setup.tuning.lora
         axis = self._model.layout.axis(target)
         inputs, outputs = matrix_shape(self._base_shapes[target].shape, axis)
@@ -117,14 +117,14 @@ class _ParameterSplit:
         }
 
     def _random_factor(self, target: str) -> tuple[str, int]:
-        """Return the factor that starts at random, and its fan-in; a frozen one is on the side of the inputs."""
+        """Return the name and fan-in of the randomly initialized factor; a frozen factor is on the input side."""
         lora: Any = self._model.setup.tuning.lora
         side = int(lora.freeze_a and self._model.layout.axis(target) == 0)
         name = f"{target}/{LORA_FACTORS[side]}"
         return name, self._adapters[name].shape[side]
 
     def layout(self) -> Layout:
-        """Return the model's layout with its adapters."""
+        """Return the model's layout, including the adapters."""
         base = self._model.facts.layout
         outputs_first = [
             f"{target}/{name}" for target in self._targets if base.axis(target) == 0 for name in LORA_FACTORS
@@ -166,7 +166,7 @@ class _ParameterSplit:
         return {name: jnp.zeros(self.shapes[name].shape, self.shapes[name].dtype) for name in names}
 
     def hold_frozen(self, loaded: dict[str, Any]) -> HeldArrays | None:
-        """Return the frozen arrays: those that were loaded, and random ones; None if there are none to hold."""
+        """Return the frozen arrays, both loaded and randomly initialized; None if there are none to hold."""
         if not self.frozen or not self._model.facts.has_values:
             return None
         draw, seed = self.make_initializer([name for name in self.frozen if name not in loaded]), self._problem.seed
@@ -178,7 +178,7 @@ class _ParameterSplit:
         return jax.tree.unflatten(self._structure, [arrays[name] for name in self._base_shapes])
 
     def merge_params(self, params: Mapping[str, Any], frozen: Mapping[str, Any]) -> Params:
-        """Return the model's own parameters, with the adapters added to their matrices."""
+        """Return the base model's parameters, with the adapters merged into the target matrices."""
         arrays = {**frozen, **params}
         lora: Any = self._model.setup.tuning.lora
         for target in self._targets:

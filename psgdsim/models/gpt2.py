@@ -47,7 +47,7 @@ def from_gpt2(settings: dict[str, int], arrays: dict[str, Any], shapes: Shapes, 
 
     Args:
         settings: the model's `width`, `depth` and `heads`.
-        arrays: the arrays of a file; any others than GPT-2's are returned as they are.
+        arrays: the arrays of a file; returned unchanged if the file is not a GPT-2 checkpoint.
         shapes: the model's shapes.
         folder: where the checkpoint's configuration may be.
 

@@ -1,4 +1,4 @@
-"""Functions that another library computes on plain buffers, so that a driver may run them in other processes."""
+"""Functions computed by another library on plain buffers, which lets a driver use other processes."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ PROCESSES_VARIABLE: Final = "PSGDSIM_TORCH_PROCESSES"
 _IS_ONLY_CHECKING: Final = ContextVar("is_only_checking", default=False)
 
 StartProcess = Callable[[int, Sequence[int]], Any]
-"""Starts the process with this number, which makes calls that come through these files; returns its `Popen`."""
+"""Starts the numbered process, which receives calls through the given files; returns the `Popen`."""
 
 
 class HostCall(NamedTuple):
-    """One call of a function, which reads some named arrays and fills others.
+    """One call of a function that reads named input arrays and fills named output arrays.
 
-    It may change inputs that are writable. For an output that is None, it puts an array of any size there. `worker` is
-    the rank whose round it is.
+    The function may change writable inputs, and replaces an output that is None with an array of any size. `worker` is
+    the rank whose round the call computes.
     """
 
     function: str
@@ -47,11 +47,12 @@ class HostExecutor:
     """The executor of a model's functions outside jax, in this process or through a dispatcher.
 
     Args:
-        compute: makes a call in this process; any thread may use it, and calls take turns.
+        compute: makes a call in this process; callable from any thread, and calls are serialized.
         device: the name of the device that computes.
         num_threads: the number of cores that one call uses.
         can_fork: whether a forked copy of this process gives the same results.
-        start_process: set if it cannot fork, but other processes can build it: `(number, files) -> process`.
+        start_process: set if this process cannot fork, but other processes can build the model: `(number, files) ->
+            process`.
         elsewhere: set by a driver, to run the calls elsewhere, such as in other processes.
     """
 
@@ -71,7 +72,7 @@ class HostExecutor:
             self.compute(call)
 
     def begin(self, call: HostCall) -> None:
-        """Announce the next call of a worker, so that a driver may make it in the background."""
+        """Announce the next call of a worker, which a driver may then run in the background."""
         if self.elsewhere is not None:
             self.elsewhere.begin(call)
 
@@ -85,7 +86,7 @@ class HostExecutor:
 
 @contextlib.contextmanager
 def only_checking(*, is_on: bool = True) -> Iterator[None]:
-    """Within a block, build models for their shapes and checks alone, on the CPU; other processes train them."""
+    """Within a block, build models on the CPU for shapes and checks only; other processes do the training."""
     token = _IS_ONLY_CHECKING.set(is_on)
     try:
         yield

@@ -15,7 +15,7 @@ PREPROCESSOR: Final = "preprocessor_config.json"
 WEIGHTS: Final = "model*.safetensors"
 
 FILES: Final = (CONFIG, PREPROCESSOR, WEIGHTS, "model.safetensors.index.json", model_metadata.METADATA_FILE)
-"""The files that training reads; none of them can hold code."""
+"""The files that training reads; none can contain code."""
 
 GENERATION: Final = "generation_config.json"
 
@@ -33,7 +33,7 @@ def model_folder(name: str, revision: str | None = None) -> Path:
     """Return the folder of a model: `name` itself, or the download of the hub's model of that name.
 
     Raises:
-        ValueError: there is no such model, or it has no configuration or no weights as safetensors.
+        ValueError: there is no such model, or the configuration or the safetensors weights are missing.
     """
     folder = _find_or_download(name, revision, (*FILES, GENERATION))
     if not (folder / CONFIG).is_file():

@@ -25,7 +25,7 @@ Dropout = Annotated[float, Field(ge=0, lt=1)]
 """The fraction of values set to 0 during training."""
 
 SMALLEST_SIDE: Final = 4
-"""The minimum height and width of an image, since models halve them twice."""
+"""The minimum height and width of an image, since models halve each side twice."""
 
 Activation = Literal["tanh", "relu", "sigmoid", "gelu"]
 
@@ -194,7 +194,7 @@ def half_squared_error(outputs: jax.Array, targets: jax.Array) -> jax.Array:
 
 
 def is_argmax(outputs: jax.Array, targets: jax.Array) -> jax.Array:
-    """Return for each sample whether its class has the largest logit; ties go to the lowest class."""
+    """Return for each sample whether the target class has the largest logit; ties go to the lowest class."""
     return jnp.argmax(outputs, axis=-1) == targets
 
 
@@ -210,10 +210,11 @@ def share_right(outputs: jax.Array, targets: jax.Array) -> jax.Array:
 
 @dataclass(frozen=True)
 class MaskedTokenLoss:
-    """A term for each sample, such that their mean is the mean cross-entropy of all targets but -1 [nat].
+    """Per-sample terms whose mean is the mean cross-entropy of all targets other than -1 [nat].
 
-    Its gradient is that of the sum over these targets, divided by the samples times `answer_length`. Each token then
-    has the same weight, however a step is divided among workers and micro-batches, which count by their samples.
+    The gradient is taken of the sum over these targets, divided by the number of samples times `answer_length`. Each
+    token then has the same weight, however a step is divided among workers and micro-batches, which are weighted by
+    sample count.
 
     Args:
         answer_length: the mean number of such targets in a training sample.
@@ -242,5 +243,5 @@ def classifier(
     apply: Callable[[Params, jax.Array], jax.Array],
     noisy_apply: Callable[[Params, jax.Array, jax.Array], jax.Array] | None = None,
 ) -> Model:
-    """Return a model whose outputs are one logit for each class; its loss is cross-entropy."""
+    """Return a model with one logit per class and the cross-entropy loss."""
     return Model(init, apply, cross_entropy, is_argmax, noisy_apply=noisy_apply)

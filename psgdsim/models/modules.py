@@ -1,7 +1,7 @@
-"""Wrap flax, equinox and haiku modules as models, including their dropout and state.
+"""Wrap flax, equinox and haiku modules as models, including dropout and state.
 
-A module depends on the shape of the data, so `init` creates it. `init` stores the function that calls the module among
-the parameters, where `plain` keeps it as a constant.
+A module depends on the shape of the data, and so is created in `init`. The function that calls the module is stored
+among the parameters, and `plain` keeps that function as a constant.
 """
 
 from __future__ import annotations
@@ -42,9 +42,10 @@ _InitializedModule = tuple[Params, Any, Callable[..., tuple[Any, Any]], ModuleDe
 def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
     """Wrap a `flax.linen` module as a model.
 
-    If its `__call__` takes a training flag, such as `train`, `is_training` or `deterministic`, that argument is set;
-    otherwise a field of that name is. A run names the flags that it sets, and warns if training leaves the dropout off
-    or the state unchanged. Collections other than `params` are its state, and its random stream is `dropout`.
+    If the module's `__call__` takes a training flag, such as `train`, `is_training` or `deterministic`, that argument
+    is set; otherwise a field of that name is. A run reports which flags are set, and warns if training leaves the
+    dropout off or the state unchanged. Collections other than `params` are the model state, and the random stream is
+    `dropout`.
 
     Args:
         make: `(num_outputs) -> module`.
@@ -76,10 +77,10 @@ def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: Sta
 
 
 def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
-    """Wrap a `flax.nnx` module as a model; its `train()` or `eval()` is called, and its streams get new keys.
+    """Wrap a `flax.nnx` module as a model; psgdsim calls `train()` or `eval()` and reseeds the RNG streams.
 
-    Training flags are set as in `from_flax`, and also among the attributes of the modules inside it. A module without
-    streams of its own gets `rngs` if its call takes that.
+    Training flags are set as in `from_flax`, and also among the attributes of submodules. A module without
+    RNG streams gets `rngs` if `__call__` takes that argument.
 
     Args:
         make: `(input_shape, num_outputs, rngs) -> module`.
@@ -116,8 +117,8 @@ def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateM
 def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
     """Wrap an equinox module as a model.
 
-    The module is mapped over the axis `batch`. It receives one sample, then its state if it has one, and `key` if it
-    takes one. `inference_mode` is applied, and other training flags are set as in `from_nnx`.
+    The module is mapped over the axis `batch`. Each call receives one sample, then the state, if any, and `key` if
+    `__call__` takes that argument. `inference_mode` is applied, and other training flags are set as in `from_nnx`.
 
     Args:
         make: `(input_shape, num_outputs, key) -> module`.
@@ -157,7 +158,7 @@ def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: S
     """Wrap a function that uses haiku modules as a model.
 
     Args:
-        forward: `(inputs, num_outputs) -> outputs`, not yet transformed; it may have a flag as in `from_flax`.
+        forward: `(inputs, num_outputs) -> outputs`, not yet transformed; may take a training flag as in `from_flax`.
         predict: as in `from_flax`.
         state: as in `Model`.
     """
@@ -177,19 +178,19 @@ def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: S
 
 
 def _key_or_default(key: Key) -> Key:
-    """Return the key, or a fixed one in evaluation, where modules often draw keys that they do not use."""
+    """Return the key, or a fixed key in evaluation, where modules often draw unused keys."""
     return jax.random.key(0) if key is None else key
 
 
 def _with_mode_flags(module: Any, key: Key) -> Any:
-    """Return a linen module with its training flags set, where they are fields and not arguments of the call."""
+    """Return a linen module after setting the training flags that are fields rather than call arguments."""
     names = {field.name for field in dataclasses.fields(module) if field.init}
     names -= argument_defaults(module.__call__).keys()
     return module.clone(**flag_values({name: getattr(module, name) for name in names & TRAINING_FLAGS.keys()}, key))
 
 
 def _nnx_modules(module: Any) -> list[Any]:
-    """Return an nnx module and all modules inside it."""
+    """Return an nnx module and all submodules."""
     from flax import nnx
 
     return [node for _, node in nnx.iter_graph(module) if isinstance(node, nnx.Module)]
@@ -206,7 +207,7 @@ def _equinox_modules(tree: Any) -> Iterator[Any]:
 
 
 def _equinox_layout(params: Params, modules: list[Any]) -> Layout:
-    """Return the layout of a module's arrays: equinox's layers have their outputs first, a user's own arrays last."""
+    """Return a module's layout: the output axis is first in equinox's layers and last in user-defined arrays."""
     from equinox import nn
 
     def arrays(*kinds: type) -> set[int]:

@@ -29,10 +29,10 @@ def plain(model: Model, input_shape: tuple[int, ...], num_outputs: int) -> Model
         num_outputs: as in `Model.init`.
 
     Returns:
-        The model itself, or one whose parameters are a dict keyed by the names from `trees.named_leaves`.
+        The model itself, or a model whose parameters are a dict keyed by the names from `trees.named_leaves`.
 
     Raises:
-        ValueError: there are no parameters, or some that cannot be trained.
+        ValueError: there are no parameters, or a parameter cannot be trained.
     """
     forms: list[_ParamStructure] = []  # of all parameters, then of each stage's
 
@@ -69,7 +69,7 @@ def plain(model: Model, input_shape: tuple[int, ...], num_outputs: int) -> Model
 
 
 def _with_layout(model: Model, form: _ParamStructure, shapes: Mapping[str, Any]) -> Model:
-    """Return the model with the layout that it declares, or else that of its module."""
+    """Return the model with the declared layout, falling back to the wrapped module's layout."""
     layouts = model.facts.layout, *(call.layout for call in form.module_calls)
     if (layout := next((candidate for candidate in layouts if candidate.outputs), None)) is None:
         return model
@@ -88,7 +88,7 @@ def _trace_shapes(start: Callable[[Any], Any]) -> Any:
 
 
 def _with_state(model: Model, form: _ParamStructure, shapes: Mapping[str, Any], start: Callable[[Any], Any]) -> Model:
-    """Return a model whose state is named float32 arrays; parameters without them use the initial state."""
+    """Return a model whose state is named float32 arrays; a missing state defaults to the initial state."""
     dtypes = {name: like.dtype for name, like in split_state(shapes)[1].items()}
     train: Any = model.stateful_apply
 
@@ -128,10 +128,10 @@ def _as_type(array: Any, dtype: Any) -> Any:
 
 
 class _ParamStructure:
-    """The structure and the constants of a parameter pytree, without its arrays.
+    """The structure and the constants of a parameter pytree, without the arrays.
 
     Attributes:
-        constants: the leaves that are not arrays, by their index.
+        constants: the leaves that are not arrays, by leaf index.
         module_calls: the constants that call a library's module.
         is_plain: whether the parameters already consist only of dicts, lists, tuples and arrays.
     """

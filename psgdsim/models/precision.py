@@ -15,7 +15,7 @@ Precision = Literal["float32", "bfloat16", "mixed"]
 
 
 def in_precision(model: Model, dtype: Precision) -> Model:
-    """Return a float32 model in another precision; its outputs, its loss and its state stay in float32.
+    """Convert a float32 model to another precision; outputs, loss and state stay in float32.
 
     Args:
         model: a model that computes in the dtype of its parameters and inputs.

@@ -18,7 +18,7 @@ NOISE_SEED = 0
 """Seed of the noise; fixed, so that sample i has the same noise in every run."""
 
 MAX_NOISE_VALUES = 2**22
-"""The maximum number of noise values in memory at once; larger batches redraw theirs for the gradient."""
+"""The maximum number of noise values in memory at once; larger batches redraw the noise for the gradient."""
 
 
 @register_model("quadratic")
@@ -38,7 +38,7 @@ def quadratic(
 
     Note:
         Over m samples, the minimum is at w* - noise mean(z) / a, about noise / (a sqrt(m)) from w* per coordinate.
-        Evaluations omit the noise if m times `dim` exceeds 2^28, because its mean is then negligible.
+        Evaluations omit the noise if m times `dim` exceeds 2^28, because the mean noise is then negligible.
 
     Args:
         dim: number of parameters.

@@ -142,7 +142,7 @@ def _init_convolution(key: jax.Array, inputs: int, outputs: int) -> dict[str, ja
 
 
 def _shortcut(images: jax.Array, stride: int) -> jax.Array:
-    """Return a block's input in the shape of its output."""
+    """Return a block's input, converted to the block's output shape."""
     if stride == 1:
         return images
     channels = images.shape[-1]

@@ -19,13 +19,13 @@ Layers = Annotated[int, Field(ge=1, le=10_000)]
 _Shape = Annotated[tuple[Parameters, ...], Field(strict=False, min_length=1)]
 
 CHUNK_ROWS: Final = 64
-"""Matrices of uneven sizes have a multiple of this many rows, so that `demo` can cut them into its square chunks."""
+"""Matrices of uneven sizes have a multiple of this many rows, to fit the square chunks of `demo`."""
 
 WIDTH_PER_BLOCK: Final = 100
 """The usual width per block: 64 in GPT-2 small, 128 in GPT-3 (Brown et al., arXiv 2005.14165, table 2.1)."""
 
 MIN_LAYERS: Final = 12
-"""The blocks of GPT-2 small; they can be divided evenly into 2, 3, 4 or 6 fragments."""
+"""The number of blocks in GPT-2 small, which divides evenly into 2, 3, 4 or 6 fragments."""
 
 
 class Block(Section):
@@ -55,9 +55,9 @@ def sized(
 ) -> Model:
     """Simulate the time and the bytes of a model without its values; it needs no `data` and no `optimizer`.
 
-    Nothing is computed: the results contain no losses, accuracy or parameters, and the model takes no memory. It runs
-    only in simulations, where `compute` sets the time of a gradient. It does not support codecs whose message size
-    depends on the values, such as `qsgd` with `coding: elias`, or strategies that read values, such as `lag`.
+    Nothing is computed: the results contain no losses, accuracy or parameters, and the model takes no memory. The model
+    runs only in simulations, where `compute` sets the time of a gradient. There is no support for codecs whose message
+    size depends on the values, such as `qsgd` with `coding: elias`, or strategies that read values, such as `lag`.
 
     Args:
         parameters: number of parameters.
@@ -110,7 +110,7 @@ def _split_evenly(num: int, parts: int) -> list[int]:
 
 
 def _matrix_shapes(parameters: int, layers: int, width: int) -> list[tuple[int, ...]]:
-    """Return the shapes of the layers, then those of the remaining rows and values, if any."""
+    """Return the shapes of the layers, then the shapes of any remaining rows and values."""
     rows, values = divmod(parameters, width)
     unit = CHUNK_ROWS if parameters % (layers * width) and rows >= CHUNK_ROWS * layers else 1
     shapes = [*((num * unit, width) for num in _split_evenly(rows // unit, layers)), (rows % unit, width), (values,)]

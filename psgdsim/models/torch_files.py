@@ -31,7 +31,7 @@ _ADVICE: Final = "save only the weights, with torch.save(module.state_dict(), pa
 
 
 def read_state_dict(file: Path) -> tuple[dict[str, Any], list[str]]:
-    """Return the numpy arrays of a `state_dict`, and a note if it is part of a larger checkpoint.
+    """Return the numpy arrays of a `state_dict`, and a note if the file holds a larger checkpoint.
 
     Raises:
         ValueError: PyTorch is missing, or the file is damaged or holds something else.
@@ -74,7 +74,7 @@ def _safe_globals() -> list[Any]:
 
 
 def _state_dict_key(saved: Any) -> str | None:
-    """Return the key of the `state_dict` in a checkpoint; None if the checkpoint is one itself."""
+    """Return the key of the `state_dict` in a checkpoint; None for a bare `state_dict`."""
     if not isinstance(saved, Mapping):
         raise ValueError(f"expected a state_dict; got a {type(saved).__name__}; {_ADVICE}")
     keys = [key for key in STATE_DICT_KEYS if _has_tensors(saved.get(key))]

@@ -50,8 +50,8 @@ def transformer(
     A decoder like GPT-2: learned position embeddings, `depth` blocks of causal attention and an MLP four times as wide
     (GELU) with layer normalisation before each, and an output layer tied to the embedding. The loss of a sample is the
     mean over its tokens [nat]; `test_accuracy` is the fraction of correctly predicted tokens. There are about 12 depth
-    width^2 parameters besides the embeddings. A class is predicted from the last token before the padding, by a layer
-    `head` of its own.
+    width^2 parameters besides the embeddings. A class is predicted from the last token before the padding, by a
+    separate layer `head`.
 
     Source: Radford et al., "Language Models are Unsupervised Multitask Learners", OpenAI 2019.
 
@@ -115,7 +115,7 @@ def transformer(
 
 @dataclass(frozen=True)
 class _TransformerInitializer:
-    """The parameter initializer; each array uses its own random key."""
+    """The parameter initializer; each array uses a separate random key."""
 
     key: Key
     width: int
@@ -168,7 +168,7 @@ def _dropout(dropout: float, key: Key, values: jax.Array, index: int) -> jax.Arr
 
 
 def _classify(hidden: Callable[..., jax.Array], params: Params, inputs: jax.Array, key: Key = None) -> jax.Array:
-    """Return the logits of each text's class from its last token; attention is causal, so padding has no effect."""
+    """Return each text's class logits from the last token; attention is causal, so padding has no effect."""
     last = hidden(params, inputs, key)[jnp.arange(len(inputs)), jnp.maximum((inputs >= 0).sum(axis=1) - 1, 0)]
     logits: jax.Array = last @ params["head"]["weight"] + params["head"]["bias"]
     return logits

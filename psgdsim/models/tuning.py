@@ -1,4 +1,4 @@
-"""The keys that every model has: its initial weights, its frozen parameters and its LoRA adapters."""
+"""The keys common to all models: initial weights, frozen parameters and LoRA adapters."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Lora(Settings):
         return self.alpha / self.rank
 
     def select_targets(self, matrices: Sequence[str], linear: Collection[str]) -> list[str]:
-        """Return the matrices that `targets` names, given those of the linear layers; all without `targets`."""
+        """Return the matrices that `targets` names (default: all); `linear` lists the linear layers' matrices."""
         patterns = [self.targets] if isinstance(self.targets, str) else self.targets or ["*"]
         named = match_patterns("lora.targets", [pattern for pattern in patterns if pattern != ALL_LINEAR], matrices)
         if ALL_LINEAR in patterns and not linear:
@@ -63,7 +63,7 @@ class Lora(Settings):
         return [name for name in matrices if name in named or (ALL_LINEAR in patterns and name in linear)]
 
     def refuse_dropout(self) -> None:
-        """Raise `ValueError` for a model that adds A B to its matrices, and so never sees the inputs of A."""
+        """Raise `ValueError` on dropout, for models that add A B to the weights and so never see A's inputs."""
         if self.dropout:
             raise ValueError(f"lora.dropout: expected 0, or the model hugging_face; got {self.dropout:g}")
 
@@ -90,7 +90,7 @@ class Tuning:
 
 
 def dotted_name(name: str) -> str:
-    """Return an array's name as patterns and messages spell it: `layers.0.weight`."""
+    """Return an array's name as spelled in patterns and messages: `layers.0.weight`."""
     return name.replace("/", ".")
 
 
@@ -103,7 +103,8 @@ def is_match(pattern: str, name: str) -> bool:
 def match_patterns(key: str, patterns: Sequence[str], names: Collection[str]) -> list[str]:
     """Return the names that match any of the patterns under a scenario's `key`.
 
-    A pattern with wildcards matches a whole name. One without them may also be a part of a name, between dots.
+    A pattern with wildcards matches a whole name. A pattern without wildcards may also match a part of a name, between
+    dots.
 
     Raises:
         ValueError: a pattern matches no name.

@@ -1,4 +1,4 @@
-"""Read a model's initial weights, and match them with its parameters by name."""
+"""Read initial weights and match them to a model's parameters by name."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def defining_files(weights: str) -> list[Path]:
 
 
 def adapter_config_path(weights: str | None) -> Path | None:
-    """Return the file with the settings of the adapter that the key `weights` names, if it names one of `peft`."""
+    """Return the adapter's settings file if the key `weights` names a `peft` adapter."""
     if weights is None or weights == ZEROS:
         return None
     first = weight_files(weights)[0]
@@ -89,7 +89,7 @@ def array_names(weights: str) -> list[str]:
 
 
 def run_folder_of(weights: object) -> Path | None:
-    """Return the run folder if the key `weights` names one, or its final or best model."""
+    """Return the run folder if the key `weights` names a run folder, or a run's final or best model."""
     if not isinstance(weights, str) or weights == ZEROS:
         return None
     path = Path(weights)
@@ -99,7 +99,7 @@ def run_folder_of(weights: object) -> Path | None:
 
 
 def enclosing_run_folder(path: Path) -> Path | None:
-    """Return the run folder that a path is, or that has written it: its last or best model, or a checkpoint."""
+    """Return the run folder for a path to that folder, to the run's last or best model, or to a checkpoint."""
     if (folder := run_folder_of(str(path))) is not None:
         return folder
     runs = (parent.parent for parent in path.parents if parent.name == "checkpoints")
@@ -123,7 +123,7 @@ def read_metadata(file: Path) -> ModelMetadata | None:
 
 
 def write_metadata(file: Path, metadata: ModelMetadata) -> None:
-    """Add model metadata to the header of a safetensors file, without loading its arrays."""
+    """Add model metadata to the header of a safetensors file, without loading the arrays."""
     temporary = file.with_name(f"{file.name}.new")
     with file.open("rb") as old, temporary.open("wb") as new:
         header = json.loads(old.read(int.from_bytes(old.read(8), "little")))
@@ -211,7 +211,7 @@ def _check_arrays(arrays: Mapping[str, Any], shapes: Shapes, optional: Collectio
 
 
 def _other_factor(name: str) -> str:
-    """Return the name of B for an adapter's A, and the reverse; any other name as it is."""
+    """Return the name of B for an adapter's A, and the reverse; other names are unchanged."""
     return _LORA_FACTOR.sub(lambda match: match[1] + match[2].translate(str.maketrans("abAB", "baBA")), name)
 
 

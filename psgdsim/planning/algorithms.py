@@ -72,7 +72,7 @@ def _add_library_delay(chosen: AlgorithmChoice, seconds: Mapping[str, float]) ->
 
 
 def algorithm_of(scenario: Scenario) -> str:
-    """Return the name of a scenario's algorithm; empty if its strategy has none."""
+    """Return the name of a scenario's algorithm; empty if the strategy has none."""
     return str(scenario.strategy.parameters.get("algorithm", ""))
 
 

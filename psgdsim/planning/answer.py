@@ -1,4 +1,4 @@
-"""The result of a plan, and its points from a search."""
+"""The result of a plan, and the conversion of search results into the plan's points."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ _Value = TypeVar("_Value")
 
 @dataclass(frozen=True, repr=False)
 class PlanRuns(SweepResult):
-    """The runs and the answer of one plan, whatever later plans write to its folder."""
+    """The runs and the answer of one plan, whatever later plans write to the same folder."""
 
     listing: PlanListing | None = None
 
 
 @dataclass(frozen=True, repr=False)
 class Plan(PlanStandings, DisplayableResult):
-    """The methods that reach a target first. A plan prints as its answer, and is accepted as a folder.
+    """The methods that reach a target first. Prints as the answer, and is accepted in place of a folder.
 
     Attributes:
         folder: the sweep's folder, with `plan.csv`, `plan.svg`, `plan.pdf` and `winner.yaml`.
@@ -44,10 +44,11 @@ class Plan(PlanStandings, DisplayableResult):
         baseline: the method that the others are compared with.
         notes: remarks on assumptions, omitted methods and the budget.
         samples: the number of samples that gradients were computed on.
-        missed: for each value of the setting, the methods that do not reach the target, with the costs at their end.
+        missed: for each value of the setting, the methods that do not reach the target, with the costs at the end of
+            the run.
         candidates: for each value of the setting, all candidates that reach the target, by name.
         is_timed: whether the scenario has `timed_as`, so that steps are estimated from a small model.
-        own: the index of the value that is closest to the scenario's own.
+        own: the index of the value that is closest to the scenario's value.
     """
 
     _runs: os.PathLike[str] | None = field(default=None, compare=False)
@@ -89,7 +90,7 @@ def missed_points(search: MethodSearch, index: int) -> dict[str, CandidatePoint]
 
 
 def first_per_method(pairs: Iterable[tuple[str, _Value]]) -> dict[str, _Value]:
-    """Return the first value of each method, in their order."""
+    """Return the first value of each method, in input order."""
     firsts: dict[str, _Value] = {}
     for method, value in pairs:
         firsts.setdefault(method, value)

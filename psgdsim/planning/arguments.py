@@ -1,4 +1,4 @@
-"""Check the arguments of a plan, and find the changes to the scenario that all its runs have."""
+"""Check the arguments of a plan, and find the scenario overrides that all runs share."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from psgdsim.scenario.yaml.writer import as_yaml
 
 NUM_EVALUATIONS: Final = 50
 EVALUATED_ROWS: Final = 1000
-"""The number of evaluations in the scenario's steps, and their samples, unless the scenario sets `evaluate`."""
+"""The number of evaluations in the scenario's steps, and the samples of each, unless the scenario sets `evaluate`."""
 
 
 def read_budget(budget: str | float | None) -> float:

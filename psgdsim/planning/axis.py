@@ -1,4 +1,4 @@
-"""The axis of a plan: the scenario key that the plan varies, and its values."""
+"""The axis of a plan: the scenario key that the plan varies, and the key's values."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class PlanAxis(NamedTuple):
     """A key of the scenario with several values.
 
     Attributes:
-        key: such as `topology.bandwidth`; empty for a plan of the scenario as it is.
+        key: such as `topology.bandwidth`; empty for a plan of the unchanged scenario.
         values: as YAML; numbers are in ascending order.
         numbers: the values in base units; empty unless all are positive numbers or quantities.
         dimension: of quantities.

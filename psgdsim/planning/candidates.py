@@ -24,14 +24,14 @@ from psgdsim.strategies.catalogue.entry import PlanCandidate
 from psgdsim.strategies.catalogue.methods import PER_SITE
 
 DDP_BUCKET_NBYTES: Final = 25 * 2**20
-"""The size of the buckets of PyTorch's DDP [byte]; larger models get them, and the chunks of NCCL."""
+"""The size of the buckets of PyTorch's DDP [byte]; larger models get such buckets, and NCCL's chunks."""
 
 _OVERLAP_SETTINGS: Final = ({"bucket_size": "25 MiB", "chunk": "1 MiB"}, {"bucket_size": "25 MiB"})
 _ALGORITHM_KEY_GROUPS: Final = (("algorithm", "group_size", "segments"), ("chunk", "channels"))
-"""Keys that are inherited together, between strategies that have an `algorithm`; others use these names otherwise."""
+"""Keys inherited together between strategies with an `algorithm`; elsewhere the names have other meanings."""
 
 _REQUIRED_KEYS: Final = ("shard", "privacy", "local_parameters")
-"""A method without one of these keys would answer another question, so it is left out."""
+"""A method that cannot inherit one of these keys would answer another question, and is left out."""
 
 _PRIORITY_KEYS: Final = (*_REQUIRED_KEYS, "on_peer_loss", "min_workers", "quorum", "timeout", "selection")
 _OPTIONAL_KEYS: Final = (

@@ -53,7 +53,7 @@ RESERVE_WORK_FACTOR: Final = 1.6
 """Variants in reserve and longer runs usually multiply the work by this factor."""
 
 TARGET_STEP_SHARE: Final = 0.85
-"""With `timed_as`, the default target is what the tuned baseline has reached after this share of its run."""
+"""With `timed_as`, the default target is the tuned baseline's result after this share of the run."""
 
 
 @pins_digests
@@ -81,17 +81,18 @@ def plan(
 ) -> Plan:
     """Find the method that reaches a target first, in simulation, for each value of a setting.
 
-    It tunes the scenario's method and a shortlist of others, or its `sweep`. All runs are kept in one sweep's folder,
-    so the same call continues an interrupted plan.
+    The plan tunes the scenario's method and a shortlist of other methods, or the scenario's `sweep`. All runs are kept
+    in one sweep's folder, so the same call continues an interrupted plan.
 
     Args:
-        source: a scenario, as in `sweep`. A method gets its `max_steps` or `epochs`, and more while it could win.
+        source: a scenario, as in `sweep`. A method gets the scenario's `max_steps` or `epochs`, and more while the
+            method could win.
         over: one key with its values or a range, such as `{"topology.bandwidth": "10 Mbit/s..10 Gbit/s"}`.
         model: as in `sweep`.
         data: likewise.
         target_loss: the test loss to reach.
-        target: the value of `metric` to reach. Without a target here or in the scenario, it is what the baseline,
-            all-reduce or FedAvg, reaches in the scenario's steps.
+        target: the value of `metric` to reach. Without a target here or in the scenario, the default is the value that
+            the baseline, all-reduce or FedAvg, reaches in the scenario's steps.
         metric: a column of `evals.csv`, or a registered metric; by default the test accuracy with `target`, and
             otherwise the test loss.
         minimise: `time`, or `bytes` sent.
@@ -106,7 +107,7 @@ def plan(
         recompute_old: likewise.
         quiet: likewise.
         progress: likewise.
-        announce: as in `run`; it is also called with the count of runs, the time left and the stage.
+        announce: as in `run`; also called with the count of runs, the time left and the stage.
 
     Raises:
         PsgdsimError: an argument or the scenario is not valid, or no method can run it.

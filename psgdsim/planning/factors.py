@@ -17,7 +17,7 @@ MAX_VALUES: Final = 5
 
 
 def table(plan: PlanStandings) -> list[list[str]]:
-    """Return the steps of each method's best candidate, and its cost of a step with the break-even."""
+    """Return the steps, the cost per step and the break-even of each method's best candidate."""
     indices = [i for i in range(len(plan.points)) if plan.baseline in plan.points[i]]
     indices = indices[:: math.ceil(len(indices) / MAX_VALUES) or 1]
     rows: dict[tuple[str, str, tuple[int, ...]], list[int]] = {}  # the baseline's steps may differ along a row

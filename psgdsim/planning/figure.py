@@ -75,7 +75,7 @@ def draw(plan: PlanStandings, ax: Axes | None) -> Axes:
 
 
 def _draw_curves(axes: Axes, plan: PlanStandings, methods: Sequence[str], styles: Mapping[str, Style]) -> None:
-    """Draw each method over the setting; those without a style are grey."""
+    """Draw each method over the setting; methods without a style are grey."""
     places = plan.axis.numbers or range(len(plan.axis.values))
     for method, style in styles.items():
         _draw_method(axes, plan, method, places, style)

@@ -18,7 +18,7 @@ MIN_ROUNDS: Final = 100
 """A band comes from runs of at least this many rounds, and of twice as many, because a large run has hundreds."""
 
 MAX_PERIOD: Final = 128
-"""A longer period gets no band, because its runs would take too long."""
+"""A longer period gets no band, because the runs would take too long."""
 
 _SCALE_RANK: Final = "timed_as.scale_rank"
 
@@ -37,7 +37,7 @@ def with_scaled_rank(
 ) -> MethodVariant:
     """Let the rank of a variant's codec grow with the large model's width, unless the user has decided.
 
-    `read` returns the scenario with some changes, or None if that is not valid.
+    `read` returns the scenario with the given overrides, or None if the result is not valid.
     """
     if base.timed_as is None:
         return variant
@@ -50,7 +50,7 @@ def with_scaled_rank(
 
 
 def scales_rank(setting: Mapping[str, str]) -> bool:
-    """Whether a candidate's changes to the scenario let its rank grow with the width."""
+    """Whether a candidate's changes to the scenario let the codec's rank grow with the width."""
     return _SCALE_RANK in setting
 
 

@@ -1,7 +1,8 @@
 """Train a small model for many rounds, and find how many times the baseline's steps a method needs there.
 
 Each run has a whole schedule and no target. The baseline runs at lengths that differ by factors of 2. Between the two
-that enclose a method's result, its steps are interpolated on a logarithmic scale. So one run per method is enough.
+lengths that enclose a method's result, the baseline's steps are interpolated on a logarithmic scale. So one run per
+method is enough.
 """
 
 from __future__ import annotations
@@ -22,13 +23,13 @@ MAX_RATE_MOVES: Final = 2
 """How often a learning rate may move to a better neighbour."""
 
 MAX_TUNED_STEPS: Final = 4000
-"""Longer runs than this, and than the scenario's own, keep the settings of a shorter one [steps]."""
+"""Runs longer than both this limit and the scenario's length keep the settings of a shorter run [steps]."""
 
 _SCHEDULE_STEP_KEYS: Final = ("total_steps", "warmup_steps", "every_steps", "half_life", "steps")
 
 
 class _StretchedTrials(TrialRunner):
-    """Probes whose whole schedule is scaled to their length."""
+    """Probes whose whole schedule is scaled to the probe's length."""
 
     def setting(self, trial: Trial, length: int, *, is_probe: bool = False) -> dict[str, str]:
         variant = trial.arm.variant
@@ -77,7 +78,7 @@ class LongRuns:
         return self._trials[length]
 
     def merit(self, trial: Trial, length: int) -> float:
-        """Return the result of a run, as in `MetricCriterion.merit`; minus infinity if it fails."""
+        """Return the result of a run, as in `MetricCriterion.merit`; minus infinity for a failed run."""
         return self.trials_of_length(length)[self.best([trial], length)].merit
 
     def best(self, group: Iterable[Trial], length: int) -> Trial:

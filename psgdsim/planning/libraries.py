@@ -1,4 +1,4 @@
-"""The training library that ships a scenario's strategy and codec. docs/details/methods.md has its settings."""
+"""The training library that ships a scenario's strategy and codec. docs/details/methods.md has the settings."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def library_of(scenario: Scenario) -> str | None:
 
 
 def library_algorithms(scenario: Scenario) -> tuple[str, ...]:
-    """Return the algorithms that a shipped method can have: torchft's own for 8 bits, or else those of NCCL."""
+    """Return the algorithms available to a shipped method: torchft's for 8 bits, otherwise NCCL's."""
     if library_of(scenario) is None:
         return ()
     return ("direct",) if _compression(scenario.codec) == "8 bits" else ("ring", "tree", "pipelined_tree")

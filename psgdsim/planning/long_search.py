@@ -1,7 +1,7 @@
-"""The search for a large model: short runs tune and time the variants, and long ones give the contenders' steps.
+"""The search for a large model: short runs tune and time the variants, and long runs give the contenders' steps.
 
-A few rounds make local methods look much worse than they are in a real run. Long runs are slow, so a variant gets them
-only while it could win with the fewest steps that it may need (branch and bound).
+A few rounds make local methods look much worse than they are in a real run. Long runs are slow, so a variant gets long
+runs only while it could win with the most optimistic step count (branch and bound).
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class LargeModelSearch(MethodSearch):
         return band if band_arm == arm else None
 
     def arms(self, index: int) -> list[SearchArm]:
-        """Return the measured arms at one axis value; an arm with a band replaces its variant's other arms."""
+        """Return the measured arms at one axis value; an arm with a band replaces the variant's other arms."""
         measured = super().arms(index)
         settled = {arm.variant for arm in measured if self.band(arm, index)}
         return [arm for arm in measured if arm.variant not in settled or self.band(arm, index)]
@@ -58,7 +58,7 @@ class LargeModelSearch(MethodSearch):
         return self._cost_at(arm, index, geometric_mean(band.ratios))
 
     def steady_seconds(self, arm: SearchArm, index: int) -> float | None:
-        """Return the time of a step in a long run, where a few rounds would distort it [s]."""
+        """Return the time of a step in a long run, where a few rounds would distort the time [s]."""
         resolved, seconds = self.trials.scenario(arm.variant, index), self.trials.exchange(arm.variant, index).seconds
         is_steady = not (resolved.faults or resolved.changes or resolved.checkpoint)
         return seconds if is_steady and self.trials.period(arm.variant) > 1 and seconds < math.inf else None
@@ -77,7 +77,7 @@ class LargeModelSearch(MethodSearch):
         return fmean(seed.steps for seed in self.seed_results(baseline, index)) if baseline else math.inf
 
     def _cost_at(self, arm: SearchArm, index: int, ratio: float) -> float:
-        """Return an arm's cost if it needs `ratio` times the baseline's steps."""
+        """Return an arm's cost at `ratio` times the baseline's steps."""
         return ratio * self._baseline_steps(index) * self.per_step(arm, index)
 
     # --- the contenders -----------------------------------------------------------------------------------------
@@ -152,7 +152,8 @@ class LargeModelSearch(MethodSearch):
     def _cost_lower_bound(self, arm: SearchArm, index: int) -> float:
         """Return an optimistic cost for an arm without long runs.
 
-        The bound assumes the steps of a shorter period, or else of the baseline. The arm's measured cost caps it.
+        The bound assumes the steps of a shorter period, or else of the baseline. The arm's measured cost caps the
+        bound.
         """
         period, known = self.trials.period(arm.variant), self.trials[Trial(arm, index)]
         shorter = [

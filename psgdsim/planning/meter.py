@@ -1,4 +1,4 @@
-"""The line of progress of a plan: its stage, the count of its runs, and the time left."""
+"""The progress line of a plan: the stage, the run count, and the time left."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ MIN_RUNS: Final = 5
 class PlanProgress:
     """The progress line of a plan. The unit of work is one run of the scenario's length.
 
-    A search decides on its runs as it goes. So the time left is the expected work at the pace so far.
+    A search chooses runs incrementally. So the time left is the expected work at the pace so far.
     If the queued runs exceed that estimate, their time is shown as a lower bound.
 
     Args:
         clock: returns the time [s].
-        deadline: the time on that clock at which the budget ends; no work is expected after it.
+        deadline: the time on that clock at which the budget ends; no work is expected after the deadline.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic, deadline: float = math.inf) -> None:
@@ -47,7 +47,7 @@ class PlanProgress:
         self._show()
 
     def queue(self, work: dict[str, float]) -> None:
-        """Record the work of the next runs, by their keys."""
+        """Record the work of the next runs, by run key."""
         self._queued = work
         if not self._num_computed:  # what came before says nothing about the pace
             self._started = self._clock()

@@ -1,4 +1,4 @@
-"""The variants of the methods that a plan tries, and the settings that it tunes."""
+"""The variants of the methods that a plan tries, and the settings that the plan tunes."""
 
 from __future__ import annotations
 
@@ -48,10 +48,11 @@ class MethodVariant:
         method: the method's name.
         detail: the difference from the method's other variants, such as `period 16`.
         setting: the variant's overrides of the scenario.
-        rates: the learning rates to start with; empty for three around the scenario's own.
+        rates: the learning rates to start with; empty for three around the scenario's learning rate.
         is_reserve: whether the variant is tried only if a neighbouring variant is a finalist.
         fixed: the keys of `KNOBS` that the user has chosen.
-        has_default_algorithm: whether its `algorithm` is the shortlist's, which a faster one may replace.
+        has_default_algorithm: whether the variant's `algorithm` is the shortlist's default, which a faster algorithm
+            may replace.
         replicas: for an island per site, the island size at each value of the axis.
     """
 
@@ -66,7 +67,7 @@ class MethodVariant:
 
     @property
     def name(self) -> str:
-        """The method with its detail."""
+        """The method's name, followed by `detail`."""
         return ", ".join(filter(None, [self.method, self.detail]))
 
     def setting_at(self, index: int) -> Setting:
@@ -86,7 +87,7 @@ class MethodVariant:
 def sweep_variants(section: Sweep, over: str, baseline: MethodVariant) -> list[MethodVariant]:
     """Return the baseline and a variant per sweep setting; labels, or else kinds, name the methods.
 
-    A setting with the baseline's name takes its place.
+    A setting with the baseline's name replaces the baseline.
     """
     rates: dict[tuple[tuple[str, str], ...], list[float]] = {}
     for setting in combinations(section, {}):
@@ -120,7 +121,7 @@ def _parse_rate(text: str) -> float:
 
 
 def merge_settings(*settings: Setting) -> dict[str, str]:
-    """Return several changes to a scenario as one; a later key also replaces the earlier keys within it.
+    """Merge several sets of scenario overrides; a later key also replaces earlier keys nested under it.
 
     Example:
         >>> merge_settings({"codec.ratio": "0.1", "seed": "1"}, {"codec": "{kind: sign}"})

@@ -74,7 +74,7 @@ def _algorithm_notes(search: MethodSearch) -> Iterator[str]:
 
 
 def _best_variants(search: MethodSearch) -> list[MethodVariant]:
-    """Return the variants that are the best of their method somewhere."""
+    """Return each variant that is a method's best at any axis value."""
     methods = {variant.method for variant in search.variants}
     best = {arm.variant for method in methods for i in search.indices if (arm := search.best(method, i))}
     return [variant for variant in search.variants if variant in best]

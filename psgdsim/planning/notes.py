@@ -30,7 +30,7 @@ UNSTEADY_WARNING: Final = (
 
 
 def scenario_method_notes(plan: Plan, search: MethodSearch, variant: MethodVariant) -> Iterator[str]:
-    """Yield how the scenario itself compares with the winner, unless it has the baseline's method."""
+    """Yield how the scenario as written compares with the winner, unless the scenario uses the baseline method."""
     ranking = search.ranking(plan.own)
     if variant in search.variants[1:] and ranking and (arm := search.tuning.scenario_arm(variant)) != ranking[0]:
         ratio = MethodSearch.score(search, arm, plan.own) / max(
@@ -103,7 +103,7 @@ def _ignores_rate(trials: TrialRunner, variant: MethodVariant) -> bool:
 
 
 def realism_warnings(plan: Plan, base: Scenario, steps: int, wider: Mapping[str, str]) -> Iterator[str]:
-    """Yield the ways in which a scenario of this length may differ from the training that it stands for."""
+    """Yield the ways in which a scenario of this length may differ from the real training run."""
     if base.data.kind == "text" and base.data.parameters["path"] is None:
         yield STORIES_WARNING
     if not plan.is_timed:
@@ -125,7 +125,7 @@ def realism_warnings(plan: Plan, base: Scenario, steps: int, wider: Mapping[str,
 
 
 def missing_bands(plan: Plan, search: MethodSearch) -> Iterator[str]:
-    """Yield the reasons why candidates for a large model are judged by short runs, although they might win."""
+    """Yield the reasons why potential winners for a large model are judged by short runs."""
     if not plan.is_timed:
         return
     if not all(plan.baseline in points for points in plan.points if points):

@@ -37,7 +37,7 @@ class StepRatioBand(NamedTuple):
     Attributes:
         ratios: at each length.
         rounds: the rounds of each length.
-        num_seeds: the seeds of the first length, whose ratio is their geometric mean.
+        num_seeds: the seeds of the first length, whose ratio is the geometric mean over the seeds.
         wider: the ratio of a second small model at the first length; infinite if that failed, and None if not tried.
     """
 
@@ -53,7 +53,7 @@ class MethodSearch:
     Args:
         trials: runs and remembers the trials.
         horizon: the `max_steps` of each variant's first measurement.
-        objective: what to minimise.
+        objective: the quantity to minimise.
         is_late: whether the time budget is used up; the search then only measures each variant's best arm.
 
     Attributes:
@@ -95,7 +95,7 @@ class MethodSearch:
         ]
 
     def seed_results(self, arm: SearchArm, index: int) -> list[TrialResult]:
-        """Return the measurement of each seed that an arm has been run with; a failed one costs infinity."""
+        """Return the measurement of each seed that an arm has been run with; a failed run costs infinity."""
         results: list[TrialResult] = []
         while self.trials[trial := Trial(arm, index, len(results))].length or (results and trial in self.trials.errors):
             results.append(self.trials[trial])
@@ -125,7 +125,7 @@ class MethodSearch:
         return self.steady_seconds(arm, index) or sum(map(self.cost, seeds)) / sum(seed.steps for seed in seeds)
 
     def library_factor(self, arm: SearchArm, index: int) -> float:
-        """Return how many times as long an arm takes with the algorithm of its library."""
+        """Return an arm's slowdown factor with the library's algorithm."""
         delay = self.trials.exchange(arm.variant, index).library_delay
         return 1 + delay / max(self.per_step(arm, index), 1e-300) if delay else 1.0
 
@@ -164,12 +164,12 @@ class MethodSearch:
         return valid
 
     def expected_work(self, variant: MethodVariant) -> float:
-        """Return the runs that a variant usually needs until it is measured, as `PlanProgress` counts them."""
+        """Return the usual number of runs needed to measure a variant, in the unit of `PlanProgress`."""
         probes = 5 + 2 * len(self.tuning.initial_arm(variant).knobs)
         return probes * (1 if self._is_timing else len(self.indices)) + len(self.indices)
 
     def choose_algorithms(self, variants: Iterable[MethodVariant]) -> None:
-        """Give variants their fastest algorithms, unless bytes count: a faster algorithm may send more."""
+        """Choose each variant's fastest algorithm, unless bytes count: a faster algorithm may send more."""
         new = [candidate for candidate in dict.fromkeys(variants) if candidate not in self.trials.exchanges]
         for num, variant in enumerate(new if self.objective == "time" else (), start=1):
             self.meter.start_stage(f"timing the algorithms of {variant.name} ({num} of {len(new)})")
@@ -179,7 +179,7 @@ class MethodSearch:
             )
 
     def tune(self, variants: Sequence[MethodVariant], first_steps: int) -> None:
-        """Find each variant's best settings, and measure them at all values of the axis."""
+        """Find and measure each variant's best settings, with measurements at all axis values."""
         if not variants:
             return
         self.choose_algorithms(variants)
@@ -222,7 +222,7 @@ class MethodSearch:
     # --- the race ---------------------------------------------------------------------------------------------
 
     def race(self) -> None:
-        """Give more steps to each trial that has missed the target while it could still be the first."""
+        """Keep giving more steps to trials that have missed the target but could still win."""
         while hopeful := [trial for trial, lead in self.unfinished_leads().items() if self._can_still_win(trial, lead)]:
             if self.is_over_budget():
                 return
@@ -233,7 +233,7 @@ class MethodSearch:
             self.trials.measure({twin: lengths[trial] for trial in hopeful for twin in self.equivalent_trials(trial)})
 
     def unfinished_leads(self) -> dict[Trial, float]:
-        """Return trials that stopped before the target and below the cost to beat, with that cost over theirs."""
+        """Map each trial that stopped before the target and below the cost to beat to that cost / trial cost."""
         leads = {}
         for index in self.indices:
             best = [self.score(arm, index) for arm in self.ranking(index)[:1]]
@@ -253,7 +253,7 @@ class MethodSearch:
         return [trial.arm for trial in trials if self.trials[trial].is_reached or trial == firsts[trial.arm.variant]]
 
     def _can_still_win(self, trial: Trial, lead: float) -> bool:
-        """Whether a trial could win at the pace of its run's second half; learning curves only flatten."""
+        """Whether a trial could win at the pace of the run's second half; learning curves only flatten."""
         known, goal = self.trials[trial], self.trials.criterion.merit(self.trials.target)
         is_young = known.length < PATIENCE * self.tuning.horizon
         return known.merit > -math.inf and (is_young or known.merit + 2 * known.gain * (lead - 1) >= goal)
@@ -261,7 +261,7 @@ class MethodSearch:
     # --- the finalists ------------------------------------------------------------------------------------------
 
     def settle_finalists(self, baseline: str, num_seeds: int) -> None:
-        """Refine the finalists and give them more seeds, at least twice, because the first seed may have been lucky."""
+        """Refine the finalists and run more seeds, at least twice, because the first seed may have been lucky."""
         for turn in range(MAX_REFINEMENTS):
             refined = {arm for index in self.indices for arm in self.finalists(index)}
             self._refine_finalists()
@@ -303,7 +303,7 @@ class MethodSearch:
         self.trials.measure({} if self._check_budget() else lengths)
 
     def _confirm(self, baseline: str, num_seeds: int) -> None:
-        """Measure the finalists and the baseline with more seeds, until all finalists have them."""
+        """Measure the finalists and the baseline with more seeds, until every finalist has `num_seeds` seeds."""
         while True:
             self._complete_winners()
             self.race()
@@ -324,6 +324,6 @@ class MethodSearch:
 
 
 def _format_methods(methods: Iterable[str]) -> str:
-    """List the methods, or count them if they would not fit into a progress line."""
+    """Return the methods' names, or only a count if the names would not fit into a progress line."""
     names = dict.fromkeys(methods)
     return ", ".join(names) if len(names) <= 3 else f"{len(names)} methods"

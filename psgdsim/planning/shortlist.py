@@ -1,4 +1,4 @@
-"""The default methods of a plan whose scenario has no sweep, before they inherit the scenario's keys."""
+"""The default methods of a plan whose scenario has no sweep, before inheriting the scenario's keys."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def shortlist_entries(base: Scenario) -> list[PlanCandidate]:
 
 
 def is_federated(base: Scenario) -> bool:
-    """Whether a scenario's workers are clients that train on their own data, which rules out the other methods."""
+    """Whether a scenario's workers are clients that train on local data, which rules out the other methods."""
     strategy: Strategy = base.strategy.build()
     return strategy.steps.has_epochs
 

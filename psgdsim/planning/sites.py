@@ -18,7 +18,7 @@ SITE_GAP_RATIO: Final = 1.4
 """A route that is this many times as long as the next shorter one leaves a site; a third equal link is enough."""
 
 MESSAGE_BITS: Final = 8e6
-"""The length of a route is the time in which each of its links in turn carries this message [bit]."""
+"""The length of a route is the time to send a message of this size over each link in turn [bit]."""
 
 MIN_ROUTE_LENGTH: Final = 1e-4
 """Added to each length, or the ranks of one host would be infinitely closer than the hosts of one site [s]."""
@@ -45,7 +45,7 @@ def island_size(scenario: Scenario) -> int:
 
 
 def clusters(scenario: Scenario) -> list[list[int]]:
-    """Return the ranks of each site, whatever their order; empty unless two sites have several hosts."""
+    """Return the ranks of each site, regardless of rank order; empty unless two sites have several hosts."""
     workers = range(scenario.world_size)
     per_host = scenario.hosts.ranks_per_host
     firsts = workers[::per_host]
@@ -59,7 +59,7 @@ def clusters(scenario: Scenario) -> list[list[int]]:
 
 
 def _spanning_tree_order(topology: Topology, ranks: Sequence[int]) -> tuple[list[int], list[float]]:
-    """Return ranks in the order of Prim's spanning tree, which completes a site before it leaves, and its lengths."""
+    """Return the ranks in the order of Prim's spanning tree, which goes site by site, and the edge lengths."""
     order = [ranks[0]]
     lengths = []
     left = dict.fromkeys(ranks[1:], math.inf)
@@ -71,7 +71,7 @@ def _spanning_tree_order(topology: Topology, ranks: Sequence[int]) -> tuple[list
 
 
 def _levels(lengths: list[float]) -> Iterator[tuple[int, ...]]:
-    """Yield the sizes of the pieces of a chain that is cut at its long links, for the widest gap in length first."""
+    """Yield the sizes of the pieces of a chain that is cut at the long links, for the widest gap in length first."""
     gaps = sorted(((far / near, far) for near, far in itertools.pairwise(sorted({*lengths}))), reverse=True)
     return (_segment_sizes(lengths, far) for gap, far in gaps if gap >= SITE_GAP_RATIO)
 

@@ -72,7 +72,7 @@ class WinnerRange(NamedTuple):
 
 @dataclass(frozen=True, repr=False)
 class PlanStandings:
-    """The numbers of a `Plan`, from which its text and its plot are made; `Plan` describes the attributes."""
+    """The numbers of a `Plan`, from which the text and the plot are made; `Plan` describes the attributes."""
 
     folder: Path
     target: str
@@ -89,7 +89,7 @@ class PlanStandings:
 
     @property
     def ranges(self) -> list[WinnerRange]:
-        """The winner of each range of the setting; its name is empty where no method reaches the target."""
+        """The winner of each range of the setting; the name is empty where no method reaches the target."""
         ranges, first = [], 0
         for method, same in itertools.groupby(next(iter(points), "") for points in self.points):
             ranges.append(WinnerRange(method, range(first, first := first + len(list(same)))))
@@ -97,14 +97,14 @@ class PlanStandings:
 
     @property
     def crossovers(self) -> list[float]:
-        """The number at which each range ends and the next begins; halfway on a logarithmic scale if it is unknown."""
+        """The number at which each range ends and the next begins; halfway on a logarithmic scale if unknown."""
         numbers, firsts = self.axis.numbers, [span.indices[0] for span in self.ranges[1:]]
         return [self.crossover(i) or math.sqrt(numbers[i - 1] * numbers[i]) for i in firsts] if numbers else []
 
     def crossover(self, index: int) -> float | None:
         """Return the axis position at which the winner at `index` overtakes the winner at `index - 1`.
 
-        It is None unless both win clearly, and reach the target at both values.
+        The result is None unless both methods win clearly, and reach the target at both values.
         """
         ends = index - 1, index
         if not (self.axis.numbers and all(self.points[i] and not self.undecided(i) for i in ends)):
@@ -118,7 +118,7 @@ class PlanStandings:
         return self.axis.between(index, costs) if math.isfinite(sum(map(sum, costs))) else None
 
     def mean(self, method: str, index: int) -> float:
-        """Return a method's mean time or bytes to the target at one value of the setting; infinite if it misses it."""
+        """Return a method's mean time or bytes to the target at one axis value; infinite for a missed target."""
         return self.cost(self.points[index].get(method), index)
 
     def cost(self, point: CandidatePoint | None, index: int, objective: Objective | None = None) -> float:
@@ -136,7 +136,7 @@ class PlanStandings:
         return min(points, key=lambda point: self.library_cost(point, index), default=None)
 
     def library_cost(self, point: CandidatePoint, index: int) -> float:
-        """Return a candidate's time or bytes to the target with the algorithm of its library."""
+        """Return a candidate's time or bytes to the target with the library's algorithm."""
         return self.cost(point, index) * point.library_factor
 
     def steps(self, method: str, index: int) -> tuple[float, float]:
@@ -161,7 +161,7 @@ class PlanStandings:
         return low * scale, high * scale
 
     def break_even(self, method: str, index: int, rival: str | None = None) -> float:
-        """Return the multiple of a rival's steps, by default the baseline's, below which a method beats it."""
+        """Return the multiple of a rival's steps, by default the baseline's, below which a method beats the rival."""
         other, cost = (self.point(name, index).per_step(self.objective) for name in (rival or self.baseline, method))
         return other / cost
 

@@ -25,7 +25,7 @@ class StepTimeCache:
         self._seconds = _read_cache(self._file)
 
     def time_steps(self, source: ScenarioSource, settings: Iterable[Setting]) -> list[float]:
-        """Return the time of a step with each setting [s]; infinite where the scenario refuses it."""
+        """Return the time of a step with each setting [s]; infinite for a setting that the scenario refuses."""
         from psgdsim.sim.step_time import StepTimer
 
         timer = StepTimer()
@@ -48,7 +48,7 @@ class StepTimeCache:
 
 
 def _read_cache(file: Path) -> dict[str, float]:
-    """Return the times in a file; none if it is missing, damaged or of another version, which only costs time."""
+    """Return the cached times; empty for a missing, damaged or other-version file, which only costs time."""
     try:
         return {key: float(seconds) for key, seconds in json.loads(file.read_bytes())[__version__].items()}
     except (OSError, ValueError, LookupError, TypeError, AttributeError):

@@ -18,7 +18,7 @@ from psgdsim.report.compare.plans import ANSWER_FILE
 from psgdsim.report.units import bytes_text
 
 MAX_LINES: Final = 20
-"""The most entries of a printed answer: a range is one, although two tables have a row for it."""
+"""The maximum number of entries in a printed answer; a range counts once, despite having rows in two tables."""
 
 PLOT_FILES: Final = ("plan.svg", "plan.pdf")
 
@@ -43,7 +43,7 @@ def blocks(plan: PlanStandings) -> list[DisplayBlock]:
 
 
 def _answer_blocks(plan: PlanStandings) -> Iterator[DisplayBlock]:
-    """Yield the target, a table of the winners, and one of their costs."""
+    """Yield the target, a table of the winners, and a table of the winners' costs."""
     spans = _winner_spans(plan)
     yield f"target: {plan.target}"
     winners = [[where, _winner_cell(plan, span[0])] for span, where in spans.items()]
@@ -107,7 +107,7 @@ def _winner(plan: PlanStandings, index: int) -> str:
 
 
 def _winner_spans(plan: PlanStandings) -> dict[range, str]:
-    """Return the indices of each range with one winning candidate, and its ends in words."""
+    """Return the indices of each range with one winning candidate, and the range's ends in words."""
     axis, indices = plan.axis, range(len(plan.points))
     groups = ([*same] for _, same in itertools.groupby(indices, lambda index: _winner(plan, index)))
     spans = [range(same[0], same[-1] + 1) for same in groups]
@@ -119,7 +119,7 @@ def _winner_spans(plan: PlanStandings) -> dict[range, str]:
 
 
 def _cost_row(plan: PlanStandings, index: int) -> list[str]:
-    """Return a table row: the axis value, the winner's time and bytes, and their share of the baseline's."""
+    """Return a table row: the axis value, the winner's time and bytes, and both relative to the baseline."""
     point, baseline = next(iter(plan.points[index].values())), plan.points[index].get(plan.baseline)
     # A cost is never quite 0, so that it can divide.
     time = round(plan.cost(point, index, "time"), 15)

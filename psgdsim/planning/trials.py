@@ -1,7 +1,7 @@
 """The training runs of a plan, which are the runs of one sweep.
 
-A *probe* only ranks settings: it may continue a shorter one, and leaves out the clock of `timed_as`. Every listed time
-is that of a *measurement*, a plain run of exactly the listed scenario, which the sweep retimes where it can.
+A *probe* only ranks settings: it may continue a shorter probe, and leaves out the clock of `timed_as`. Every listed
+time comes from a *measurement*, a plain run of exactly the listed scenario, which the sweep retimes where possible.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from psgdsim.scenario.building.privacy import noise_depends_on_rounds
 from psgdsim.scenario.yaml.writer import as_yaml
 
 LONG_STEP_WORK: Final = 0.4
-"""A step of a long probe takes about this share of the time that a short run, with its start, needs per step."""
+"""A step of a long probe takes about this share of the time that a short run, including startup, needs per step."""
 
 _CONSTANT_COMPUTE: Final = {"compute": "{kind: constant, time: 1 ms}"}
 _UNTIMED: Final = {"timed_as": "null", **_CONSTANT_COMPUTE}
@@ -50,8 +50,8 @@ class AlgorithmChoice(NamedTuple):
     """The algorithm of a variant at one value of the axis.
 
     Attributes:
-        name: in words; empty if its strategy has none.
-        setting: the changes to the variant that select it.
+        name: the algorithm in words; empty if the variant's strategy has none.
+        setting: the changes to the variant that select the algorithm.
         seconds: the time of a step in a long, undisturbed run; infinite if that is unknown [s].
         library_algorithm: the algorithm of the library that ships the variant, if that is another and slower.
         library_delay: the time that the library's algorithm adds to a step [s].
@@ -65,7 +65,7 @@ class AlgorithmChoice(NamedTuple):
 
 
 class SearchArm(NamedTuple):
-    """A candidate: a variant with a learning rate, and values for its other tuned settings."""
+    """A candidate: a variant with a learning rate, and values for the other tuned settings."""
 
     variant: MethodVariant
     rate: float
@@ -78,7 +78,7 @@ class SearchArm(NamedTuple):
 
 
 class Trial(NamedTuple):
-    """An arm at one value of the axis, by its index, with one seed; `seed` counts from the scenario's own."""
+    """An arm at one axis index, with one seed; `seed` is an offset from the scenario's seed."""
 
     arm: SearchArm
     place: int
@@ -90,10 +90,10 @@ class TrialResult:
     """The result of a trial's latest run.
 
     Attributes:
-        steps: the steps so far; with `is_reached`, those to the target.
+        steps: the steps so far; with `is_reached`, the steps to the target.
         merit: the best value of the metric, as in `MetricCriterion.merit`; minus infinity if the run failed.
         cost: the time and bytes of the run; infinite for a probe.
-        run: the latest run; None if it failed.
+        run: the latest run; None after a failure.
         length: the `max_steps` of a measurement; 0 for a probe.
         gain: how much the merit has grown in the second half of the run.
     """
@@ -155,7 +155,7 @@ class TrialRunner:
         axis: the setting that the plan is made over.
         runs: the plan's runs.
         criterion: the metric of the target.
-        steps: the scenario's own number of steps. Longer runs stretch the decay of the learning rate with them.
+        steps: the scenario's number of steps. Longer runs stretch the decay of the learning rate accordingly.
         labels: further columns for these runs in the sweep's table.
 
     Attributes:
@@ -247,7 +247,7 @@ class TrialRunner:
         )
 
     def probe(self, lengths: Mapping[Trial, int]) -> None:
-        """Run trials until the target or a number of steps, unless they have been measured."""
+        """Run each trial that has no measurement yet, until the target or a number of steps."""
         todo = {trial: length for trial, length in lengths.items() if not self[trial].length}
         todo = {
             trial: length for trial, length in todo.items() if not self[trial].is_reached and self[trial].steps < length
@@ -322,7 +322,7 @@ def _can_probe_with_ring(resolved: Scenario) -> bool:
 
 
 def needless_keys(base: Scenario) -> list[str]:
-    """Return the keys of a scenario that change no answer, but would keep its measurements from being retimed."""
+    """Return the keys of a scenario that change no answer, but would keep measurements from being retimed."""
     if base.checkpoint is not None and (base.faults or base.checkpoint.write_rate):
         return []
     return ["checkpoint"]

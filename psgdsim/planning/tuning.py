@@ -1,7 +1,7 @@
-"""Tune the variants of a plan by successive halving, and their outer settings one after the other.
+"""Tune the variants of a plan by successive halving, and the outer settings one after the other.
 
 Li et al., "Hyperband", JMLR 2018, arXiv 1603.06560, section 2. The settings of one variant are compared by the steps to
-the target, because they do not change the time of a step.
+the target, because the settings do not change the time of a step.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ class VariantTuner:
         self.trials, self.horizon, self._is_late = trials, horizon, is_late
 
     def scenario_arm(self, variant: MethodVariant) -> SearchArm:
-        """Return a variant with the values of its scenario."""
+        """Return the arm with the values from the variant's scenario."""
         resolved = self.trials.scenario(variant, 0)
         return SearchArm(
             variant, resolved.optimizer.build().learning_rate, variant.knobs({"strategy": resolved.strategy.document()})
         )
 
     def initial_arm(self, variant: MethodVariant) -> SearchArm:
-        """Return a variant with the values that it has before tuning."""
+        """Return a variant's arm before tuning."""
         arm = self.scenario_arm(variant)
         return arm._replace(rate=variant.rates[0]) if variant.rates else arm
 
@@ -71,7 +71,7 @@ class VariantTuner:
         ]
 
     def tune(self, pairs: Sequence[tuple[MethodVariant, int]], first_steps: int) -> list[Trial]:
-        """Return the best trial of each variant at its value of the axis."""
+        """Return the best trial for each pair of variant and axis index."""
         groups = self.probe_rates(pairs, first_steps)
         groups = [self.best(group, 1 if self._is_late() else 2) for group in groups]
         open_groups = (group for group in groups if not self.trials[group[0]].is_reached)
@@ -89,7 +89,7 @@ class VariantTuner:
         return self.round_steps(variant, length * (1.5 if self.trials.has_decay(variant) else 2))
 
     def probe_rates(self, pairs: Sequence[tuple[MethodVariant, int]], steps: int) -> list[list[Trial]]:
-        """Probe a grid of learning rates for each variant, and return its trials."""
+        """Probe a grid of learning rates for each variant, and return the trials of each variant."""
         groups = []
         for variant, place in pairs:
             arm = self.initial_arm(variant)
@@ -127,7 +127,7 @@ class VariantTuner:
     def _hill_climb(
         self, groups: Sequence[list[Trial]], beside: Callable[[Trial], list[Trial]], steps: int, rounds: int = 0
     ) -> None:
-        """Extend each group by the untried neighbours of its best trial, up to `MAX_EXTENSIONS` times."""
+        """Extend each group by the untried neighbours of the group's best trial, up to `MAX_EXTENSIONS` times."""
         for _ in range(MAX_EXTENSIONS):
             new = [[other for other in beside(self.best(group)[0]) if other not in group] for group in groups]
             if not any(new) or self._is_late():

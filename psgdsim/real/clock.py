@@ -6,7 +6,7 @@ import time
 
 
 class TrainingClock:
-    """A monotonic clock that can be paused; it does not run until it is started."""
+    """A monotonic clock that can be paused, and that runs only after `start`."""
 
     def __init__(self) -> None:
         self._offset: float | None = None

@@ -17,7 +17,7 @@ MATRIX_SIZE: Final = 96
 
 @functools.cache
 def is_on_host() -> bool:
-    """Return whether jax's arrays are in host memory, where numpy can access them."""
+    """Return whether jax's arrays are in host memory, accessible to numpy."""
     return backend() == "cpu"
 
 
@@ -32,7 +32,7 @@ def device() -> str:
 
 
 def fingerprint() -> str:
-    """Return a text that is the same on two machines if they round sums, products and functions alike.
+    """Return a string that is equal on machines that round sums, products and functions alike.
 
     Compilers sum in a different order, and round less often, on a CPU with wider or fused instructions.
     """

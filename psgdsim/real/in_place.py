@@ -1,7 +1,7 @@
-"""Sum a vector in its own memory, with the same bits, where the program has no other use for it.
+"""Sum a vector in place, with the same bits, if the program no longer needs the vector.
 
-A program donates the vectors that it gets from `TO_SUM`. Until `FROM_VECTORS` takes their sums, the kernels of a
-collective may therefore overwrite them. That saves a rank up to three copies of its model, and the time to write them.
+A program donates the vectors returned by `TO_SUM`. The kernels of a collective may therefore overwrite the vectors
+until `FROM_VECTORS` takes the sums. That saves a rank the memory and time for up to three copies of the model.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def _join(parts: Sequence[Array]) -> Array:
 
 
 def _from_vectors(totals: Sequence[Array], like: PyTree) -> PyTree:
-    """Return the sums to the program, with each array moved up to an address at which jax need not copy it."""
+    """Return the sums to the program, with each array moved up to an address that jax uses without copying."""
     if len(totals) != 1 or not is_donated(totals[0]):
         return NotImplemented
     [total] = totals

@@ -1,4 +1,4 @@
-"""Digests of the plugins, the script and the data on a machine, and their comparison with the coordinator's."""
+"""Compute digests of a machine's plugins, script and data, for comparison with the coordinator's."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from psgdsim.scenario.reading.objects import objects_of
 from psgdsim.scenario.script import script_of
 
 DATA_LAYOUT: Final = "the list of the data's columns and classes"
-"""The name of a digest that must agree even if the samples may differ, because it gives each parameter its meaning."""
+"""The name of a digest that must agree even if samples may differ: the layout gives parameters meaning."""
 
 DATA_SIZE: Final = "the number of training samples"
 """The name of a second such digest: a rank computes all workers' weights from its local copy of the data."""
@@ -39,7 +39,7 @@ def coordinator_digests(scenario: Scenario, dataset: Dataset, *, is_local: bool)
 
 
 def _exempt_inputs(scenario: Scenario) -> set[str]:
-    """Return the names in `real.may_differ`, and warn of those that are no input."""
+    """Return the names in `real.may_differ`, and warn about names that match no input."""
     names = scenario.real.may_differ
     if not names:
         return set()
@@ -85,7 +85,7 @@ def rank_digests(scenario: Scenario, dataset: Dataset, names: Collection[str]) -
 
 
 def _dataset_digests(scenario: Scenario, dataset: Dataset) -> dict[str, dict[str, str]]:
-    """Return the digests of a data set that is a plugin's object, of its size, and of its columns and classes."""
+    """Return digests of a data set's size, columns and classes, and of the data if from a plugin's object."""
     columns = () if dataset.input_scale is None else dataset.input_scale.names
     digests = {DATA_LAYOUT: hashlib.sha256(repr((columns, dataset.class_names)).encode()).hexdigest()}
     digests[DATA_SIZE] = str(dataset.epoch_samples)
@@ -104,21 +104,21 @@ def _hash_inputs(inputs: Mapping[str, FilesByName]) -> dict[str, dict[str, str]]
 
 
 class InputMismatch(NamedTuple):
-    """An input that differs on a machine, and the files that differ; no files if it counts as a whole."""
+    """An input that differs on a machine, and the differing files (none for an input compared as a whole)."""
 
     name: str
     files: list[str]
 
     @property
     def is_code(self) -> bool:
-        """Whether the machine must be refused. A script's file of settings is no code: it may also be an output."""
+        """Whether the machine must be refused. A script's settings file may also be an output, so is not code."""
         if self.name.startswith(script_files.PREFIX):
             return not self.name.endswith(script_files.CONFIG_SUFFIXES)
         return _is_plugin(self.name)
 
     @property
     def description(self) -> str:
-        """A sentence that names the input and its first files."""
+        """A sentence that names the input and the first differing files."""
         files = ", ".join(self.files[:MAX_NAMED_FILES])
         if len(self.files) > MAX_NAMED_FILES:
             files += f" and {len(self.files) - MAX_NAMED_FILES} more"

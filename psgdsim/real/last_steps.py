@@ -1,7 +1,7 @@
-"""The states that ranks save on their own when a run is interrupted, and the checkpoint built from them.
+"""The states that ranks save independently when a run is interrupted, and the resulting checkpoint.
 
-Without the coordinator, ranks cannot agree on a step. So each saves its last few steps, and a resumed run starts from
-the latest step that all ranks have. Elastic workers can continue from any one of them.
+Without the coordinator, ranks cannot agree on a step. So each rank saves the last few steps, and a resumed run starts
+from the latest step that all ranks have. An elastic run can resume from any single worker's state.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from psgdsim.real.row_index import last_step_with_all_rows
 
 MAX_STEPS: Final = 32
 MAX_NBYTES: Final = 2**24
-"""A rank holds more than two steps only if they fit into this: ranks that seldom talk may be further apart [byte]."""
+"""The size limit for holding more than two steps: ranks that seldom talk may be further apart [byte]."""
 
 LARGE_NBYTES: Final = 2**27
 """Above this size an elastic worker keeps only its last state; the run can resume from any one worker [byte]."""
@@ -44,14 +44,14 @@ class RecentStates:
     """The last states of one rank; arrays are immutable, so no copy is needed.
 
     Args:
-        folder: the run folder; None if this rank cannot write to it, or is not meant to.
+        folder: the run folder; None if this rank cannot or should not write there.
         run_id: distinguishes this attempt from others in the same folder.
-        num_ranks: how many ranks a checkpoint has; None if any of them suffice.
+        num_ranks: how many ranks a checkpoint has; None if any ranks suffice.
         log: the rank's log.
         is_only_last: whether one step is enough.
 
     Attributes:
-        evals: the rows of the evaluations that this rank has made, as far as a checkpoint may lack them.
+        evals: this rank's evaluation rows that may be missing from a checkpoint.
         folder: the run folder, or None.
     """
 
@@ -68,7 +68,7 @@ class RecentStates:
         self.evals: list[dict[str, Any]] = []
 
     def hold(self, step: int, state: Any, personal: PersonalParams | None = None) -> None:
-        """Keep the rank's state and its copies of local parameters after a step, and drop the oldest one."""
+        """Keep the rank's state and copies of local parameters after a step, and drop the oldest state."""
         structure, leaves = outline(state)  # the program may change its containers
         if not self._states:
             self._states = deque(maxlen=self._num_steps(max(1, total_nbytes(leaves))))
@@ -90,7 +90,7 @@ class RecentStates:
                 write_rank_file(self.folder, self._log.rank, content)
 
     def file_content(self, num: int = MAX_STEPS) -> dict[str, Any]:
-        """Return the content of the rank's file, with its last `num` steps; empty before its first step."""
+        """Return the content of the rank's file, with the last `num` steps; empty before the first step."""
         if not self._states:
             return {}
         steps = {
@@ -129,14 +129,14 @@ def rank_files(folder: Path) -> list[Path]:
 def merge_into_checkpoint(
     folder: Path, previous: RunState | None, evals: Sequence[dict[str, Any]] | None = None
 ) -> tuple[RunState | None, int]:
-    """Merge the ranks' saved states into a checkpoint, if they are later than the last checkpoint.
+    """Merge the ranks' saved states into a checkpoint, if newer than the last checkpoint.
 
-    A rank's file is removed only once a checkpoint has taken its place.
+    A rank's file is removed only once superseded by a checkpoint.
 
     Args:
         folder: the run folder.
-        previous: its last checkpoint, if any.
-        evals: the rows of all evaluations, if the coordinator knows them; it has then waited for the ranks already.
+        previous: the run's last checkpoint, if any.
+        evals: the rows of all evaluations, if known to the coordinator, which has then already waited for the ranks.
 
     Returns:
         The last checkpoint now, and the last step that any rank of the latest attempt has ended, or 0.
@@ -194,7 +194,7 @@ def _common_steps(ranks: Sequence[Any]) -> set[int]:
 def _step_with_all_rows(folder: Path, ranks: Sequence[Any], since: int) -> int:
     """Return the latest saved step for which a server's workers have their rows too; `since` is the last checkpoint.
 
-    Training is worth more than rows, so the run does not go back to an older checkpoint for them.
+    Training is worth more than rows, so the run does not go back to an older checkpoint to get complete rows.
     """
     steps = _common_steps(ranks)
     complete = max(since, last_step_with_all_rows(folder, [rank["rank"] for rank in ranks]))
@@ -209,7 +209,7 @@ def _step_with_all_rows(folder: Path, ranks: Sequence[Any], since: int) -> int:
 
 
 def _last_view_members(ranks: Sequence[Any]) -> list[Any]:
-    """Return the elastic worker that came furthest, and the members of its view that have a step in common with it."""
+    """Return the most advanced elastic worker, and the members of that worker's view with a step in common."""
     front, *others = sorted(ranks, key=_last_step, reverse=True)
     chosen, common = [front], set(front["steps"])
     for rank in others:

@@ -1,7 +1,7 @@
-"""The replay record of a real run: for each process, the order in which its node's calls returned.
+"""The replay record of a real run: the order in which the node calls of each process returned.
 
 A program is deterministic between two results, so a replay needs nothing else. A record holds no tensors: a message is
-identified by its frame's checksum, and its sender recomputes it.
+identified by the frame checksum, and recomputed by the sender.
 
 A file is a sequence of chunks: length u32, crc32 u32, then a list of entries in msgpack.
 """
@@ -41,10 +41,10 @@ class RecordEntry(msgspec.Struct, array_like=True, gc=False):
         call: the kind of call.
         number: the call's index among all that the process has awaited; 0 for `begin`, `now`, `saved_local` and `end`.
         time: when the call returned [s].
-        answer: what cannot be computed again: sender, group and checksum of a message, the decision at the end of a
-            step, an answer about the members, a restored state; hashes of a kernel's result or of the final models; the
-            format, the first step, True (which records without fused steps lack) and True (which those of psgdsim 0.5
-            and earlier lack).
+        answer: the data that cannot be recomputed: sender, group and checksum of a message, the decision at the end of
+            a step, an answer about the members, a restored state; hashes of a kernel's result or of the final models;
+            the format, the first step, True (which records without fused steps lack) and True (which records of psgdsim
+            0.5 and earlier lack).
         error: the name and the arguments of the exception that the call raised, if any.
     """
 
@@ -76,7 +76,7 @@ def read(path: Path) -> Iterator[RecordEntry]:
     """Yield the entries of a file; a last chunk that was cut short is left out.
 
     Raises:
-        PsgdsimError: it cannot be read, or is damaged.
+        PsgdsimError: the file cannot be read, or is damaged.
     """
     with explain_os_error(f"{path}: cannot be read"):
         data, offset = memoryview(path.read_bytes()), 0
@@ -101,12 +101,12 @@ def files(folder: Path) -> dict[tuple[int, int], Path]:
 
 
 class RecordFile:
-    """The file of one process, as the coordinator writes it.
+    """The coordinator's writer for the record file of one process.
 
     Args:
         folder: the run folder.
         rank: the rank of the process.
-        incarnation: which of the processes with that rank it is.
+        incarnation: the ordinal among the processes with that rank.
         on_error: called if the file cannot be written; the run continues.
     """
 

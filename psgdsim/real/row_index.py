@@ -1,7 +1,7 @@
-"""The rows of all processes of a real run, for runs whose checkpoints lack some of them.
+"""The rows of all processes of a real run, for runs whose checkpoints do not cover every process.
 
-The index links to each process's series. The rows that have arrived since it was written are lines in its tail. A
-server's worker that loses the coordinator leaves a tail of its own.
+The index links to each process's series. The rows that have arrived since the last index write are lines in a tail
+file. A server's worker that loses the coordinator leaves a separate tail file.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def series_origin(series: Sequence[Row]) -> SeriesOrigin:
 
 
 class RowIndex:
-    """The index in a run folder. It ignores a full disk, which checkpoints and results report."""
+    """The row index in a run folder. A full disk is ignored here, and reported by checkpoints and results."""
 
     def __init__(self, folder: Path, file: RowFile) -> None:
         self._path = folder / ROW_INDEX
@@ -42,7 +42,7 @@ class RowIndex:
         self._file = file
 
     def write(self, all_series: Sequence[RowSeries]) -> None:
-        """Replace the index and its tails."""
+        """Replace the index, and remove the tail files."""
         for series in all_series:
             series.flush()
         data = msgspec.msgpack.encode([series.to_state() for series in all_series if series])
@@ -77,7 +77,7 @@ class RowIndex:
 
 
 def _extend_series(by_origin: Mapping[SeriesOrigin, RowSeries], start: int, rows: Sequence[Row]) -> None:
-    """Add the missing `rows`, which begin at index `start`, to their rank's latest earlier series."""
+    """Add the missing `rows`, which begin at index `start`, to the latest earlier series of the same rank."""
     rank, _, time = series_origin(rows)
     earlier = {since: series for (owner, _, since), series in by_origin.items() if owner == rank and since <= time}
     if earlier and start <= len(series := earlier[max(earlier)]):
@@ -102,14 +102,14 @@ def _tail_path(folder: Path, rank: int) -> Path:
 
 
 def save_tail(folder: Path, log: RankLog) -> None:
-    """Save the rows that a rank still holds, because the coordinator may lack them."""
+    """Save the rows that a rank still holds and the coordinator may lack."""
     start, rows = log.num_released, log.rows[:]
     if rows and log.keeps_rows:
         _append_to_tail(_tail_path(folder, log.rank), start, plain_rows(rows, trees.to_host))
 
 
 def last_step_with_all_rows(folder: Path, servers: Collection[int]) -> float:
-    """Return the servers' last step that the coordinator heard of; infinity if all workers have left their tails."""
+    """Return the servers' last step known to the coordinator; infinity if all workers have left tail files."""
     all_series = RowIndex(folder, run_checkpoints.row_file(folder)).read()
     last_steps = {series[-1]["rank"]: series[-1]["step"] for series in all_series}
     if all(rank in servers or _tail_path(folder, rank).exists() for rank in last_steps):

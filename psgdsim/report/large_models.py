@@ -24,7 +24,7 @@ def model_rows(summary: Mapping[str, Any]) -> dict[str, str]:
 
 
 def model_warnings(summaries: Iterable[Mapping[str, Any]]) -> Iterator[str]:
-    """Yield a warning if some runs have their metrics and their times from different models."""
+    """Yield a warning if any run's metrics and times come from different models."""
     if owner := metric_label_suffix(summaries):
         yield f"with timed_as, losses and accuracies are those{owner}; times and bytes are the large model's"
 

@@ -41,7 +41,7 @@ def rows_per_second(result: StoredRun, *, all_models: bool = True) -> float:
     Args:
         result: a run of at least one step that took time.
         all_models: whether to add up the samples of all models, if the run trains several. Tables and plots show the
-            throughput of one.
+            throughput of one model.
 
     Raises:
         PsgdsimError: the run has no step, took no time, or did not record its samples.
@@ -58,12 +58,13 @@ def rows_per_second(result: StoredRun, *, all_models: bool = True) -> float:
 def speedups(
     runs: Sequence[StoredRun], baseline: StoredRun | None = None, *, all_models: bool = False
 ) -> dict[int, float]:
-    """Return the speed-up of each run: its throughput relative to that of one rank.
+    """Return the speed-up of each run: the throughput relative to a single rank.
 
     Args:
-        runs: one per world size. A fixed global batch gives strong scaling; a fixed batch per rank gives weak scaling.
-        baseline: the run of one rank; by default the one among `runs`, or else the one that their sweep has added.
-        all_models: whether to add up the samples of all models that a run trains; by default it is that of one.
+        runs: one run per world size. A fixed global batch gives strong scaling; a fixed batch per rank gives weak
+            scaling.
+        baseline: the single-rank run; by default taken from `runs`, or else the baseline added by the sweep.
+        all_models: whether to add up the samples of all models that a run trains; by default only one model counts.
 
     Returns:
         world size -> speed-up, in the order of the world sizes.
@@ -129,7 +130,7 @@ def best_value(result: StoredRun, metric: str) -> float:
 
 
 def scenario_target(results: Iterable[StoredRun]) -> tuple[str, float] | None:
-    """Return the metric and the value at which the scenarios of all runs stop; None if they differ or have none."""
+    """Return the metric and the value at which all runs' scenarios stop; None without a common target."""
     targets = set()
     for data in (scenario_data(result.folder) for result in results):
         target = data.get("target") or {"metric": "test_accuracy", "value": data.get("target_accuracy")}

@@ -54,7 +54,7 @@ def _format_command(command: str, folder: Path, options: str = "", arguments: st
 
 
 def _has_timeline(folder: Path) -> bool:
-    """Whether `explain` has events to read. The file may have hundreds of megabytes, so its beginning decides."""
+    """Whether `explain` has events to read. The file may be hundreds of MB, so only the start is checked."""
     try:
         with (folder / "trace.json").open("rb") as file:
             return _EVENT.search(file.read(_HEAD_NBYTES)) is not None

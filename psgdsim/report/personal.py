@@ -14,7 +14,7 @@ CLIENT_MEAN_COLUMNS: Final = {name: name + STATISTIC_SUFFIXES[0] for name in ("t
 
 
 def is_personal(result: StoredRun) -> bool:
-    """Whether a run's clients have models of their own."""
+    """Whether a run's clients have personal models."""
     return has_personal_models(result.folder)
 
 
@@ -29,7 +29,7 @@ def default_metric(results: Collection[StoredRun], metric: str) -> str:
 
 
 def metric_column(result: StoredRun, metric: str) -> str:
-    """Return a run's column for a metric; if all clients have one model, its score stands in for their mean."""
+    """Return a run's column for a metric; the score of a model that all clients share serves as client mean."""
     is_shared = metric in CLIENT_MEAN_COLUMNS.values() and not (_has_client_scores(result) or is_personal(result))
     return metric.removesuffix(STATISTIC_SUFFIXES[0]) if is_shared else metric
 

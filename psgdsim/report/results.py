@@ -1,7 +1,7 @@
-"""The results that users get, and the public functions that return them.
+"""The public result classes, and the public functions that return results.
 
 The lower layers work with plain data: `StoredRun`, `StoredSweep` and `RankedTable`. The subclasses here add printing,
-plots and explanations, so that running a scenario does not depend on analysing it.
+plots and explanations, so that running a scenario does not depend on the analysis code.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ class RunResult(results.StoredRun, DisplayableResult):
     Attributes:
         folder: the run folder.
         summary: the content of `summary.json`. Of a run whose `status` is `running` or `killed`, some keys are missing.
-        error: the error that ended the run, if `run` has just returned it.
+        error: the error that ended the run, if this result comes directly from `run`.
     """
 
     def plot(self, kind: str | None = None, **options: Any) -> Axes:
-        """Draw the run, by default its test accuracy or loss over time; the options are those of `psgdsim.plot`."""
+        """Draw the run, by default the test accuracy or loss over time; see `psgdsim.plot` for the options."""
         return plot(self, kind=kind, **options)
 
     def explain(self) -> Explanation:
@@ -57,7 +57,7 @@ class RunResult(results.StoredRun, DisplayableResult):
 class SweepResult(sweeps.StoredSweep, DisplayableResult):
     """The results of a sweep: prints as a table, iterates over `runs`, and is accepted as a folder.
 
-    It keeps its own table, whatever later sweeps add to the folder.
+    The result keeps a snapshot of the table, whatever later sweeps add to the folder.
 
     Attributes:
         folder: the sweep's folder.
@@ -79,7 +79,7 @@ class SweepResult(sweeps.StoredSweep, DisplayableResult):
         return [_as_public(RunResult, stored_run) for stored_run in super().runs]
 
     def plot(self, kind: str | None = None, **options: Any) -> Axes:
-        """Draw the runs, such as with `plot("speedup")`; the options are those of `psgdsim.plot`."""
+        """Draw the runs, such as with `plot("speedup")`; see `psgdsim.plot` for the options."""
         return plot(self, kind=kind, **options)
 
     def _blocks(self) -> Iterable[DisplayBlock]:
@@ -87,21 +87,22 @@ class SweepResult(sweeps.StoredSweep, DisplayableResult):
 
 
 class Comparison(table.RankedTable, DisplayableResult):
-    """A ranking, best row first: prints like `psgdsim compare`, and is accepted in place of its folders.
+    """A ranking, best row first: prints like `psgdsim compare`, and is accepted as the compared folders.
 
     Attributes:
-        rows: one for each setting.
+        rows: one row per setting.
         by: the measure that orders the rows.
         remarks: warnings that the comparison may be unfair, one line each.
-        unfinished: for each row, how many more runs of its setting failed or have not ended.
+        unfinished: for each row, how many more runs of that setting failed or have not ended.
         within: the keys for each of whose values the rows are ranked separately.
-        behind: for each row, whether the seeds show that it is worse than the first one of its ranking.
+        behind: for each row, whether the seeds show that the row is worse than the top row of the same ranking.
         metric: the metric that ranks the rows.
-        metrics_of: `the small model` if the metrics are not those of the model that was timed; else empty.
-        unresolved: for each row, whether evaluations are too rare to rank it against the first one of its ranking.
+        metrics_of: `the small model` if the metrics are not from the model that was timed; else empty.
+        unresolved: for each row, whether evaluations are too rare to rank the row against the top row of the same
+            ranking.
         sources: the runs and sweeps that were compared.
         options: the `target`, `metric`, `best_of` and `by` arguments, which plots and reports reuse.
-        scenarios: for each row, the name of its scenario.
+        scenarios: each row's scenario name.
     """
 
     def text(self, page: TextLayout) -> str:
@@ -109,7 +110,7 @@ class Comparison(table.RankedTable, DisplayableResult):
         return "\n".join([formats.as_table(self, page=page), *as_lines(self.notes(), page)])
 
     def plot(self, kind: str | None = None, **options: Any) -> Axes:
-        """Draw the runs, by default the time to the comparison's target; the options are those of `psgdsim.plot`."""
+        """Draw the runs, by default the time to the comparison's target; see `psgdsim.plot` for the options."""
         return plot(self, kind=kind, **options)
 
     def _blocks(self) -> Iterable[DisplayBlock]:

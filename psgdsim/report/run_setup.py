@@ -16,7 +16,7 @@ from psgdsim.strategies.catalogue.methods import METHODS
 Spec = Mapping[str, Any]
 
 _SUMMARY_KEYS: Final = [key for method in METHODS for key in method.summary_keys]
-"""The settings that are named if they have a value, besides the first one of a part."""
+"""The settings that are shown when set, in addition to a part's first setting."""
 
 _LINK_FORMATS: Final = {
     "bandwidth": "{}",
@@ -78,6 +78,6 @@ def network_name(topology: Spec) -> str:
 
 
 def has_free_gradients(scenario: Spec) -> bool:
-    """Whether a scenario's gradients take no time, as they do without the key `compute`."""
+    """Whether a scenario's gradients take no time, as is the case without the key `compute`."""
     compute = scenario.get("compute") or {}
     return compute.get("kind") == "constant" and compute.get("time") == "0 s"

@@ -14,7 +14,7 @@ MAX_CODE_LENGTH: Final = 40
 MAX_ROWS: Final = 5
 
 MIN_WAIT_SHARE: Final = 0.005
-"""Lines that are waited for less than this share of the time are left out, unless they are first."""
+"""Lines that are waited for less than this share of the time are omitted, except the first line."""
 
 
 class ScriptWait(NamedTuple):

@@ -42,8 +42,8 @@ class SeedBand(NamedTuple):
 def seed_band(runs: Sequence[StoredRun], metric: str, x: Quantity) -> SeedBand:
     """Return a metric's band over seeds at the longest run's evaluations; other runs are interpolated.
 
-    A run that has ended keeps its last value, and one that diverges ends the band. Dropping such runs would make the
-    mean jump to that of the remaining seeds.
+    A run that has ended keeps its last value, and a run that diverges ends the band. Dropping such runs would make the
+    mean jump to the mean of the remaining seeds.
     """
     curves = [curve for run in runs if len((curve := metric_over(run, metric, x))[0])]
     if not curves:
@@ -85,7 +85,7 @@ def loss_curve(run: StoredRun) -> tuple[np.ndarray, np.ndarray]:
 
 
 def worker_curves(run: StoredRun, metric: str) -> tuple[np.ndarray, np.ndarray, dict[str, np.ndarray]]:
-    """Return the times [s], a metric of the first model (evaluations x workers), and its statistics by their labels.
+    """Return the times [s], a metric of the first model (evaluations x workers), and statistics by label.
 
     Raises:
         PsgdsimError: the run has no values of this metric per worker.
@@ -119,7 +119,7 @@ def activity_shares(run: StoredRun) -> tuple[list[int], dict[Activity, np.ndarra
 
 
 def breakdown(settings: Collection[Sequence[StoredRun]]) -> dict[Activity, list[float]]:
-    """Return, for each activity, its share of a worker's time [%] in each setting: the mean over the setting's runs."""
+    """Return each activity's share of a worker's time [%] in each setting, averaged over the setting's runs."""
 
     def share(run: StoredRun, activity: Activity) -> float:
         seconds = worker_seconds(run)
@@ -156,9 +156,9 @@ def busiest_links(run: StoredRun, num: int) -> tuple[np.ndarray, dict[str, np.nd
 
 
 def speedup_curves(runs: Sequence[LabelledRun]) -> dict[str, ScalingCurve]:
-    """Return the speed-up over ranks of each setting, with its margin over seeds.
+    """Return the speed-up over ranks of each setting, with the margin over seeds.
 
-    All curves have one baseline, the fastest setting on one rank, so that the higher curve is the faster one.
+    All curves share a baseline, the fastest setting on one rank, so that a higher curve means a faster setting.
 
     Raises:
         PsgdsimError: there is no run of one rank that took time.

@@ -1,4 +1,4 @@
-"""The key numbers of a run in words, as the terminal and Python show them."""
+"""The key numbers of a run in words, as shown in the terminal and in Python."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
 
 
 def styled_status(status: str) -> str:
-    """Return the status of a run in its colour."""
+    """Return the status of a run as coloured text."""
     return StyledText(status, _STYLES.get(status))
 
 

@@ -30,7 +30,7 @@ def axis_time_unit(end: float) -> tuple[str, float]:
 
 
 def bytes_unit(nbytes: float) -> tuple[str, float]:
-    """Return the unit that suits a size, and its size [byte]."""
+    """Return a suitable unit for `nbytes`, and the unit's size [byte]."""
     return largest_unit(nbytes, _SIZES)
 
 

@@ -47,7 +47,7 @@ def run_blocks(run: StoredRun) -> Iterator[DisplayBlock]:
 
 
 def sweep_blocks(sweep: StoredSweep) -> Iterator[DisplayBlock]:
-    """Yield a line about a sweep, a table with a row for each run, and its failures."""
+    """Yield a line about a sweep, a table with a row for each run, and the sweep's failures."""
     yield f"{sweep.folder}: {_format_run_counts(sweep)}"
     names = list(sweep.settings)
     keys = distinguishing_keys(list(sweep.settings.values()))
@@ -96,7 +96,7 @@ def _load_if_completed(sweep: StoredSweep, name: str, status: str) -> StoredRun 
 
 
 def _result_columns(runs: Sequence[StoredRun | None]) -> list[list[str]]:
-    """Return the columns that have a number for some run, each with its header."""
+    """Return the columns, with headers, that have a number for at least one run."""
     cells: dict[str, Callable[[StoredRun], str]] = {}
     if any(run and num_models(run) > 1 for run in runs):
         cells["models"] = lambda run: str(num_models(run))

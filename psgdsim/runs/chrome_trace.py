@@ -32,7 +32,7 @@ _NUM_SAMPLES: Final = 1000
 """The number of values of a counter in a long run."""
 
 _COUNTERS: Final = {"loss": ("training", "loss"), "bytes": ("bytes", "sent"), "staleness": ("staleness", "steps")}
-"""Columns of a step's row, and the two words of their counter's name in Perfetto."""
+"""The name and unit of the Perfetto counter for each column of a step's row."""
 
 
 class _TraceSlice(NamedTuple):
@@ -94,7 +94,7 @@ def _sort_key(row: Mapping[str, Any]) -> tuple[float, bool]:
 
 
 def _counter_events(report: RankReport) -> Iterator[dict[str, Any]]:
-    """Yield the counter events for a rank's loss, bytes and staleness; in a long run, for some steps only."""
+    """Yield the counter events for a rank's loss, bytes and staleness; long runs are subsampled."""
     stride = len(report.rows) // _NUM_SAMPLES if len(report.rows) > LONG_RUN_STEPS else 1
     for step in report.rows[::stride]:
         for column, (name, unit) in _COUNTERS.items():
@@ -115,7 +115,7 @@ class _FlowArrows:
                 numbers[rank, event.peer, event.name].append(number)
 
     def flow_fields(self, rank: int, event: TraceEvent) -> dict[str, Any]:
-        """Return a slice's fields for the arrow that starts or ends at it."""
+        """Return the fields that attach the start or the end of a flow arrow to a slice."""
         if event.kind == "send":
             return {"bind_id": self._begins[rank, event.peer, event.name].popleft(), "flow_out": True}
         if event.kind != "receive":
@@ -163,7 +163,7 @@ def _microseconds(nanoseconds: int) -> float:
 
 
 def _assign_tracks(events: Iterable[TraceEvent]) -> Iterator[_TraceSlice]:
-    """Assign each event to the first track of its kind that is free when it starts."""
+    """Assign each event to the first track of the same kind that is free at the event's start."""
     timed = ((round(event.start * 1e9), round(event.end * 1e9), event) for event in events)
     rows = {first: _TrackAllocator() for first in _FIRST_TRACK_IDS.values()}
     for start, end, event in sorted(timed, key=lambda entry: entry[:2]):

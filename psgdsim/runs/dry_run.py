@@ -11,7 +11,7 @@ from psgdsim.scenario.warnings.slow_broadcast import broadcast_may_be_slow
 
 
 def is_needed(scenario: Scenario) -> bool:
-    """Whether a scenario can fail, or needs a warning, for a reason that its file alone does not show."""
+    """Whether a scenario can fail or need a warning for a reason not visible in the scenario file."""
     data, model, strategy = scenario.data.build(), scenario.model.build(), scenario.strategy.build()
     parts, evaluate = [scenario.codec, scenario.optimizer, scenario.strategy], scenario.evaluate
     is_plain = (

@@ -31,10 +31,10 @@ from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 
 
 class PreparedRun(NamedTuple):
-    """A run whose inputs are read, and of which nothing is written yet.
+    """A run that has read all inputs and has not written any file yet.
 
     Attributes:
-        workload: the strategy or the script, in its mode.
+        workload: the strategy or the script, in the run's mode.
         experiment: the experiment, which starts from the beginning.
         identity: the run's identity.
         machines: the machines of a hosts file, if any.
@@ -58,7 +58,7 @@ def prepare(
     machines: HostsFile | None = None,
     stage: Callable[[str], None] | None = None,
 ) -> Iterator[PreparedRun]:
-    """Read the inputs of a scenario and build its experiment; call `execute` within the block."""
+    """Read a scenario's inputs and build the experiment; call `execute` within the block."""
     workload = workload_of(resolved, mode)
     if stage is not None:
         stage(workload.loading_stage)
@@ -80,7 +80,7 @@ def execute(
 ) -> StoredRun:
     """Create the run folder, train from `start`, and write the results; `log.txt` gets all messages meanwhile.
 
-    The folder is announced unless the user has named it.
+    The folder's path is announced unless the user chose the path.
     """
     workload = prepared.workload
     with _open_run(prepared, folder, start, progress) as run:
@@ -103,7 +103,7 @@ def execute(
 def _open_run(
     prepared: PreparedRun, folder: Path, start: RunStart, progress: ProgressCallback | None
 ) -> Iterator[ActiveRun]:
-    """Create the run folder for a block; remove it again if the block rejects the scenario."""
+    """Create the run folder for a `with` block; remove the folder if the block rejects the scenario."""
     if prepared.workload.mode == "sim" and start.state is not None:  # real ranks get their states piece by piece
         start = start._replace(state=start.state._replace(ranks=run_checkpoints.load_arrays(start.state.ranks)))
     experiment = replace(prepared.experiment, resumed=start.state)

@@ -34,7 +34,7 @@ FORMATS: Final = {
     "hugging_face": "a run of model 'hugging_face'",
     "peft": "a run of model 'hugging_face' with lora",
 }
-"""The formats that a model can be saved in, and what each needs."""
+"""The formats that a model can be saved in, and the requirements of each format."""
 
 
 def export(
@@ -44,8 +44,8 @@ def export(
 
     Args:
         folder: a run folder, or the folder of a sweep.
-        to: `tensorboard`, `mlflow`, `wandb`, or several of them.
-        announce: called with one line per tracker that explains how to open it.
+        to: `tensorboard`, `mlflow`, `wandb`, or a list of such names.
+        announce: called with one line per tracker that explains how to open the tracker.
 
     Raises:
         PsgdsimError: there is no run or no such tracker, or a tracker has failed.
@@ -78,27 +78,27 @@ def save_model(
     client: int | str | None = None,
     announce: Callable[[str], None] | None = None,
 ) -> None:
-    """Save the final model of a run, with its frozen parameters and the running means that it was evaluated with.
+    """Save a run's final model, including frozen parameters and the running means used in evaluation.
 
-    The model is built again, so the run's data, plugins and initial weights must be where its scenario says. A folder
-    for `transformers` or `peft` also gets the tokenizer or the image processor, and the class names. It is loaded again
-    with that library, and kept only if its outputs are those of the trained model.
+    The model is built again, so the run's data, plugins and initial weights must be where the scenario says. A folder
+    for `transformers` or `peft` also gets the tokenizer or the image processor, and the class names. The export is
+    reloaded with that library, and kept only if the outputs match the trained model's.
 
     Args:
         folder: the run folder.
         out: the file (for `safetensors`) or the folder to create.
         to: `safetensors` for all arrays of any model by name, a PyTorch module's as in its `state_dict`;
             `hugging_face` for a folder that `transformers` loads; `peft` for the LoRA adapter alone. The first two have
-            the adapters merged into their matrices.
-        model: the object that the run was given, if that cannot be imported.
+            the adapters merged into the base matrices.
+        model: the model object passed to the run, if not importable.
         data: likewise.
         best: whether to save the best evaluated model instead; the run needs `evaluate.keep_best`.
-        client: the client whose personal model to save instead; the run needs `strategy.local_parameters`. It is a name
+        client: the client whose personal model to save instead; the run needs `strategy.local_parameters`. Pass a name
             in the data's `group`, or a rank; a number is a name if some names could be ranks.
-        announce: called with each line about what was checked, and how to load the export.
+        announce: called with each line about the checks made, and about how to load the export.
 
     Raises:
-        PsgdsimError: the run has no such model, its initial weights have changed, the export fails its check, or `out`
+        PsgdsimError: the run has no such model, the initial weights have changed, the export fails the check, or `out`
             exists or cannot be written.
 
     Example:

@@ -1,4 +1,4 @@
-"""A run's folder from start to end: create it, then write the results or remove it again."""
+"""The life cycle of a run folder: creation, then either the final results or removal."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class RunStart(NamedTuple):
 
     Attributes:
         scenario_text: the scenario as the user wrote it.
-        state: the checkpoint of a run that is resumed; None for one that starts from the beginning.
+        state: the checkpoint of a resumed run; None if the run starts from the beginning.
         identity: the identity of a resumed run.
         protected_steps: steps whose checkpoints must be kept.
         warnings: warnings about resuming the run.
@@ -42,7 +42,7 @@ class RunStart(NamedTuple):
         interruptions: the work that a real run has lost to each interruption.
         cache: the task that an earlier run of the same sweep worker has left.
         totals: the totals of a resumed run's earlier commands.
-        move_warning: the warning for a real run that began on other machines, and continues on this one.
+        move_warning: the warning for a real run that began on other machines and continues on this machine.
     """
 
     scenario_text: str
@@ -98,7 +98,7 @@ def _copy_rows(source: Path, folder: Path) -> None:
 
 
 def discard_run_folder(live: LiveResultsWriter, *, is_new: bool) -> None:
-    """Remove the files of a run that was rejected, and its folder if that was created for it."""
+    """Remove the files of a rejected run, and also the folder if the run created the folder."""
     live.discard()
     for name in backup.SETTINGS_FILES:
         (live.run_folder / name).unlink()
@@ -119,7 +119,7 @@ def record_device(identity: RunIdentity, outcome: Outcome, live: LiveResultsWrit
 
 
 def write_results(live: LiveResultsWriter, summary: dict[str, Any], outcome: Outcome) -> None:
-    """Write the final files of a run; mark the outcome as failed if some cannot be written."""
+    """Write the final files of a run; mark the outcome as failed if any file cannot be written."""
     folder, lines = live.run_folder, chain(live.lines, _eval_lines(outcome), _traceback(outcome.error))
     missing = results.write_outcome(folder, summary, outcome, lines, live.release, live.meaning)
     if not missing:

@@ -1,7 +1,6 @@
-"""Simulate in a fresh process when jax is unusable in this one after a fork.
+"""Simulate in a fresh process when a fork has made jax unusable in the current process.
 
-jax's threads exist only in the process that started them. A forked child, such as a pool worker, would wait for them
-forever.
+jax's threads do not survive a fork. A forked child, such as a pool worker, would wait for the threads forever.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.reading.user_parts import unlisted_modules
 
 _jax_started_at_fork: list[bool] = []
-"""For each fork that led to this process, whether jax had started before it."""
+"""For each fork that led to this process, whether jax had already started."""
 
 
 after_fork(lambda: _jax_started_at_fork.append(has_started_backend()))

@@ -1,7 +1,7 @@
 """Spread the workers of a simulated PyTorch model over several GPUs, with a process for each.
 
 A fork cannot use the GPUs of its parent, and threads would share the random generators. So each process builds the
-scenario again, as a rank of a real run does, and sees one GPU. Run as a module, this is such a process.
+scenario again, as a rank of a real run does, and sees one GPU. This module is also each process's entry point.
 """
 
 from __future__ import annotations

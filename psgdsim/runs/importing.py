@@ -87,7 +87,7 @@ def _object_import_problem(objects: UserObjects) -> str | None:
 
 
 def _parts_to_check(scenario: Scenario) -> Iterator[RegisteredPart]:
-    """Yield the parts of a scenario that are not from its plugins, their siblings or an installed library."""
+    """Yield a scenario's parts that are not from a plugin, a plugin's sibling or an installed library."""
     covered = {file for module in scenario.plugins for file in source_files(top_level_name(module)).values()}
     for part in user_parts_of(scenario):
         is_listed = part.home in scenario.plugins or module_path(top_level_name(part.home)) in covered
@@ -98,7 +98,7 @@ def _parts_to_check(scenario: Scenario) -> Iterator[RegisteredPart]:
 def _part_import_problem(modules: Sequence[str], parts: Sequence[RegisteredPart]) -> str | None:
     """Return why importing `modules` would not register `parts`, or None.
 
-    Even a local part may be imported: a script is among the plugins if it has an object.
+    Even a local part may be imported: a script that has an object is among the plugins.
     """
     names = [(part.family, part.name) for part in parts]
     answer = _digests_in_subprocess(modules=modules, parts=names) if modules else [None] * len(parts)
@@ -117,7 +117,7 @@ def _describe_part(part: RegisteredPart) -> str:
 
 
 def _digests_in_subprocess(**question: object) -> list[str | None] | str:
-    """Return the result of `_import_and_hash` in a new process, or its error."""
+    """Call `_import_and_hash` in a new process; return the result or an error message."""
     with start_module(__name__, variables=environments(None, 1)[0], stderr=subprocess.DEVNULL) as process:
         output = process.communicate(json.dumps(question))[0]
     return json.loads(output) if output else "the process died"

@@ -1,4 +1,4 @@
-"""Fit a run, with the ranks that it starts on this machine, into the limits on threads and memory."""
+"""Fit a run, including locally started ranks, into this machine's limits on threads and memory."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ MAX_DRIFT: Final = 1e-3
 """The largest `Outcome.drift` that rounding explains."""
 
 MAX_LAG: Final = 0.1
-"""The share of a mean step by which a worker may end a step after its servers without counting as a straggler."""
+"""How far a worker may lag the servers without counting as a straggler, as a share of a mean step."""
 
 UNREPLICATED_HINT: Final = "Strategy(..., models=Models(is_replicated=False))"
 SERVER_ONLY_HINT: Final = (
@@ -43,7 +43,7 @@ def check_divergence(experiment: Experiment, outcome: Outcome) -> None:
 
 
 def validate_outcome(experiment: Experiment, mode: Mode, outcome: Outcome) -> None:
-    """Validate a run that seems to have completed, or explain why losing a rank ended it."""
+    """Validate a run that seems to have completed, or explain why losing a rank ended the run."""
     if outcome.error is None:
         outcome.error = _replica_mismatch(experiment, mode, outcome) or _early_end_error(experiment, outcome)
         outcome.error = outcome.error or _metric_error(outcome)
@@ -151,7 +151,7 @@ def _warn_of_stragglers(experiment: Experiment, outcome: Outcome) -> None:
 
 
 def _have_servers_run_ahead(experiment: Experiment, outcome: Outcome) -> bool:
-    """Return whether servers in lock step have skipped workers, and a worker ended a step well after all of them."""
+    """Return whether lock-step servers skipped workers, and a worker ended a step well after all servers."""
     if not any(report.has_skipped_workers for report in outcome.reports):
         return False
     rows = outcome.rows

@@ -24,7 +24,7 @@ from psgdsim.scenario.stored import resume_obstacle
 
 
 def workload_of(resolved: Scenario, mode: Mode) -> Workload:
-    """Return the workload of a scenario: its strategy or its script."""
+    """Return the workload of a scenario: a strategy or a script."""
     if resolved.script is None:
         return StrategyWorkload(resolved, mode)
     return ScriptWorkload(resolved, mode)
@@ -38,7 +38,7 @@ def check(
     *,
     is_for_slurm: bool = False,
 ) -> tuple[Path, HostsFile | None]:
-    """Validate a new run; return its folder and its machines. See `psgdsim.run` for the arguments."""
+    """Validate a new run; return the run folder and the machines. See `psgdsim.run` for the arguments."""
     workload_of(resolved, mode).check(has_hosts=hosts is not None, is_for_slurm=is_for_slurm)
     machines = read_hosts(hosts, mode, resolved)
     return _choose_folder(resolved.name, mode, out), machines
@@ -52,7 +52,7 @@ def hosts_for_mode(path: str | os.PathLike[str] | HostsFile, mode: str) -> Hosts
 
 
 def read_hosts(path: str | os.PathLike[str] | HostsFile | None, mode: Mode, resolved: Scenario) -> HostsFile | None:
-    """Return the machines of a hosts file, if given; raise if they cannot hold all ranks."""
+    """Return the machines of a hosts file, if given; raise if the machines cannot hold all ranks."""
     if path is None:
         return None
     machines = hosts_for_mode(path, mode)
@@ -87,7 +87,7 @@ def refuse_if_ended(folder: Path, experiment: Experiment) -> None:
 
 
 def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> Path:
-    """Return the folder for a run; raise `PsgdsimError` if it is not empty."""
+    """Return the folder for a run; raise `PsgdsimError` if the folder is not empty."""
     stamp = datetime.now().astimezone().strftime("%Y%m%d-%H%M%S-%f")[:-3]
     folder = Path("runs") / f"{name}-{mode}-{stamp}" if out is None else Path(out)
     with explain_os_error(f"cannot write to {folder}"):

@@ -1,4 +1,4 @@
-"""Restart a real run from its last checkpoint after it loses workers."""
+"""Restart a real run from the last checkpoint after a loss of workers."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ class RestartLoop:
         restarts.on_training = partial(self._record_restart, loss, restarts)
 
     def _record_restart(self, loss: dict[str, Any], restarts: RestartTracker, now: float) -> None:
-        """Record a restart when its training begins."""
+        """Record a restart when training resumes."""
         from psgdsim.real.record_format import FOLDER
 
         assert restarts.last_failure is not None
@@ -177,14 +177,14 @@ def _add_former_workers(outcome: Outcome) -> None:
 
 
 def _add_relay_bytes(outcome: Outcome, saved: RunState) -> None:
-    """Add the bytes relayed before the checkpoint; the relay counts only from the start of its process."""
+    """Add the bytes relayed before the checkpoint; each relay process starts counting at zero."""
     for report in outcome.reports:
         if report.rank in saved.ranks:
             report.relay_nbytes += saved.ranks[report.rank]["log"].get("relay_nbytes", 0)
 
 
 def last_checkpoint(folder: Path, before: float = math.inf) -> RunState | None:
-    """Return the latest intact checkpoint before a step; its arrays stay in the file."""
+    """Return the latest intact checkpoint before a step, without loading the arrays."""
     for step in reversed([step for step in run_checkpoints.saved_steps(folder) if step < before]):
         try:
             return run_checkpoints.load_lazily(folder, step)
@@ -219,7 +219,7 @@ def read_interruptions(folder: Path) -> list[Any]:
 
 
 def write_interruptions(folder: Path, losses: Sequence[Any]) -> None:
-    """Write `INTERRUPTIONS_FILE`, if the disk allows it."""
+    """Write `INTERRUPTIONS_FILE`, ignoring disk errors."""
     with contextlib.suppress(OSError):
         if losses:
             (folder / INTERRUPTIONS_FILE).parent.mkdir(exist_ok=True)

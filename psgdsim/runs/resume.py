@@ -1,4 +1,4 @@
-"""Resume runs from their checkpoints."""
+"""Resume runs from checkpoints."""
 
 from __future__ import annotations
 
@@ -78,15 +78,15 @@ def resume(
     check: bool = True,
     reuse: bool = True,
 ) -> StoredRun:
-    """Resume a run from its last checkpoint, in the same folder; the scenario's `checkpoint` sets when it is saved.
+    """Resume a run from the last checkpoint, in the same folder; the key `checkpoint` sets when to save.
 
     A run whose ranks are in lock step gives the same result as an uninterrupted run, bit for bit. An extended
-    simulation keeps its engine, so it may differ by rounding from a new run of that length. An unfinished run without
-    a checkpoint starts again from the beginning.
+    simulation keeps its engine, so the result may differ by rounding from a new run of that length. An unfinished run
+    without a checkpoint starts again from the beginning.
 
     Args:
         folder: the folder of a run that was killed, was stopped or failed, or of a completed run to extend.
-        model: the object that the run was given, if that cannot be imported.
+        model: the model object passed to the run, if not importable.
         data: likewise.
         overrides: changes to the stop rules, such as `{"epochs": 20}` or `"epochs=20"`.
         hosts: as in `psgdsim.run`.
@@ -95,15 +95,15 @@ def resume(
         announce: likewise.
         stage: likewise.
         check: likewise.
-        reuse: whether to return a run as it is if it has already completed with these `overrides`.
+        reuse: whether a run that has already completed with the same `overrides` is returned unchanged.
 
     Returns:
-        The run, read from its folder. An attempt that fails does not replace completed results: it is kept in
+        The run, read from its folder. An attempt that fails does not replace completed results, and is kept in
         `failed_resume/` in the run folder.
 
     Raises:
-        PsgdsimError: the run has completed and is not extended, or has no checkpoint to extend; it is still running;
-            its scenario or data has changed; or it failed again.
+        PsgdsimError: the run has completed and is not extended, or has no checkpoint to extend; the run is still
+            active; the scenario or data has changed; or the run failed again.
     """
     objects = objects_for(folder, model, data)
     with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as callbacks, ExitStack() as stack:
@@ -188,7 +188,7 @@ def _resume_or_start_over(
 
 
 def _is_completed_as(run: StoredRun, wanted: RunIdentity | None) -> bool:
-    """Whether a run has completed, and with the inputs and the code that it would continue with."""
+    """Whether a run has completed with the same inputs and code that a resume would use."""
     stored = read_identity(run.folder)
     if stored is None or wanted is None:
         return False
@@ -198,7 +198,7 @@ def _is_completed_as(run: StoredRun, wanted: RunIdentity | None) -> bool:
 def _execute_with_backup(
     prepared: PreparedRun, path: Path, start: RunStart, progress: ProgressCallback | None
 ) -> StoredRun:
-    """Execute a run while its earlier results are set aside."""
+    """Execute a run while keeping a backup of the earlier results."""
     backup.back_up_results(path)
     # This attempt may end after another step.
     run_checkpoints.remove_after(path, _saved_step(start.state), start.protected_steps)
@@ -241,14 +241,14 @@ def _saved_step(state: RunState | None) -> int:
 def _starting_state(
     run: StoredRun, last: RunState | None, prepared: PreparedRun, *, has_new_rules: bool
 ) -> RunState | None:
-    """Return the state from which a run reaches its end and gets its results; None for the beginning.
+    """Return the state from which a run can finish and produce results; None for the beginning.
 
-    The checkpoint of the final step is written before the results. A simulation gets them by replaying its clock up to
-    that checkpoint. Real ranks have their models and reports only after a step, so they start from an earlier one. So
-    does a simulation with new stop rules, whose checkpoint may lack what only a final step does.
+    The checkpoint of the final step is written before the results. A simulation recovers the results by replaying the
+    clock up to that checkpoint. Real ranks have models and reports only after a step, and so start from an earlier
+    checkpoint. So does a simulation with new stop rules, whose checkpoint may lack the work specific to a final step.
 
     Raises:
-        ScenarioError: the run has its results and nothing left to do, or is already past its limit.
+        ScenarioError: the run has results and nothing left to do, or is already past its limit.
     """
     if last is None:
         return None
@@ -286,7 +286,7 @@ def _earlier_totals(run: StoredRun, step: int) -> RunTotals:
 
 
 def _index_former_workers(run: StoredRun, state: RunState | None) -> None:
-    """Take the rows of an elastic run's former workers from `steps.csv`, if its release wrote no index of them."""
+    """Index the rows of an elastic run's former workers from `steps.csv`, if an old release wrote no index."""
     from psgdsim.real.row_index import create_index
 
     if state is None or (run.folder / run_checkpoints.ROW_INDEX).exists():
@@ -343,7 +343,7 @@ def _plan_resume(
 
 
 def _with_stored_kinds(folder: Path, objects: UserObjects) -> UserObjects:
-    """Return the objects with the `kind` that the run has stored, even if they were renamed since."""
+    """Return the objects with the `kind` stored by the run, even if an object was renamed since."""
     stored = {key: replace(obj, kind=scenario_data(folder)[key]["kind"]) for key, obj in objects.items()}
     for key, obj in stored.items():
         if not is_object_kind(obj.kind):
@@ -372,7 +372,7 @@ def _check_changed_inputs(folder: Path, original: RunIdentity, now: RunIdentity)
 
 
 def _resumed_identity(original: RunIdentity, now: RunIdentity) -> RunIdentity:
-    """Return the identity of a resumed run, which equals that of an uninterrupted run unless a plugin has changed."""
+    """Return a resumed run's identity, which equals an uninterrupted run's unless a plugin has changed."""
     fixed = {key: value for key, value in original.settings.items() if key not in CHANGEABLE_ON_RESUME}
     settings = fixed | {key: value for key, value in now.settings.items() if key in CHANGEABLE_ON_RESUME}
     inputs = dict(original.inputs)
@@ -423,7 +423,7 @@ def _has_new_stop_rules(before: Scenario, now: Scenario) -> bool:
 
 
 def _updated_scenario_text(folder: Path, original: RunIdentity | None, now: Scenario) -> str:
-    """Return the scenario as the user wrote it, with its new stop rules."""
+    """Return the user's original scenario text, updated with the new stop rules."""
     file = folder / AS_WRITTEN
     new = settings_of(now)
     if original is None or not file.exists():

@@ -28,7 +28,7 @@ _CSV_LITERALS: Final = {"": None, "True": True, "False": False}
 
 
 def is_timing_independent(scenario: Scenario) -> bool:
-    """Whether a scenario's values are the same whatever its `TIME_KEYS` are."""
+    """Whether a scenario's values are independent of the `TIME_KEYS` settings."""
     from psgdsim.sim import fast_paths
 
     return fast_paths.is_timing_independent(scenario)

@@ -1,4 +1,4 @@
-"""Answer a repeated call of `run` with the finished simulation in its folder."""
+"""Answer a repeated call of `run` with the finished simulation in the output folder."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Reuse of a finished run within a sweep: either its first steps, or all its values by retiming.
+"""Reuse of a finished run within a sweep: either the first steps, or all values by retiming.
 
-Sweeps, their workers and `execute` pass a `ReusedRun` and a `TaskCache` along, and need not know how they are used.
+Sweeps, sweep workers and `execute` pass a `ReusedRun` and a `TaskCache` along as opaque objects.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class TaskCache:
         return ShapeBackend() if cached is None else cached.shapes
 
     def store(self, source: Path, experiment: Experiment, shapes: ShapeBackend) -> None:
-        """Keep the task of a run that has taken its values from `source`."""
+        """Cache the task of a run that reused the values of `source`."""
         self._cached = _CachedTask(source, experiment, shapes)
 
 
@@ -97,7 +97,7 @@ class _CachedTask(NamedTuple):
 
 
 def untimed_settings(scenario: Scenario) -> dict[str, Any]:
-    """Return the keys of a scenario that are neither at their defaults nor `TIME_KEYS`."""
+    """Return a scenario's non-default settings, except `TIME_KEYS`."""
     return {name: value for name, value in settings_of(scenario).items() if name not in TIME_KEYS}
 
 

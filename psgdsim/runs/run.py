@@ -55,10 +55,11 @@ def run(
     Args:
         source: a scenario, the path of a scenario file, or a mapping with a file's content.
         model: takes the place of the scenario's model, whose `weights`, `trainable` and `lora` stay. Real mode needs
-            one that other processes can import: a top-level name of a module, or of a script with a `__main__` guard.
-        data: likewise for the data; its `partition` stays.
+            a model that other processes can import: a top-level name of a module, or of a script with a `__main__`
+            guard.
+        data: likewise for the scenario's data, whose `partition` stays.
         mode: `sim`, simulated; `real`, as processes connected by TCP.
-        out: the run folder; by default a new one, `runs/NAME-MODE-TIMESTAMP`. Nothing in it is ever overwritten.
+        out: the run folder; by default a new folder, `runs/NAME-MODE-TIMESTAMP`. No file is ever overwritten.
         overrides: changes of settings, such as `{"strategy.redundancy": 3}` or `["strategy.redundancy=3"]`.
         seed: replaces the scenario's seed.
         quiet: whether to show nothing; by default messages and warnings go to standard error.
@@ -66,10 +67,10 @@ def run(
             called after every step of the first counting rank.
         announce: a function that gets the messages instead of standard error, and the run folder if `out` is not given.
         stage: called with the name of each stage, such as `compiling`.
-        track: experiment trackers to feed during the run: `tensorboard`, `mlflow`, `wandb`, or several of them.
-        hosts: a file with the machines on which the ranks of real mode are started by ssh; by default this one.
+        track: experiment trackers to feed during the run: `tensorboard`, `mlflow`, `wandb`, or a list of such names.
+        hosts: a file with the machines on which the ranks of real mode are started by ssh; by default this machine.
         check: whether to raise an error if the run fails; the run folder is written either way.
-        reuse: whether to return the completed simulation in `out`, if its fingerprint is that of this run.
+        reuse: whether to return the completed simulation in `out`, if the fingerprints match.
 
     Returns:
         The run, read from its folder.
@@ -123,7 +124,7 @@ def _prepare_for_children(resolved: Scenario, mode: Mode) -> None:
 
 
 def raise_if_failed(result: StoredRun, *, check: bool) -> StoredRun:
-    """Return a result, or raise its error if it failed and `check` is set."""
+    """Return a result, or raise the run's error if the run failed and `check` is set."""
     if check and result.error is not None:
         result.error.add_note(f"partial results are in {result.folder}")
         raise result.error

@@ -1,4 +1,4 @@
-"""Warn if a user's strategy keeps state where a simulation's ranks share it, and a real run's do not."""
+"""Warn if a user's strategy keeps state that simulated ranks share but real ranks do not."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from psgdsim.scenario.experiment import Experiment
 
 
 class SharedStateCheck:
-    """The variables of a strategy's factory and module, and the global generators, as they are before a simulation."""
+    """A snapshot, before a simulation, of a strategy's factory and module variables and global generators."""
 
     def __init__(self, experiment: Experiment) -> None:
         strategy = experiment.strategy

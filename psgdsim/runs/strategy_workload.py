@@ -50,7 +50,7 @@ SHARD_WARNING: Final = "strategy.shard is only simulated: real ranks keep whole 
 
 
 class StrategyWorkload(Workload):
-    """Trains a scenario's model with its strategy."""
+    """Trains a scenario's model with the configured strategy."""
 
     loading_stage = "reading the data"
     _compiled_before: float
@@ -63,7 +63,7 @@ class StrategyWorkload(Workload):
             check_collectives(self.scenario)
 
     def dry_run(self) -> tuple[str, list[str]]:
-        """Load the data and trace the model, unless the scenario's file shows that they fit."""
+        """Load the data and trace the model, unless the scenario file shows that the two are compatible."""
         check_memory(self.scenario)
         lines = []
         if dry_run.is_needed(self.scenario):
@@ -87,7 +87,7 @@ class StrategyWorkload(Workload):
         return device_context(experiment.scenario, self.mode)
 
     def build(self, start: RunStart, /) -> Experiment:
-        """Read the data and build the model, unless a sweep's previous run has left them."""
+        """Read the data and build the model, unless a sweep's previous run has cached both."""
         effective = self.scenario
         if ignored := self._ignored_keys():
             effective = effective.model_copy(update=dict.fromkeys(ignored))
@@ -130,7 +130,7 @@ class StrategyWorkload(Workload):
         return outcome
 
     def finalize(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
-        """Compare the replicas, and summarize the run with its best model and its interruptions."""
+        """Compare the replicas, and summarize the run, including the best model and any interruptions."""
         validate_outcome(run.experiment, self.mode, outcome)
         compiling = None
         if self.mode == "sim":
@@ -156,7 +156,7 @@ class StrategyWorkload(Workload):
 
 
 def _computes_here(resolved: Scenario, mode: Mode) -> bool:
-    """Whether this process runs the model: to simulate, to evaluate it without a step, or to time it for emulation."""
+    """Whether this process runs the model: for simulation, evaluation without a step, or emulation timing."""
     if mode == "sim" or resolved.max_steps == 0:
         return True
     compute = resolved.compute.build()

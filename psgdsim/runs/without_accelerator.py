@@ -1,4 +1,4 @@
-"""Keep a process that trains nothing, such as the coordinator of a real run, off its machine's accelerators."""
+"""Keep a process that trains nothing, such as a real run's coordinator, off the local accelerators."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ def without_accelerator() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _jax_on_cpu() -> Iterator[None]:
-    """Let jax start only its CPU backend, as a codec on the host or a constant in a user's model makes it do.
+    """Restrict jax to the CPU backend; a host codec or a constant in a user's model can start a backend.
 
-    The environment stays as it is, because the ranks inherit it.
+    Environment variables are left unchanged, because the ranks inherit the environment.
     """
     config: Any = jax.config
     platforms = config.jax_platforms

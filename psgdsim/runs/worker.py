@@ -1,8 +1,8 @@
 """A process that runs scenarios for a sweep or for `fork_guard`; runs in one process share compiled code.
 
-It reads a `RunRequest` from standard input and writes a `RunReply` to standard output, each as a line of JSON. Any
-launcher that can start a command, locally or remotely, can therefore run a sweep. Its argument selects how long it
-lives:
+The worker reads a `RunRequest` from standard input and writes a `RunReply` to standard output, each as a line of JSON.
+Any launcher that can start a command, locally or remotely, can therefore run a sweep. The argument selects how long the
+worker lives:
 
     (none)     runs requests until standard input closes
     LOCK       runs one request; exits early if the sweep that holds this lock file ends
@@ -44,7 +44,7 @@ POLL_INTERVAL: Final = 1.0
 class RunRequest(NamedTuple):
     """A run to execute: the scenario (resolved and as written), mode, folder, hosts and parts of `RunStart`.
 
-    `modules` register parts of the scenario, and are not among its `plugins`. `share` is a `budget.MachineShare`.
+    `modules` register parts of the scenario, and are not listed in `plugins`. `share` is a `budget.MachineShare`.
     """
 
     text: str

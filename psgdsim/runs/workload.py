@@ -25,7 +25,7 @@ class ActiveRun:
     """A run whose folder exists.
 
     Attributes:
-        experiment: the experiment. Training replaces it if the program is known only afterwards, as a script's is.
+        experiment: the experiment; replaced if the program is known only after training, as for a script.
         start: the starting point.
         machines: the machines of a hosts file, if any.
         live: writes intermediate results.
@@ -91,7 +91,7 @@ class Workload(ABC):
 
     @abstractmethod
     def can_share_values(self) -> bool:
-        """Return whether the simulation's values also serve scenarios that differ only in their clock."""
+        """Return whether the simulation's values also serve scenarios that differ only in timing."""
 
     @abstractmethod
     def value_settings(self) -> dict[str, Any]:

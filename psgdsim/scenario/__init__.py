@@ -2,7 +2,7 @@
 
 `load` parses a file (`yaml`), applies overrides and aliases (`reading`), and validates the data as a
 `schema.Scenario`, in which each part is a `spec.PartSpec`. `experiment` then builds the objects that a driver runs
-(`building`). Read `fields` first: it defines the keys.
+(`building`). Read `fields` first: that module defines the keys.
 """
 
 from psgdsim.scenario.fields import Evaluation, Interval, RealMode

@@ -29,7 +29,7 @@ FAMILY_OF_KEY: Final = {"data": "datasets"} | {
 """The family for each scenario key, such as `strategy`."""
 
 _MAX_SHOWN_BOUND = 10_000
-"""An upper bound this large is only a sanity check, so it is not shown."""
+"""An upper bound this large is only a sanity check, and is not shown."""
 
 _TYPE_NAMES = {
     "integer": "int",
@@ -69,8 +69,8 @@ class PartRow:
         family: the family's name in `FAMILIES`.
         kind: the part's name.
         summary: a one-line description.
-        description: how the part works, its wire size and its source, if its docstring gives them.
-        module: the module that defines the part; for a scenario, its file.
+        description: how the part works, the wire size and the source, as far as given in the docstring.
+        module: the module that defines the part; for a scenario, the file.
         parameters: the part's parameters in order.
     """
 
@@ -156,12 +156,12 @@ def _part_row(family: str, part: RegisteredPart) -> PartRow:
 
 
 def key_rows() -> list[ParameterRow]:
-    """Return the keys of a scenario, each followed by the keys inside it, with dotted names."""
+    """Return the keys of a scenario with dotted names; nested keys follow the parent key."""
     return list(_schema_rows(keys_schema()))
 
 
 def _schema_rows(schema: dict[str, Any], prefix: str = "") -> Iterator[ParameterRow]:
-    """Yield the keys of a mapping's schema, and of the mappings inside it."""
+    """Yield the keys of a mapping's schema, and of nested mappings."""
     required = schema.get("required", [])
     for name, field in schema.get("properties", {}).items():
         if not is_legacy_property(field):
@@ -195,7 +195,7 @@ def type_text(schema: dict[str, Any]) -> str:
 
 
 def _describe_bounds(schema: dict[str, Any]) -> str:
-    """Describe the bounds of a number, omitting those that are only sanity checks."""
+    """Describe the bounds of a number, omitting bounds that are only sanity checks."""
     low, high = schema.get("minimum"), schema.get("maximum")
     above, below = schema.get("exclusiveMinimum"), schema.get("exclusiveMaximum")
     high = None if high is not None and high >= _MAX_SHOWN_BOUND else high

@@ -88,7 +88,7 @@ def optimizer_conflicts(scenario: ScenarioFields, optimizer: Optimizer, name: st
 
 
 def evaluation_conflicts(scenario: ScenarioFields, model: Model) -> Iterator[tuple[KeyPath, str]]:
-    """Yield the problems of metrics and criteria; a custom loss is checked once its model is built."""
+    """Yield the problems of metrics and criteria; a custom loss is checked once the model is built."""
     if scenario.target_accuracy is not None and not model.has_accuracy:
         hint = "" if model.own_loss is None else "; its loss may return 'accuracy'"
         yield (
@@ -158,7 +158,7 @@ def measures_of(scenario: ScenarioFields, model: Model) -> MetricSet:
 
 
 def goals_of(scenario: ScenarioFields, model: Model) -> dict[str, Goal]:
-    """Return all metrics of a scenario's evaluations, each with its goal."""
+    """Return the goal of each metric in a scenario's evaluations."""
     return {**STANDARD_GOALS, **measures_of(scenario, model).goals}
 
 

@@ -11,7 +11,7 @@ from psgdsim.scenario.spec import PartSpec, specs_in
 
 
 def declared_facts(spec: PartSpec) -> CodecFacts:
-    """Return the facts that a spec's own factory declares; the defaults if it is not a codec."""
+    """Return the facts that a spec's own factory declares; the defaults if the spec is not a codec."""
     if spec.part.family != codecs.name:
         return CodecFacts()
     # A wrapper that uses `dataclasses.replace` inherits the facts of its inner codec, so that codec must have none.

@@ -1,4 +1,4 @@
-"""The declaration of a scenario key: what it affects, and who may change it. No other module lists keys for that."""
+"""Declarations of each scenario key's effect and permitted changes. No other module lists keys for that."""
 
 from __future__ import annotations
 
@@ -17,15 +17,16 @@ class KeyDeclaration:
     """A key at the top of a scenario; the keys inside a section share the section's declaration.
 
     Args:
-        affects: `values`, the safe choice: what is computed, sent or recorded. `clock`: only when things happen, so a
-            sweep trains once for all its values. `nothing`: the key is not part of a run's fingerprint.
-        on_resume: `fixed`: `resume` refuses a change. `free`: it may change. `stop rule`: a change extends the run.
+        affects: `values`, the safe choice: the computed, sent or recorded values. `clock`: only when things happen, so
+            a sweep trains once for all values of the key. `nothing`: the key is not part of a run's fingerprint.
+        on_resume: `fixed`: `resume` refuses a change. `free`: the key may change. `stop rule`: a change extends the
+            run.
         is_condition: whether the key describes the machines rather than the training, as all keys of the clock do.
-            Reports rank settings within each of its values, because a faster network that wins is no finding.
+            Reports rank settings within each value of the key, because a faster network that wins is no finding.
         sets_batch_time: whether a measured compute time depends on the key.
         is_planned: whether `plan` chooses the key's value, which excludes the key from `--over`.
         in_real_mode: if real mode sets the key to null, the warning text that describes the behaviour there.
-            Simulations that are compared with real runs then set it to null too.
+            Simulations that are compared with real runs then set the key to null too.
         with_script: if a scenario with a `script` must leave the key at its default, the reason.
     """
 

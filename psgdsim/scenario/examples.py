@@ -20,7 +20,7 @@ _RING: Final = "\nstrategy: {kind: all_reduce, algorithm: ring"
 
 @cache
 def examples() -> dict[str, Path]:
-    """Return the files of the bundled scenarios, by their names without `.yaml`."""
+    """Return the files of the bundled scenarios, by name without `.yaml`."""
     checkout = Path(__file__).parents[2] / _FOLDER
     files = sorted(checkout.glob("*.yaml")) if (checkout.parent / "pyproject.toml").exists() else _installed_files()
     return {file.stem: file for file in files}
@@ -40,7 +40,7 @@ def papers_folder() -> Path:
 def bundled_file(path: Path) -> Path | None:
     """Return the bundled file that the manual calls `scenarios/...`, if there is no such folder here.
 
-    The manual uses the paths of a clone; this function makes its commands work without a clone.
+    The manual uses the paths of a clone; this function makes the manual's commands work without a clone.
     """
     if path.parts[:1] != (_FOLDER,) or ".." in path.parts or Path(_FOLDER).exists() or not examples():
         return None
@@ -49,7 +49,7 @@ def bundled_file(path: Path) -> Path | None:
 
 
 def use_bundled_files(data: dict[str, Any]) -> None:
-    """Let the raw data of a scenario find its data set or its script among the bundled files."""
+    """Resolve the data set and script paths of a raw scenario to bundled files, where applicable."""
     for section in (data.get("data"), data.get("script")):
         path = section.get("path") if isinstance(section, dict) else None
         if section and isinstance(path, str) and (file := bundled_file(Path(path))):
@@ -57,7 +57,7 @@ def use_bundled_files(data: dict[str, Any]) -> None:
 
 
 def _installed_files() -> list[Path]:
-    """Return the scenario files installed with the package; the installer chooses their location."""
+    """Return the scenario files installed with the package; the installer chooses the location."""
     try:
         files = metadata.files("psgdsim") or []
     except metadata.PackageNotFoundError:
@@ -66,12 +66,12 @@ def _installed_files() -> list[Path]:
 
 
 def read_question(file: Path) -> str:
-    """Return the question that a scenario answers, from its first comment."""
+    """Return the question that a scenario answers, from the file's first comment."""
     return file.read_text(encoding="utf-8").partition("\n")[0].removeprefix("# Question: ")
 
 
 def _with_preset(text: str, preset: str) -> str:
-    """Add a library's TCP preset to a scenario's text, and its chunk sizes for a plain ring on a star."""
+    """Add a library's TCP preset to a scenario's text, and the library's chunk sizes for a plain ring on a star."""
     lines = [line for line in text.splitlines() if not line.startswith("network:")]
     text = "\n".join([*lines, f"network: {{tcp: {preset}}}\n"])
     keys = {line.partition(":")[0] for line in lines}
@@ -81,7 +81,7 @@ def _with_preset(text: str, preset: str) -> str:
 
 
 def _find_example(name: str) -> Path:
-    """Return a bundled scenario, also one in a folder such as `papers`; its name may have the folders in front."""
+    """Return a bundled scenario, even from a folder such as `papers`; `name` may begin with folders."""
     known = {file.stem: file for file in sorted(papers_folder().parent.glob("*/*.yaml"))} | examples()
     stem = name.rpartition("/")[2].removesuffix(".yaml")
     if stem not in known:
@@ -92,7 +92,7 @@ def _find_example(name: str) -> Path:
 
 
 def needed_files(name: str) -> list[str]:
-    """Return the names of the files beside a bundled scenario that it reads, such as its script or its data."""
+    """Return the names of the neighbouring files that a bundled scenario reads, such as a script or data."""
     source = _find_example(name)
     names = (Path(path).name for path in _PATH.findall(source.read_text(encoding="utf-8")))
     return [file_name for file_name in dict.fromkeys(names) if (source.parent / file_name).is_file()]

@@ -52,7 +52,7 @@ MAX_FULL_TRACE_RANKS: Final = 64
 """Runs with at most this many ranks record events by default."""
 
 TIMELINE_STEPS: Final = 12
-"""By default, a run without values records the events of this many steps, or of two rounds if those are longer."""
+"""By default, a run without values records the events of this many steps, or of two rounds if longer."""
 
 MAX_SHARD_EVENTS: Final = 20_000
 """With sharding, such a run records at most this many steps times ranks times layers."""
@@ -74,10 +74,10 @@ class Experiment:
         world_size: the number of workers.
         topology: the network.
         compute: the model of a rank's compute time in simulation.
-        changes: the network changes over time, with their files already read.
+        changes: the network changes over time, with all files already read.
         faults: the faults to inject.
         resumed: the state to resume from; None for a new run.
-        large: the model of `timed_as`, which sets the times and bytes of a simulation; None for the task's own.
+        large: the model of `timed_as`, which sets the times and bytes of a simulation; None for the task's model.
         assumptions: lines that say how the times of a large model were found.
     """
 
@@ -100,7 +100,7 @@ class Experiment:
 
     @property
     def codec_device(self) -> Accelerator | None:
-        """The device whose roofline times the codecs; None if `codec_rate` does, or they take no time."""
+        """The device whose roofline times the codecs; None if `codec_rate` does, or codecs take no time."""
         return self.compute.device if self.scenario.codec_rate is None else None
 
     @property
@@ -120,12 +120,12 @@ class Experiment:
 
     @property
     def has_stand_ins(self) -> bool:
-        """Whether the model, the data, the optimizer and the strategy are placeholders for those of a script."""
+        """Whether the model, the data, the optimizer and the strategy are placeholders for a script."""
         return self.scenario.script is not None
 
     @property
     def has_sized_model(self) -> bool:
-        """Whether the user's model is given by its size alone; a script's stand-in is not the user's model."""
+        """Whether the user's model is given by size alone; a script's stand-in is not the user's model."""
         return not self.has_stand_ins and not self.task.model.facts.has_values
 
     @cached_property
@@ -143,7 +143,7 @@ class Experiment:
 
     @cached_property
     def is_too_long_to_trace(self) -> bool:
-        """Whether the model has no values, and tracing all steps would cost far more than simulating them."""
+        """Whether the model has no values, and tracing all steps would cost far more than the simulation."""
         if self.task.model.facts.has_values:
             return False
         num_rows = self.expected_steps * self.num_ranks
@@ -183,13 +183,13 @@ class Experiment:
 
     @cached_property
     def _has_short_timeline(self) -> bool:
-        """Whether the run may be so long that its timeline would take most of its memory."""
+        """Whether the run may be so long that the timeline would take most of the memory."""
         is_unlimited = self.scenario.trace is None and self.timeline_steps == math.inf
         return is_unlimited and self.expected_steps > LONG_RUN_STEPS
 
     @property
     def has_ranks_outside_checkpoints(self) -> bool:
-        """Whether a real run may continue from a state without some workers: elastic ones, or those of a server."""
+        """Whether a real run may continue from a state that lacks workers, as in elastic or server-driven runs."""
         return self.strategy.recovery.elasticity is not None or (self.is_server_driven and self.task.schedule.is_saved)
 
     def keeps_rows(self, rank: int) -> bool:
@@ -236,7 +236,7 @@ class Experiment:
         return []
 
     def initial_models(self) -> list[Params]:
-        """Return the parameters with which the strategy's programs begin, for each model that they train."""
+        """Return the parameters with which the strategy's programs begin, for each trained model."""
         return [
             self.task.init.function(offset, None).params
             for offset in self.strategy.models.seed_offsets(self.world_size)
@@ -248,7 +248,7 @@ class Experiment:
         return self.strategy.models.is_personal or (self.is_server_driven and self.task.model.own_round is not None)
 
     def personal_models(self, models: Sequence[Params], personal: PersonalParams) -> dict[int, list[Params]]:
-        """Return each worker's models: the server's, with the worker's local parameters if it has any."""
+        """Return each worker's models: the server's, with the worker's local parameters, if any."""
         return {
             rank: [trees.with_leaves(model, personal[rank]) if rank in personal else model for model in models]
             for rank in range(self.world_size)
@@ -256,7 +256,7 @@ class Experiment:
 
     @cached_property
     def redundancy(self) -> float:
-        """The mean number of workers that compute a sample, as the strategy declares it."""
+        """The mean number of workers that compute a sample, as declared by the strategy."""
         declared = self.strategy.steps.redundancy
         return declared(self.task, self.world_size) if callable(declared) else declared or 1
 
@@ -277,8 +277,8 @@ class Experiment:
     def may_server_lead(self) -> bool:
         """Whether a server in lock step has all that an evaluation needs.
 
-        Such a server leads the run from the first step that it ends without some workers: its clock and its models are
-        then those of the run, and no barrier waits for a worker.
+        Such a server leads the run from the first step that it ends without some workers: the server's clock and models
+        are then the run's clock and models, and no barrier waits for a worker.
         """
         strategy = self.strategy
         has_model = strategy.num_servers == 1 and self.world_size in strategy.replicas(self.world_size)
@@ -301,7 +301,7 @@ class Experiment:
         return {name: math.fsum(seconds[name] for seconds in spent) / max(1, len(spent)) for name in ACTIVITIES}
 
     def end_time(self, reports: Sequence[RankReport]) -> float:
-        """Return the time of the final model [s]; workers that compute after their server's end do not count."""
+        """Return the time of the final model [s]; workers that compute after the server's end do not count."""
         ranks = self.timed_ranks(reports)
         return max((report.rows[-1]["time"] for report in reports if report.rows and report.rank in ranks), default=0.0)
 
@@ -327,7 +327,7 @@ class Experiment:
 
     @property
     def needs_order(self) -> bool:
-        """Whether the small model of `timed_as` must repeat the large one's operations in their order."""
+        """Whether the small model of `timed_as` must repeat the large model's operations in order."""
         strategy = self.strategy
         has_losses = strategy.recovery.tolerates_loss or any(fault.may_lose_ranks for fault in self.faults)
         return strategy.steps.depends_on_time or has_losses or not strategy.is_lock_step
@@ -339,7 +339,7 @@ class Experiment:
 
     @property
     def server_takes_workers_back(self) -> bool:
-        """Whether a server drops or awaits a lost worker, so that it may return."""
+        """Whether a server drops or awaits a lost worker, so that the worker may return."""
         recovery = self.strategy.recovery
         return self.is_server_driven and (recovery.survives_loss or recovery.awaits_lost)
 
@@ -352,7 +352,7 @@ def build(
     trained: ModelMetadata | None = None,
     steps_per_epoch: int | None = None,
 ) -> Experiment:
-    """Build the parts that a scenario names and load its data.
+    """Build the parts that a scenario names and load the data.
 
     Args:
         scenario: the scenario.
@@ -362,7 +362,8 @@ def build(
         steps_per_epoch: the value at a real run's coordinator, whose data may have another size than this machine's.
 
     Returns:
-        The experiment. In its scenario, a machine-dependent compute model is replaced by the constant that was found.
+        The experiment. In `Experiment.scenario`, a machine-dependent compute model is replaced by the constant that was
+        found.
 
     Raises:
         DatasetError: the data is missing or damaged.
@@ -484,7 +485,7 @@ def build_network(scenario: Scenario) -> Topology:
 
 
 def placed_topology(scenario: Scenario) -> TopologyPart:
-    """Return the network with the ranks placed on its hosts; its `build` takes the number of ranks.
+    """Return the network with the ranks placed on hosts; the result's `build` takes the number of ranks.
 
     Raises:
         ScenarioError: a file that describes the network has changed since the scenario was read.
@@ -542,7 +543,7 @@ def _check_fragments(experiment: Experiment) -> None:
 
 
 def _check_shapes(scenario: Scenario, task: Task) -> None:
-    """Raise `ScenarioError` if the model is too large or the codec cannot encode it; uses only shapes."""
+    """Raise `ScenarioError` if the model is too large or cannot be encoded by the codec; uses only shapes."""
     params = jax.eval_shape(lambda: task.init.function(0, None).params)
     if task.model.facts.has_values:
         check_memory(scenario, sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(params)))

@@ -1,4 +1,4 @@
-"""The keys of a scenario, with their types and defaults. `schema.Scenario` adds the checks across keys."""
+"""The keys of a scenario, with types and defaults. `schema.Scenario` adds the checks across keys."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ MetricSpec = Annotated[
     BeforeValidator(lambda value: {"kind": value} if isinstance(value, str) else value),
     WithJsonSchema({"anyOf": [{"type": "string"}, {FAMILY_KEY: "metric"}]}),
 ]
-"""A metric; one without parameters may be written as its name."""
+"""A metric spec; the name alone suffices for a metric without parameters."""
 
 
 @also_called(keys={"monitor": "metric", "threshold": "value"})
@@ -186,11 +186,11 @@ class Checkpoints(Section):
     """When a run is saved, so that it can restart after a loss, and `psgdsim resume` can resume it.
 
     Attributes:
-        every: the interval between checkpoints, in addition to the final one.
+        every: the interval between checkpoints, in addition to the final checkpoint.
         keep: the number of checkpoints to keep.
-        restart: whether the run restarts from the last one after a loss that would end it.
+        restart: whether the run restarts from the last checkpoint after an otherwise fatal loss.
         write_rate: the simulated speed at which a rank writes its state [byte/s]; None for no time.
-        read_rate: the same for reading it at a restart.
+        read_rate: the same for reading the state at a restart.
     """
 
     every: Span = Field(description="how often, besides at the end: '50 steps', '1 epoch', '5 min', ...")
@@ -209,7 +209,7 @@ class Checkpoints(Section):
 
 
 class TimedAs(Section):
-    """The large model on whose clock a simulation trains the scenario's model; the keys are those of `sized`."""
+    """The large model on whose clock a simulation trains the scenario's model; the keys are as in `sized`."""
 
     parameters: Parameters = Field(description="number of parameters")
     dtype: Dtype = Field(default="float32", description="type of the parameters and the gradients")

@@ -1,6 +1,6 @@
 """Decide whether two copies of an input have the same files: then and now, or here and on another machine.
 
-`reading.inputs` lists the files of each input. A run's fingerprint stores their `content_hash`. Machines exchange
+`reading.inputs` lists the files of each input. A run's fingerprint stores the files' `content_hash`. Machines exchange
 `file_digests`, so that a message can name the file that differs.
 """
 
@@ -18,7 +18,7 @@ from psgdsim.base.system.files import HAS_CHANGE_TIME
 from psgdsim.data.reading.cache import get_or_compute
 
 MIN_CACHED_NBYTES: Final = 2**26
-"""The hash of a larger file is kept in the user's cache, because each rank that starts needs it [byte]."""
+"""The hash of a larger file is kept in the user's cache, as every starting rank needs the hash [byte]."""
 
 SETTLE_SECONDS: Final = 2.0
 """Seconds after which another change to a file is sure to change its time stamps, on any file system."""
@@ -29,7 +29,7 @@ MAX_FILES: Final = 2000
 DIGEST_LENGTH: Final = 16
 
 FilesByName = Mapping[str, Path]
-"""The files of one input, by their names within it."""
+"""The files of one input, by name within the input."""
 
 
 def name_input_files(text: str, files: Sequence[Path]) -> FilesByName:
@@ -68,7 +68,7 @@ def _input_digests(files: FilesByName, max_files: int) -> dict[str, str]:
 
 
 def file_hash(file: Path) -> str:
-    """Return the SHA-256 of a file, empty if it cannot be read; an unchanged file is not read again."""
+    """Return the SHA-256 of a file, empty if unreadable; an unchanged file is not read again."""
     try:
         status = file.stat()
         is_settled = time.time() - max(status.st_mtime, status.st_ctime) > SETTLE_SECONDS

@@ -20,7 +20,7 @@ DIALECT = "https://json-schema.org/draft/2020-12/schema"
 def json_schema() -> dict[str, Any]:
     """Return the JSON schema (draft 2020-12) of scenarios, with every registered part.
 
-    The schema has the presets and the standard spelling, but no aliases. It omits what only the loader can check:
+    The schema has the presets and the standard spelling, but no aliases. Two checks are left to the loader:
     rules between fields, and the limits on YAML input.
 
     Returns:
@@ -43,7 +43,7 @@ def json_schema() -> dict[str, Any]:
 
 
 def keys_schema() -> dict[str, Any]:
-    """Return the JSON schema of a scenario's own keys, with its sections inlined and without the parts."""
+    """Return the JSON schema of a scenario's own keys, with sections inlined and without the parts."""
     schema = _scenario_schema()
     inlined: dict[str, Any] = _inline_references(schema, schema.pop("$defs", {}))
     return inlined
@@ -87,7 +87,7 @@ def _preset_schema(family: PartRegistry, row: PresetRow) -> dict[str, Any]:
 
 
 def parameters_schema(part: RegisteredPart) -> dict[str, Any]:
-    """Return the JSON schema of a part's parameters; defaults as a scenario would write them, with units."""
+    """Return the JSON schema of a part's parameters; defaults are in scenario notation, with units."""
     model = parameters_model(part)
     generated = model.model_json_schema(schema_generator=_SchemaGenerator)
     schema: dict[str, Any] = _inline_references(generated, generated.pop("$defs", {}))
@@ -99,7 +99,7 @@ def parameters_schema(part: RegisteredPart) -> dict[str, Any]:
 
 
 def _inline_references(value: Any, definitions: dict[str, Any]) -> Any:
-    """Replace references by their definitions, because a part's schema is nested in that of a scenario."""
+    """Inline the referenced definitions, because a part's schema is nested in the scenario's schema."""
     if isinstance(value, list):
         return [_inline_references(item, definitions) for item in value]
     if not isinstance(value, dict):

@@ -59,7 +59,7 @@ def load(path: str | Path, overrides: Iterable[str] = ()) -> Scenario:
 
     Raises:
         ScenarioError: the file cannot be read, or is not a valid scenario; the message lists every problem
-            with its file, line and column.
+            with file, line and column.
     """
     path = _example_path(Path(path)) or path
     return _load_document(parse(read_text(path), str(path)), overrides, Path(path).parent)
@@ -107,7 +107,7 @@ def from_dict(mapping: Mapping[str, Any], overrides: Iterable[str] = ()) -> Scen
 
 
 def read(source: Source | SourceWithObjects, overrides: Sequence[str] = ()) -> Scenario:
-    """Return the scenario in an object, a mapping or a file; overrides and errors are those of `load`."""
+    """Return the scenario in an object, a mapping or a file; overrides and errors are as in `load`."""
     if isinstance(source, SourceWithObjects):
         return read_as_written(source, overrides)[0]
     if isinstance(source, Scenario):
@@ -126,7 +126,7 @@ def read_with_data(source: Source | SourceWithObjects, overrides: Sequence[str])
 def read_as_written(source: Source | SourceWithObjects, overrides: Sequence[str] = ()) -> tuple[Scenario, str]:
     """Return a scenario as `read` does, and its YAML with includes and overrides applied but no default filled in.
 
-    The YAML has the standard spelling. A file that needs no change comes back as it is, with its comments.
+    The YAML has the standard spelling. A file that needs no change is returned verbatim, with comments.
     """
     wrapped = source if isinstance(source, SourceWithObjects) else SourceWithObjects(source, {})
     source = wrapped.source
@@ -144,7 +144,7 @@ def read_as_written(source: Source | SourceWithObjects, overrides: Sequence[str]
 
 
 def _reload_scenario(source: Scenario, overrides: Sequence[str], wrapped: SourceWithObjects) -> Scenario:
-    """Return a scenario with overrides and objects applied, and with the current code of its parts."""
+    """Return a scenario with overrides and objects applied, and with the current code of all parts."""
     if not (overrides or wrapped.objects) and is_code_current(source):
         return source
     objects = {**anonymous_objects(source), **wrapped.objects}
@@ -219,7 +219,7 @@ def _load_document(
     folder: Path | None = None,
     wrapped: SourceWithObjects | None = None,
 ) -> Scenario:
-    """Return the scenario in a document, or raise all its problems at once; its plugins may lie in its folder."""
+    """Return the scenario in a document, or raise all problems at once; plugins may lie in `folder`."""
     import_installed_plugins()
     changes = list(overrides)
     _expand_includes(document, folder or Path())
@@ -271,7 +271,7 @@ def _validate_document(document: YamlDocument, refused: list[ScenarioProblem]) -
 
 
 def _keep_labels(document: YamlDocument) -> None:
-    """Take the names of a sweep's settings as they are written: `1.10` and `007` are labels, not numbers."""
+    """Take the names of a sweep's settings as written: `1.10` and `007` are labels, not numbers."""
     section = document.data.get("sweep")
     settings = section.get("settings") if isinstance(section, dict) else None
     lists = {(label,): group for label, group in settings.items()} if isinstance(settings, dict) else {(): settings}
@@ -310,7 +310,7 @@ def _read_included(name: object, folder: Path, number: int) -> str:
 
 
 def _import_plugins(data: Mapping[str, Any], folder: Path | None, overrides: Sequence[str]) -> list[ScenarioProblem]:
-    """Import the plugins that a raw scenario names and reload edited modules, before its specs are looked at."""
+    """Import the plugins that a raw scenario names and reload edited modules, before any spec is read."""
     plugins = _plugin_names(data)
     prefer_plugins(plugins.values())
     dropped = drop_edited(plugins.values(), [data, overrides])
@@ -324,7 +324,7 @@ def _import_plugins(data: Mapping[str, Any], folder: Path | None, overrides: Seq
 
 
 def _plugin_names(data: Mapping[str, Any]) -> dict[int, str]:
-    """Return the valid module names among the plugins of a raw scenario, by their positions."""
+    """Return the valid module names among the plugins of a raw scenario, by position."""
     named = data.get("plugins")
     entries = enumerate(named if isinstance(named, list | tuple) else ())
     return {i: name for i, name in entries if isinstance(name, str) and all(map(str.isidentifier, name.split(".")))}

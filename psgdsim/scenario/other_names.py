@@ -50,7 +50,7 @@ def _parse_rounds(entry: AliasInput) -> int | None:
 
 
 def _strategy_settings(entry: AliasInput) -> Mapping[str, Any]:
-    """Return the kind and the parameters of the scenario's strategy; nothing if validation will refuse it."""
+    """Return the kind and the parameters of the scenario's strategy; empty for an invalid strategy."""
     try:
         spec = read_spec(FAMILIES["strategies"], entry.scenario.get("strategy"))
     except (ValueError, PsgdsimError):
@@ -101,7 +101,7 @@ def without_usual_metrics(entry: AliasInput) -> dict[str, Any]:
 
 
 def _section_shorthand(section: str, key: str) -> Translation:
-    """Return the translation for a section that may be written as the value of its main key."""
+    """Return the translation for a section that may be written as the value of the main key."""
     return lambda entry: {f"{section}.{key}" if isinstance(entry.value, str) else section: entry.value}
 
 

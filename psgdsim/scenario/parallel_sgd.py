@@ -1,7 +1,7 @@
 """The meaning of Parallel-SGD's names, for the flags of `psgdsim server` and for the advice on scenarios.
 
-Five of its options choose the method together. Its codecs also decide who sends what to whom, so some of them are
-strategies here. docs/details/parallel_sgd.md compares the two platforms.
+Five Parallel-SGD options choose the method together. Parallel-SGD's codecs also decide the communication pattern, so
+some codecs are strategies here. docs/details/parallel_sgd.md compares the two platforms.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ _OPTION_VALUES: Final[dict[str, dict[str, str]]] = {
     "server_codec": {"simple": _PS, "grad graddiff GradDiffPS": "identity", "dc dc-asgd": "dc-asgd"},
     "block_assignment": {"iid subsets": "subsets", "dpa duplicate": "duplicate", "cyclic": "cyclic"},
 }
-"""For each option, the method, codec or assignment that its values stand for."""
+"""For each option, the method, codec or assignment that each value stands for."""
 
 _FOREIGN_KEYS: Final = ("psgd", "server_codec", *_BLOCK_OPTIONS)
 """The options that are no keys of scenarios."""
@@ -67,7 +67,7 @@ _FOREIGN_KEYS: Final = ("psgd", "server_codec", *_BLOCK_OPTIONS)
 
 @dataclass(frozen=True)
 class MethodOptions:
-    """The options of Parallel-SGD that choose the method, as the user wrote them.
+    """The options of Parallel-SGD that choose the method, as written by the user.
 
     Attributes:
         psgd: None for the method that the codecs imply, or else `ssgd`.
@@ -137,12 +137,12 @@ class MethodOptions:
         return [option for option in is_changed if is_changed[option]]
 
     def _compressor(self, option: str) -> str:
-        """Return the kind of codec that an option names; empty if it names none."""
+        """Return the kind of codec that an option names; empty if there is none."""
         meaning = self._standard_value(option)
         return "" if meaning in (_PS, *_METHODS) else meaning
 
     def _standard_value(self, option: str) -> str:
-        """Return the standard name for the value of an option; empty if it has no value."""
+        """Return the standard name for the value of an option; empty if the option is unset."""
         if (value := getattr(self, option)) is None:
             return ""
         known = dict(iter_aliases(_OPTION_VALUES[option]))
@@ -206,7 +206,7 @@ def advice_on_method(scenario: Mapping[str, Any]) -> RejectedAlias:
 
 
 def _translation(parameter: str = "") -> Translation:
-    """Return the translation for an option of the method; some strategies have it as `parameter`."""
+    """Return the translation for an option of the method; some strategies have the option as `parameter`."""
 
     def translate(entry: AliasInput) -> dict[str, Any]:
         """Refuse it, and give the `strategy` that the same flags of `psgdsim server` stand for."""

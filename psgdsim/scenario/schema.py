@@ -28,10 +28,10 @@ from psgdsim.scenario.yaml.document import KeyPath
 from psgdsim.scenario.yaml.writer import write
 
 DEFAULT_OPTIMIZER: Final[dict[str, Any]] = {"kind": "sgd", "learning_rate": 0.001}
-"""The `optimizer` of a scenario whose model brings its own; PyTorch has the same default learning rate."""
+"""The `optimizer` of a scenario whose model brings an optimizer; PyTorch has the same default learning rate."""
 
 SIZED_MODEL_OPTIMIZER: Final[dict[str, Any]] = {"kind": "adamw", "learning_rate": 0.001}
-"""The `optimizer` of a scenario whose model has no values; it sets only the memory and the size of checkpoints."""
+"""The `optimizer` of a scenario whose model has no values; sets only the memory and the size of checkpoints."""
 
 
 def _placeholder_data(data: Mapping[str, Any]) -> dict[str, Any]:
@@ -123,7 +123,7 @@ class Scenario(ScenarioFields):
         return self
 
     def _choose_automatic_parameters(self) -> None:
-        """Replace `auto` among the strategy's parameters, so that the resolved scenario shows what runs."""
+        """Replace `auto` among the strategy's parameters, so that the resolved scenario shows the choices."""
         parameters = self.strategy.parameters
         chosen = self.strategy.build().choose(self.world_size, self.codec.build())
         changes = {name: value for name, value in chosen.items() if parameters.get(name) == "auto"}
@@ -141,7 +141,7 @@ class Scenario(ScenarioFields):
             yield ("compute",), f"expected ranks of 0 to {self.world_size - 1}; got {beyond[0]}"
 
     def _event_conflicts(self) -> Iterator[tuple[KeyPath, str]]:
-        """Yield the conflicts between changes or faults and the parts that they affect."""
+        """Yield the conflicts between changes or faults and the affected parts."""
         if not (self.changes or self.faults):
             return
         topology = self.hosts.place(self.topology.build(), self.num_servers).build(self.num_ranks)

@@ -1,6 +1,7 @@
 """The rules for a scenario whose `script` replaces the model, the data, the optimizer and the strategy.
 
-A scenario with a script holds stand-ins for those four, which only give its record a clock. They are never written.
+A scenario with a script holds stand-ins for the four parts, which only give the script's record a clock and are never
+written.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ TIME_KEYS_OF_SCRIPT: Final = {"backend", "chunk"}
 
 
 def execution_settings(data: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings in a scenario's data that its script's record depends on, other than the rules to stop."""
+    """Return the settings in a scenario's data that the script's record depends on, other than the rules to stop."""
     settings = {f"script.{key}": value for key, value in data["script"].items() if key not in TIME_KEYS_OF_SCRIPT}
     return {"world_size": data["world_size"], "seed": data["seed"], **settings}
 

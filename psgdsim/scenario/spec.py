@@ -1,7 +1,7 @@
-"""Specs: a part's `kind` and parameters, as a scenario writes them (`{kind: top_k, ratio: 0.01}`).
+"""Specs: a part's `kind` and parameters, as written in a scenario (`{kind: top_k, ratio: 0.01}`).
 
-A part's factory defines what its spec may contain: each part gets a pydantic model built from the factory's signature.
-A parameter annotated with the product of a family (`codec: Codec`, `codecs: list[Codec]`) is a nested spec.
+A part's factory defines the valid content of the spec: each part gets a pydantic model built from the factory's
+signature. A parameter annotated with the product of a family (`codec: Codec`, `codecs: list[Codec]`) is a nested spec.
 """
 
 from __future__ import annotations
@@ -43,15 +43,15 @@ MAX_CACHED_PARTS: Final = 64
 """The number of such parts that are cached, together with their compiled functions."""
 
 MAX_CACHED_LIST_LENGTH: Final = 1000
-"""A part with a longer list parameter is rebuilt each time, because comparing the list costs more than it saves."""
+"""A part with a longer list parameter is rebuilt each time: comparing costs more than caching saves."""
 
 FAMILY_KEY: Final = "x-psgdsim-family"
-"""Marks the position of a spec in a JSON schema until its family's definitions are filled in."""
+"""Marks the position of a spec in a JSON schema until the family's definitions are filled in."""
 
 
 @dataclass(frozen=True, repr=False)
 class PartSpec:
-    """A part that a scenario names, with all its parameters.
+    """A part that a scenario names, with all parameters.
 
     Attributes:
         kind: the part's name.
@@ -75,7 +75,7 @@ class PartSpec:
         """Call the factories of nested specs, then the part's own factory.
 
         Compiled functions belong to a model, an optimizer or a codec (see `jit.cached_jit`), so equal specs of
-        these return the same object if they are built in. A user-defined factory is called every time.
+        such parts return the same object if the parts are built in. A user-defined factory is called every time.
 
         Args:
             seed: determines what a user-defined factory of `SEEDED_FAMILIES` draws from the global generators.
@@ -97,7 +97,7 @@ class PartSpec:
         return self.part.build(**{name: _build_nested(value) for name, value in self.parameters.items()})
 
     def document(self) -> dict[str, Any]:
-        """Return the spec as plain data that reads back as an equal spec; quantities carry their units."""
+        """Return the spec as plain data that reads back as an equal spec; quantities carry units."""
         model = parameters_model(self.part).model_construct(**self.parameters)
         written = model.model_dump(mode="json", include=set(self.parameters))
         return {"kind": self.kind, **written}
@@ -139,7 +139,7 @@ class DataSpec(PartSpec):
 
 @dataclass(frozen=True)
 class _SpecCacheKey:
-    """The cache key of a spec: its text and the parts that it uses."""
+    """The cache key of a spec: the spec's text and parts."""
 
     text: str
     parts: tuple[RegisteredPart, ...]
@@ -247,9 +247,9 @@ def _split_spec(family: PartRegistry, value: object) -> tuple[str, dict[str, Any
 
 
 def shorthand_kind(family: PartRegistry, value: Mapping[str, Any]) -> str | None:
-    """Return the kind of a spec written in shorthand, or None if it is not in shorthand.
+    """Return the kind of a spec written in shorthand, or None for any other mapping.
 
-    A mapping is shorthand for a part if its only key names both the part and one of its parameters: `{layers: ...}`.
+    A mapping is shorthand for a part if the only key names both the part and a parameter of that part: `{layers: ...}`.
     """
     names = [key for key in value if key in family and any(param.name == key for param in family[key].parameters)]
     return names[0] if len(value) == 1 and names else None
@@ -276,7 +276,7 @@ def _part_names(family: PartRegistry) -> list[str]:
 
 
 def _check_by_building(spec: PartSpec) -> PartSpec:
-    """Return the spec if its factory accepts it."""
+    """Validate a spec by calling the factory, and return the spec."""
     try:
         spec.build()
     except (ValueError, PsgdsimError) as error:
@@ -287,13 +287,13 @@ def _check_by_building(spec: PartSpec) -> PartSpec:
 
 
 def locate_error(message: str, path: KeyPath, spec: PartSpec, others: Iterable[str] = ()) -> tuple[KeyPath, str]:
-    """Split a part's error message into the path that it refers to and the remaining text.
+    """Split a part's error message into a key path and the remaining text.
 
-    A part that rejects a parameter may begin its message with that name: `redundancy: expected at most 4; got 9`.
+    A part that rejects a parameter may begin the message with that name: `redundancy: expected at most 4; got 9`.
 
     Args:
         message: the part's error message.
-        path: the path of its spec.
+        path: the path of the part's spec.
         spec: the part's spec.
         others: top-level keys that the message may also begin with.
     """
@@ -359,7 +359,7 @@ _PARAMETER_MODELS: Final = WeakKeyDictionary[RegisteredPart, type[BaseModel]]()
 
 
 def parameters_model(part: RegisteredPart) -> type[BaseModel]:
-    """Return the pydantic model of a part's parameters, made from its factory's signature.
+    """Return the pydantic model of a part's parameters, made from the factory's signature.
 
     Raises:
         PsgdsimError: the signature cannot be read as a spec; the message names the parameter.
@@ -416,7 +416,7 @@ def field_type(annotation: Any) -> Any:
 
 
 def _word_or_spec(words: Any, product: Any, *others: Any) -> WordOrSpecOf | None:
-    """Return the marker for the members of a union, if they are words and a `MatrixPart`."""
+    """Return the marker for a union of words and a `MatrixPart`; None for other unions."""
     family = FAMILY_BY_PRODUCT.get(product) if isinstance(product, type) else None
     if others or get_origin(words) is not Literal or family is None or not family.supplied:
         return None
@@ -431,4 +431,4 @@ _CONTAINERS: dict[Any, Callable[[tuple[Any, ...]], Any]] = {
     dict: lambda items: types.GenericAlias(dict, items),
     Sequence: lambda items: types.GenericAlias(list, items),
 }
-"""For each generic origin, a function that builds the pydantic type from the types of its arguments."""
+"""For each generic origin, a function that builds the pydantic type from the type arguments."""

@@ -16,12 +16,12 @@ from psgdsim.scenario.yaml.reader import parse
 
 
 def scenario_data(folder: Path) -> Mapping[str, Any]:
-    """Return the `scenario.yaml` of a run as plain data, which needs neither its plugins nor its files."""
+    """Return the `scenario.yaml` of a run as plain data, which needs neither plugins nor input files."""
     return _parse_cached((folder / "scenario.yaml").read_text(encoding="utf-8"))
 
 
 def resume_obstacle(folder: Path) -> str | None:
-    """Return why the kind of run in a folder can never be resumed; None if it can."""
+    """Return why the kind of run in a folder can never be resumed; None for a resumable kind."""
     with suppress(OSError, UnicodeError, PsgdsimError):
         if scenario_data(folder).get("script"):
             return (
@@ -32,7 +32,7 @@ def resume_obstacle(folder: Path) -> str | None:
 
 
 def has_personal_models(folder: Path) -> bool:
-    """Return whether a folder is that of a run with `strategy.local_parameters`."""
+    """Return whether a folder holds a run with `strategy.local_parameters`."""
     with suppress(OSError, UnicodeError, PsgdsimError):
         strategy = scenario_data(folder).get("strategy")
         return isinstance(strategy, Mapping) and bool(strategy.get("local_parameters"))

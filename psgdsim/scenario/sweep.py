@@ -1,4 +1,4 @@
-"""Sweeps: the settings that one scenario is run with, from its `sweep` section and from the command line."""
+"""Sweeps: the settings that one scenario is run with, from the `sweep` section and from the command line."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MAX_NBYTES: Final = 2**26
 
 
 Setting = Mapping[str, str]
-"""Keys of a scenario, such as `codec.kind`, and the values that they get, as YAML."""
+"""Keys of a scenario, such as `codec.kind`, and the assigned values, as YAML."""
 
 
 def count_settings(sweep: Sweep) -> int:
@@ -34,24 +34,25 @@ def count_settings(sweep: Sweep) -> int:
 
 
 def labels_of(sweep: Sweep) -> set[str]:
-    """Return the labels of a sweep: the keys that hold the names of its settings."""
+    """Return the labels of a sweep: the keys that hold the names of the settings."""
     if isinstance(sweep.settings, dict):
         return set(sweep.settings)
     return {NAME} if sweep.settings else set()
 
 
 def as_overrides(sweep: Sweep, setting: Setting) -> list[str]:
-    """Return a setting as overrides, without its labels."""
+    """Return a setting as overrides, without the labels."""
     labels = labels_of(sweep)
     return [f"{key}={value}" for key, value in setting.items() if key not in labels]
 
 
 def combinations(sweep: Sweep, extra_axes: Mapping[str, Sequence[str]]) -> Iterator[Setting]:
-    """Yield the settings of each run, except its seed.
+    """Yield the settings of each run, except the seed.
 
     Args:
         sweep: the section of the scenario.
-        extra_axes: further axes, key -> values; they replace those of the grid. The label of a list selects from it.
+        extra_axes: further axes, key -> values, which override the grid's axes. An axis with a list's label selects
+            from that list.
     """
     grid = {
         key: split_values(values, f"sweep.grid.{key}") if isinstance(values, str) else list(map(as_yaml, values))
@@ -129,7 +130,7 @@ def _read_settings(label: str, entries: SweepSettings) -> list[Setting]:
 
 
 def _refuse_common_keys(lists: Sequence[Sequence[Setting]]) -> None:
-    """Raise `ScenarioError` if two lists set the same key: one of them would be ignored."""
+    """Raise `ScenarioError` if two lists set the same key: one value would be ignored."""
     keys = [{key for setting in settings for key in setting} for settings in lists]
     for first, second in itertools.combinations(keys, 2):
         if common := sorted(first & second):

@@ -1,4 +1,4 @@
-"""The `sweep` section of a scenario; `sweep` expands it into the settings of runs."""
+"""The `sweep` section of a scenario, which the module `sweep` expands into the settings of runs."""
 
 from __future__ import annotations
 

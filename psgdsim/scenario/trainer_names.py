@@ -1,4 +1,4 @@
-"""The arguments of transformers' Trainer and of DeepSpeed whose meaning depends on their value, or on other keys."""
+"""The arguments of transformers' Trainer and of DeepSpeed whose meaning depends on the value, or on other keys."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from psgdsim.base.errors import normalize_name
 from psgdsim.base.parts.aliases import AliasError, AliasInput, AliasTarget, RejectedAlias, Translation, accept_only
 
 _EXAMPLE_STEPS: Final = 1000
-"""The length of a run in advice, where only its epochs are known."""
+"""The length of a run in advice, where only the epochs are known."""
 
 _ZERO_STAGES: Final = {"fullshard": 3, "shardgradop": 2}
 """The ZeRO stages of FSDP's strategies."""

@@ -15,7 +15,7 @@ from psgdsim.scenario.yaml.writer import as_yaml
 
 
 class PresetRow(NamedTuple):
-    """A preset and its names, the usual one first."""
+    """A preset and its names, the usual name first."""
 
     names: list[str]
     preset: PartPreset
@@ -31,7 +31,7 @@ class PresetRow(NamedTuple):
 
 
 def presets_of(family: PartRegistry) -> list[PresetRow]:
-    """Return the presets of a family, except those whose name a user's part has taken."""
+    """Return the presets of a family, except presets whose name a user's part has taken."""
     rows = (
         PresetRow(names.split(), entry) for names, entry in family.names.kinds.items() if isinstance(entry, PartPreset)
     )
@@ -70,7 +70,7 @@ def key_aliases(family: PartRegistry | None = None, part: RegisteredPart | None 
 def _renamings(
     keys: MappingSchema, tables: list[Mapping[str, AliasTarget]], prefix: str = ""
 ) -> Iterator[tuple[str, str]]:
-    """Yield each standard key with each name that only renames it, also within sections."""
+    """Yield each standard key with each alias that is a plain renaming, also within sections."""
     for name, meaning in (entry for table in tables for entry in iter_aliases(table)):
         if (key := aliased_key(meaning)) is not None and keys.meaning_of(name) == meaning:
             yield prefix + key, name

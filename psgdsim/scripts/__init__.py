@@ -1,6 +1,6 @@
 """A user's `torchrun` script in place of a strategy: PyTorch computes the values, and psgdsim keeps the time.
 
-`recording` has an agent start each rank (`processes`). In each rank, `watcher` runs the script and reports its
+`recording` has an agent start each rank (`processes`). In each rank, `watcher` runs the script and reports all
 computations, collectives and waits, which form a `record`. `timing` turns the record into an ordinary program without
 values. Only `watcher` imports PyTorch, and `watcher` imports no jax. Read `record` first.
 """

@@ -1,7 +1,7 @@
 """Ranks that were not executed, modelled as shifted copies of executed ranks.
 
-A group with equal distances between its members is one dimension of a device mesh. A copy has the group along the
-same dimension that contains itself, and its peers at the same distance.
+A group with equally spaced members is one dimension of a device mesh. A copy has the group along the
+same dimension that contains the copy's rank, and has peers at the same distance.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from psgdsim.scripts.record import POINT_TO_POINT, Call, Compute, RankRecord, RecordedGroup, flatten_entries
 
 MAX_GUESSED_STAGES: Final = 16
-"""The most ranks that are executed at once because they look like the stages of a pipeline."""
+"""The maximum number of ranks executed at once as presumed pipeline stages."""
 
 
 def as_range(ranks: Sequence[int]) -> range | None:
@@ -35,7 +35,7 @@ def mesh_coordinate(dimension: range, rank: int) -> int:
 
 
 def shifted_members(group: RecordedGroup, original: int, rank: int) -> Sequence[int]:
-    """Shift a group of the executed rank `original` to its copy `rank`; return a range where possible."""
+    """Shift a group of the executed rank `original` to the copy `rank`; return a range where possible."""
     dimension = as_range(group.ranks)
     if dimension is None or rank == original:
         return dimension or group.ranks
@@ -74,7 +74,7 @@ def is_copy(other: RankRecord, record: RankRecord) -> bool:
 
 
 def _call_signatures(record: RankRecord, rank: int) -> list[list[Hashable]]:
-    """Return the calls in each pattern of an executed rank, as its copy `rank` would make them."""
+    """Return the calls in each pattern of an executed rank, shifted to the copy `rank`."""
     groups = [shifted_members(group, record.rank, rank) for group in record.groups]
 
     def signature(call: Call) -> Hashable:
@@ -119,7 +119,7 @@ def find_representatives(executed: Sequence[RankRecord], world_size: int) -> Rep
 
 
 def unequal_work_warnings(executed: Sequence[RankRecord], chosen: RepresentativeRanks) -> list[str]:
-    """Return a warning for each executed rank that sends as its original does, but computes more or less."""
+    """Return a warning for each executed rank that sends like the original rank, but computes more or less."""
     warnings = []
     for record in executed:
         original = chosen.ranks[chosen.copies[record.rank]]
@@ -142,9 +142,9 @@ def _peers(records: Sequence[RankRecord]) -> set[int]:
 
 
 def _reachable_ranks(executed: Sequence[RankRecord], *, with_copies: bool) -> list[RankRecord]:
-    """Return the first rank, its peers, their peers and so on, as far as they are executed.
+    """Return the first rank and all executed ranks reachable from there through executed peers.
 
-    Without copies, a ring ends after one rank. A pipeline needs them, because its inner stages send alike.
+    Without copies, a ring ends after one rank. A pipeline needs the copies, because the inner stages send alike.
     """
     by_rank = {record.rank: record for record in executed}
     reached = [by_rank.pop(0)]
@@ -156,7 +156,7 @@ def _reachable_ranks(executed: Sequence[RankRecord], *, with_copies: bool) -> li
 
 
 def _likely_stages(first: RankRecord) -> set[int]:
-    """Guess the pipeline stages from the distance to rank 0's nearest peer; finding them one by one is slow."""
+    """Guess the pipeline stages from the distance to rank 0's nearest peer; stepwise discovery is slow."""
     groups = [first.groups[call.group] for call in calls_of(first) if call.op in POINT_TO_POINT]
     distance = min(peers_of(first) - {0}, default=1)
     line = {rank for group in groups for rank in group.ranks if rank % distance == 0}

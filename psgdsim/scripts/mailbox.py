@@ -1,4 +1,4 @@
-"""A folder through which ranks without values pass Python objects, which their receivers cannot guess.
+"""A folder through which ranks without values pass Python objects, which receivers cannot guess.
 
 The sender may have ended long before, or not have been started. The receiver then requests the sender's execution.
 """
@@ -20,7 +20,7 @@ POLL_INTERVAL: Final = 0.02
 
 @dataclass(frozen=True)
 class FileMailbox:
-    """The messages of all ranks, each under its sender and a name."""
+    """The messages of all ranks, keyed by sender and name."""
 
     folder: Path
 

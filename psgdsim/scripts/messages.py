@@ -1,7 +1,7 @@
 """The messages between psgdsim and a rank's process, as lines of JSON on standard input and output.
 
-The process reads a `ScriptJob`. A further line asks it to stop after its step, and it exits at once when its input
-closes.
+The process reads a `ScriptJob`. A further line requests a stop after the current step. The process exits at once when
+standard input closes.
 """
 
 from __future__ import annotations
@@ -61,9 +61,9 @@ class RankExit(Struct, frozen=True):
 
 
 class WatcherReport(Struct):
-    """A rank's activity since its previous report; only the last report has an `ending`.
+    """A rank's activity since the previous report; only the last report has an `ending`.
 
-    The first report of the rank that hosts the rendezvous has its `port`.
+    The first report of the rank that hosts the rendezvous has the rendezvous `port`.
     """
 
     news: RankRecord

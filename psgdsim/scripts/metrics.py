@@ -6,14 +6,14 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 listeners: list[Callable[[Mapping[str, Any]], None]] = []
-"""In a process that psgdsim has started for a script, its watcher; empty in all others."""
+"""The watcher, in a process that psgdsim has started for a script; empty in all other processes."""
 
 
 def log(**values: Any) -> None:
     """Report metrics from a script that psgdsim runs; under plain `torchrun`, do nothing.
 
     Each name becomes a column of `evals.csv`, in the row of the last step that has ended, and can be a `target`.
-    If several ranks report a name, the row has their mean.
+    If several ranks report a name, the row has the mean over the reporting ranks.
 
     Args:
         values: numbers or tensors with one element. The tools know `train_loss`, `test_loss` and `test_accuracy`

@@ -1,4 +1,4 @@
-"""The watchers of a script's ranks: have agents start them, give them the job, and gather their reports."""
+"""Start the watchers of a script's ranks through agents, send the job, and gather the reports."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ STOP_GRACE: Final = 10.0
 """How long the other ranks may take to stop once one has, and how long a rank may take to exit [s]."""
 
 FAILURE_GRACE: Final = 1.0
-"""How long to wait after an error for the others' reports: their last steps, and perhaps the error's cause [s]."""
+"""How long to wait after an error for other ranks to report last steps, and perhaps the root cause [s]."""
 
 MAX_ERROR_LINES: Final = 40
-"""The most lines of a traceback or of a rank's output in an error; the rest is in its file."""
+"""The maximum number of traceback or output lines in an error; the rest is in the rank's output file."""
 
 
 class RankPlacement(NamedTuple):
@@ -41,7 +41,7 @@ class RankPlacement(NamedTuple):
 
     Attributes:
         agent: the agent of the rank's machine.
-        variables: the environment variables that tell the rank its machine, and the address of the rendezvous.
+        variables: the environment variables that identify the rank's machine and the address of the rendezvous.
         wrapper: arguments of Python that come before the watcher's.
         is_local: whether the process counts against this machine's memory.
     """
@@ -68,10 +68,10 @@ def _rank_variables(rank: int, world_size: int) -> dict[str, str]:
 
 
 class RankProcess:
-    """Starts a rank's watcher, writes the rank's output to a file, and puts its reports into a queue.
+    """Starts a rank's watcher, writes the rank's output to a file, and queues the watcher's reports.
 
     Attributes:
-        pid: the id of the process on its machine; None until the process has started.
+        pid: the process id on the rank's machine; None until the process has started.
     """
 
     def __init__(self, rank: int, placement: RankPlacement, output: Path, reports: SimpleQueue[WatcherReport]) -> None:
@@ -87,7 +87,7 @@ class RankProcess:
         self._number = placement.agent.spawn([*placement.wrapper, *WATCHER_ARGUMENTS], self._handle_event)
 
     def write_stdin(self, line: bytes) -> None:
-        """Write to the process's standard input, unless it has ended."""
+        """Write to the standard input of the process, if still running."""
         self.placement.agent.send(agent.StreamData(self._number, 0, line))
 
     def kill(self) -> None:
@@ -170,7 +170,7 @@ class ScriptProcesses:
     # --- running ----------------------------------------------------------------------------------------------
 
     def stop(self) -> None:
-        """Ask all ranks to stop after their current step."""
+        """Ask all ranks to stop after the current step."""
         if not self._must_stop:
             self._must_stop = True
             for rank in self.ranks.values():
@@ -207,7 +207,7 @@ class ScriptProcesses:
 
     @property
     def _has_all_steps(self) -> bool:
-        """Whether all steps are reported that the run needs; a slow rank may take long to end its last one."""
+        """Whether all steps that the run needs are reported; a slow rank may take long to finish the last step."""
         return self._must_stop or all(len(rank.record.steps) == self._job.max_steps for rank in self.ranks.values())
 
     @property
@@ -234,7 +234,7 @@ def _describe_exit(code: int) -> str:
 
 
 def _failure_message(rank: RankProcess, ending: RankExit) -> str:
-    """Return a rank's traceback, or else how it has ended, with the end of its output."""
+    """Return a rank's traceback, or else the exit reason with the last lines of output."""
     lines = ending.message.splitlines()
     if len(lines) == 1:
         printed = rank.output.read_text(encoding="utf-8", errors="replace").splitlines()[-MAX_ERROR_LINES // 4 :]

@@ -1,6 +1,6 @@
 """The record of a script's execution: each rank's computations, communication calls and waits, in program order.
 
-A record has no network times, so it can be timed on any network. docs/formats/run_folder.md describes the file.
+A record has no network times, and so can be timed on any network. docs/formats/run_folder.md describes the file.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ FILE: Final = "record.json"
 FORMAT: Final = 1
 
 MAIN_STREAM: Final = 0
-"""The stream on which a script computes unless it chooses another."""
+"""The stream on which a script computes by default."""
 
 Op = Literal[
     "all_reduce",
@@ -52,7 +52,7 @@ class Compute(_Entry, frozen=True):
 
     Attributes:
         flops: the floating-point operations of matrix products, convolutions and attention.
-        product_nbytes: the memory that these read and write [byte].
+        product_nbytes: the memory that these operations read and write [byte].
         other_nbytes: the same for all other operations [byte].
         launches: the number of kernels that a GPU would be given.
     """
@@ -120,7 +120,7 @@ StepPattern = tuple[Entry, ...]
 
 
 class RecordedGroup(Struct, frozen=True):
-    """A process group; all its members know it by the same name."""
+    """A process group, which has the same name on all members."""
 
     name: str
     ranks: tuple[NonNegativeInt, ...]
@@ -161,7 +161,7 @@ class RecordedStep(Struct, omit_defaults=True):
 
 
 class LoggedMetrics(Struct, omit_defaults=True):
-    """The values of a call of `psgdsim.log`, and the numbers of steps and of calls before it."""
+    """The values of a call of `psgdsim.log`, and the numbers of preceding steps and calls."""
 
     step: NonNegativeInt
     values: dict[str, JsonNumber]
@@ -228,7 +228,8 @@ class ScriptRecord(Struct, kw_only=True):
         has_values: false if the script ran on fake tensors.
         torch: the version of PyTorch.
         ranks: the ranks that were executed.
-        copies: for each rank, an index into `ranks`: its own record, or the one that it is a shifted copy of.
+        copies: for each rank, the index in `ranks` of that rank's record or, for a shifted copy, of the original's
+            record.
     """
 
     format: int = FORMAT
@@ -259,7 +260,7 @@ def flatten_entries(entries: Iterable[Entry]) -> Iterator[Entry]:
 
 
 def as_number(value: float) -> JsonNumber:
-    """Return a value as the record keeps it; `float` reverses that."""
+    """Return a value in the record's representation; `float` is the inverse."""
     if value != value:  # noqa: PLR0124 - NaN
         return "nan"
     names: dict[float, JsonNumber] = {float("inf"): "inf", float("-inf"): "-inf"}

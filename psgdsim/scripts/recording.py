@@ -1,4 +1,4 @@
-"""Execute a script once, and return its record: on all ranks, or without values on the distinct ranks."""
+"""Execute and record a script once: on all ranks, or without values on the distinct ranks."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from psgdsim.scripts.processes import PlaceRank, ScriptProcesses
 from psgdsim.scripts.record import RankRecord, ScriptRecord
 
 MIN_PROCESS_NBYTES: Final = 200e6
-"""The memory of a process that has imported PyTorch and made an optimizer, beside what processes share [byte]."""
+"""The unshared memory of a process that has imported PyTorch and created an optimizer [byte]."""
 
 MAX_MEMORY_SHARE: Final = 0.9
-"""The processes are ended once they take this share of the machine's memory."""
+"""The share of the machine's memory at which the processes are terminated."""
 
 MEMORY_PERIOD: Final = 0.5
 """The time between two checks of the processes' memory [s]."""
@@ -106,7 +106,7 @@ class ScriptRecorder:
             self._execute(range(self._world_size), self._update_record)
 
     def _may_need_gpu(self) -> bool:
-        """Return whether the script has ended before its first step, after it was told that there is no GPU."""
+        """Return whether the script found no GPU and then ended before the first step."""
         return any(record.has_missed_gpu for record in self._latest_records) and not any(
             record.steps for record in self._latest_records
         )
@@ -201,7 +201,7 @@ class ScriptRecorder:
     # --- without values ---------------------------------------------------------------------------------------
 
     def _record_without_values(self) -> ScriptRecord:
-        """Execute the first and the last rank, and then the ranks that those two cannot represent."""
+        """Execute the first and the last rank, and then the ranks that neither can represent."""
         with TemporaryDirectory(prefix="psgdsim-") as folder:
             self._job = replace(self._job, variables=self._job.variables | {mailbox.VARIABLE: folder})
             executed = self._execute_distinct_ranks(mailbox.FileMailbox(Path(folder)))
@@ -235,7 +235,7 @@ class ScriptRecorder:
         return new
 
     def _update_if_copies(self, records: list[RankRecord]) -> bool:
-        """Follow the first rank while the last is its copy; otherwise the two are too few to be timed."""
+        """Follow the first rank while the last is a copy of the first; otherwise two ranks are too few to time."""
         first, last = records[0], max(records, key=lambda record: record.rank)
         if min(len(first.steps), len(last.steps)) <= self._num_steps or not copies.is_copy(last, first):
             return False

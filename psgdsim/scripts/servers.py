@@ -1,4 +1,4 @@
-"""Give a rank that computes no gradient, such as a parameter server, the steps of its peers."""
+"""Derive steps for a rank that computes no gradient, such as a parameter server, from the peers' steps."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from psgdsim.scripts.record import (
 from psgdsim.scripts.timing.matching import CallChannel, channel_of
 
 _StepsOfCalls = dict[tuple[CallChannel, int], int]
-"""For the n-th call of each channel, the last step in which a worker makes it; 0 is the set-up."""
+"""For the n-th call of each channel, the last step in which a worker makes that call; 0 is the set-up."""
 
 
 def align_with_workers(records: Sequence[RankRecord]) -> None:
@@ -67,9 +67,10 @@ def _align_server(server: RankRecord, call_steps: _StepsOfCalls, times: list[flo
 
 
 def _steps_of_entries(entries: list[Entry], server: RankRecord, call_steps: _StepsOfCalls) -> list[int]:
-    """Return the step of each entry, up to the last call that a worker's steps have, and its waits.
+    """Return the step of each entry, up to the last call found in a worker's steps, and that call's waits.
 
-    A computation belongs to the next such call, which may need its result; but before the first, to the set-up.
+    A computation belongs to the next such call, which may need the result. Computations before the first such call
+    belong to the set-up.
     """
     numbers: list[int] = []
     counts = Counter[CallChannel]()
@@ -93,7 +94,7 @@ def _num_computes(entries: Iterable[Entry]) -> int:
 
 
 def _set_steps(server: RankRecord, patterns: list[StepPattern], seconds: Iterator[float], times: list[float]) -> None:
-    """Give a server its steps; `seconds` has the time of each computation, those of its set-up first."""
+    """Set a server's steps; `seconds` has the time of each computation, starting with the set-up."""
     server.patterns = list(dict.fromkeys(patterns))
     server.steps = []
     server.rest = None

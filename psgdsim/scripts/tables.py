@@ -41,12 +41,12 @@ def logged_names(record: ScriptRecord) -> list[str]:
 
 
 def column_of(name: str) -> str:
-    """Return the column of a logged metric, which has a prefix if a table uses its name for something else."""
+    """Return the column of a logged metric, prefixed if a table uses the name for something else."""
     return RECORDED_PREFIX + name if name in _RESERVED_NAMES else name
 
 
 def loss_columns(step: RecordedStep) -> dict[str, float]:
-    """Return a step's `loss`; if several optimizers have one, it is the sum of `loss_1`, `loss_2` and so on."""
+    """Return a step's `loss`: with losses from several optimizers, the sum of `loss_1`, `loss_2` and so on."""
     parts = {f"loss_{i}": float(loss) for i, loss in enumerate(step.losses, 1) if loss is not None}
     if not parts:
         return {}
@@ -76,9 +76,9 @@ def _logged_means(record: ScriptRecord, num_steps: int) -> dict[int, dict[str, f
 
 
 def evaluations(record: ScriptRecord, num_steps: int, every: int | None) -> list[dict[str, Any]]:
-    """Return the rows of `evals.csv` for a record's first steps, without their times.
+    """Return the rows of `evals.csv` for a record's first steps, without times.
 
-    Steps with logged values, the last step, and multiples of `every` get a row. Unless it is ever logged,
+    Steps with logged values, the last step, and multiples of `every` get a row. If never logged,
     `train_loss` is the mean loss of the steps since the row before.
     """
     logged = _logged_means(record, num_steps)

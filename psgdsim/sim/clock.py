@@ -1,4 +1,4 @@
-"""SimPy's environment with less overhead per event, since a simulation processes millions of them."""
+"""SimPy's environment with less overhead per event, since a simulation processes millions of events."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from psgdsim.base.units import ROUNDING
 class VirtualClock(simpy.Environment):
     """The clock of a run: SimPy's environment whose time is a plain attribute.
 
-    `event_heap` is the heap of scheduled events; each entry begins with its time [s].
+    `event_heap` is the heap of scheduled events; each entry begins with the event's time [s].
     """
 
     now: float = 0.0
@@ -26,7 +26,7 @@ class VirtualClock(simpy.Environment):
         self.event_heap: list[tuple[float, Any, int, simpy.Event]] = self._queue
 
     def step(self) -> None:
-        """Process the next event; raise its error if it failed and was not defused."""
+        """Process the next event; raise the error of a failed event that was not defused."""
         if not self.event_heap:
             raise EmptySchedule
         time, _, _, event = heappop(self.event_heap)
@@ -41,7 +41,7 @@ class VirtualClock(simpy.Environment):
             raise error
 
     def restart_at(self, time: float) -> None:
-        """Drop all scheduled events, and set the time [s], which may be an earlier one."""
+        """Drop all scheduled events, and set the clock to `time` [s], which may be in the past."""
         self.event_heap.clear()
         self._now = self.now = time
 
@@ -83,11 +83,11 @@ class VirtualClock(simpy.Environment):
 class ImmediateEvent(simpy.Event):
     """An event that can be fired synchronously within another event, without being scheduled.
 
-    Its waiters resume before `fire` returns, so all state that they may read must be consistent before the call.
+    Waiters resume before `fire` returns, so all state that they may read must be consistent before the call.
     """
 
     def mark_triggered(self, value: Any = None) -> None:
-        """Mark the event as triggered; its callbacks run when the clock reaches it."""
+        """Mark the event as triggered; the callbacks run when the clock reaches the event."""
         self._ok = True
         self._value = value
 

@@ -29,7 +29,7 @@ class DisturbanceLog:
         self.num_dropped = 0
 
     def begin(self, key: Hashable, kind: str, name: str, logs: Sequence[RankLog] = ()) -> None:
-        """Record the start of a `fault` or `change` under `key`; without logs, it is a network event."""
+        """Record the start of a `fault` or `change` under `key`, as a network event if there are no `logs`."""
         self._open[key] = _OpenEvent(kind, name, self._clock(), logs)
 
     def end(self, key: Hashable) -> None:

@@ -25,8 +25,8 @@ from psgdsim.strategies.symmetric import Symmetric
 class FastPathCondition(NamedTuple):
     """A requirement of a fast path.
 
-    `holds` tests it, and is None if only the running simulation can tell. `key` is the scenario key that can violate
-    it.
+    `holds` tests the requirement, and is None if only the running simulation can tell. `key` is the scenario key that
+    can violate the requirement.
     """
 
     text: str
@@ -36,14 +36,14 @@ class FastPathCondition(NamedTuple):
 
 @dataclass(frozen=True, eq=False)
 class FastPath:
-    """A faster method of simulation; `name` identifies it in `summary.json`."""
+    """A faster method of simulation, identified by `name` in `summary.json`."""
 
     name: str
     purpose: str
     conditions: tuple[FastPathCondition, ...]
 
     def applies(self, experiment: Experiment, *, ignoring: FastPathCondition | None = None) -> bool:
-        """Return whether an experiment meets all conditions that are known before it runs, except `ignoring`."""
+        """Return whether an experiment meets all conditions that are known before the run, except `ignoring`."""
         checks = (condition.holds for condition in self.conditions if condition is not ignoring)
         return all(holds(experiment) for holds in checks if holds is not None)
 
@@ -69,7 +69,7 @@ ARRIVALS_FIRST_KEYS: Final = COMMON_KEYS | {"max_time", "network.message_overhea
 
 
 def _sets_only(section: BaseModel, keys: Set[str], prefix: str = "") -> bool:
-    """Return whether only these keys differ from their defaults; `a` includes all keys `a.b`."""
+    """Return whether only `keys` differ from the defaults; `a` includes all keys `a.b`."""
     for name, field in type(section).model_fields.items():
         key = prefix + name
         value = getattr(section, name)
@@ -125,12 +125,12 @@ def _has_no_delays(experiment: Experiment) -> bool:
 
 
 def has_only_streams(experiment: Experiment) -> bool:
-    """Return whether rings in chunks are streams even where they have their links to themselves."""
+    """Return whether chunked rings are simulated as streams even on links without other traffic."""
     return experiment.strategy.models.shard is not None or not _has_no_delays(experiment)
 
 
 def is_timing_independent(scenario: Scenario) -> bool:
-    """Return whether a scenario's values are the same whatever its `TIME_KEYS` are."""
+    """Return whether a scenario's computed values are independent of the `TIME_KEYS`."""
     follows_clock = scenario.max_time is not None or scenario.evaluate.seconds is not None
     return not (scenario.strategy.build().steps.depends_on_time or scenario.faults or follows_clock)
 
@@ -139,7 +139,7 @@ FEW_WORKERS: Final = 32
 """Up to this many workers, the group clock is used only where it is exact."""
 
 FEW_STEPS: Final = 2_000
-"""A small run keeps every message on its timeline up to this many steps of all workers together."""
+"""The most steps, summed over all workers, for which a small run keeps every message on the timeline."""
 
 
 def is_symmetric(experiment: Experiment) -> bool:

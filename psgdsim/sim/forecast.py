@@ -1,4 +1,4 @@
-"""Announce, before a slow simulation, which scenario key makes it slow and about how long it will take.
+"""Announce, before a slow simulation, the scenario key responsible and the estimated duration.
 
 One round on the group clock, with unlimited links, counts the collectives and kernels of a program. The costs below
 were measured on one core of an AMD EPYC.
@@ -80,7 +80,7 @@ def _may_skip(experiment: Experiment) -> bool:
 
 
 def _num_unskipped(experiment: Experiment) -> int:
-    """Return the number of steps per round that a rank's program runs instead of skipping them."""
+    """Return the number of steps per round that a rank's program does not skip."""
     period = experiment.strategy.steps.period
     return min(2, period) if _may_skip(experiment) and experiment.strategy.models.shard is None else period
 
@@ -96,7 +96,7 @@ def _num_simulated_steps(experiment: Experiment) -> float:
 
 
 def _count_round(experiment: Experiment) -> tuple[Counter[str], int]:
-    """Return a rank's single messages in a round, by the key that causes them, and its number of kernels."""
+    """Return a rank's single messages per round, by responsible scenario key, and the rank's kernel count."""
     period = experiment.strategy.steps.period
     counts = _probe_call_counts(experiment)
     if counts is None:  # gossip sends between 2 and 2 lg N
@@ -148,7 +148,7 @@ def _ring_of_leaders(exchange: CollectiveSpec) -> CollectiveSpec | None:
 
 
 def _no_shortcut_key(experiment: Experiment, routes: GroupRouteCache, exchange: CollectiveSpec) -> str:
-    """Return the key that makes the members of a collective send its messages; empty if they do not."""
+    """Return the key that forces a collective to send individual messages; empty if there is none."""
     tcp = experiment.scenario.network.tcp_model
     if exchange.chunk is not None:
         return "strategy.shard" if experiment.strategy.models.shard else ""

@@ -1,4 +1,4 @@
-"""Reduce garbage collection: a simulation creates and drops millions of objects, and few of them form cycles."""
+"""Reduce garbage collection: a simulation creates and drops millions of objects, but few cycles."""
 
 from __future__ import annotations
 

@@ -48,7 +48,7 @@ from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.shapes import ShapeBackend
 
 FEW_GRADIENTS: Final = 1_000
-"""Above this many gradients, a faster engine repays its few compilations even with few ranks."""
+"""Above this many gradients, a faster engine is worth the few compilations even with few ranks."""
 
 FEW_RANKS: Final = 32
 """Above this many ranks, a faster engine pays off within a few steps."""
@@ -82,12 +82,12 @@ def run_sim(
     """Run an experiment in virtual time.
 
     Args:
-        experiment: what to run.
+        experiment: the experiment to run.
         progress: called after every step of the first counting rank; from step 1 again if an engine is abandoned.
         journal: writes intermediate results periodically.
 
     Returns:
-        The outcome; `error` holds what went wrong in a program.
+        The outcome; `error` holds a program's error, if any.
     """
     keep_freed_memory()
     outcome = _try_faster_engines(experiment, progress, journal)
@@ -100,7 +100,7 @@ def run_sim(
 
 
 def _add_fault_free_baseline(experiment: Experiment, outcome: Outcome) -> None:
-    """Time the same steps without faults and checkpoints, so that the summary can state their cost."""
+    """Time the same steps without faults and checkpoints, so that the summary can state the cost of both."""
     history = outcome.membership
     has_losses = history is not None or outcome.restarts is not None or experiment.times_checkpoints
     if outcome.error is None and has_losses:
@@ -117,7 +117,7 @@ def _add_fault_free_baseline(experiment: Experiment, outcome: Outcome) -> None:
 def _run_fault_free(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     """Run the same steps without faults and checkpoints; return None if that fails (the run reports why).
 
-    After a signal, that outcome is incomplete and its `error` is `Interrupted`.
+    After a signal, the returned outcome is incomplete and `error` is `Interrupted`.
     """
     if not (experiment.faults or experiment.times_checkpoints):
         return replace(outcome)
@@ -227,7 +227,7 @@ def _new_simulation(
 def _resume_former_collectives(
     experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
 ) -> Outcome:
-    """Resume with and then without shortcuts, because a checkpoint needs the same calls that wrote it."""
+    """Resume with and then without shortcuts, because a resumed run must make the saved run's calls."""
     for has_shortcuts in (True, False):
         try:
             return _new_simulation(experiment, progress, journal, has_shortcuts=has_shortcuts).run()
@@ -260,7 +260,8 @@ def _try_engine(
 ) -> Outcome | str:
     """Return a faster engine's outcome or error message; the message is empty if the engine does not apply.
 
-    After an error, too, the event-driven engine repeats the run, because its errors name the rank and the step.
+    After an error, too, the event-driven engine repeats the run, because that engine's errors name the rank and the
+    step.
     """
     run = _run_vectorized if engine == "vectorized" else arrivals_first.run
     try:
@@ -278,14 +279,14 @@ def _try_engine(
 
 
 def _cause_message(declined: EngineNotApplicable) -> str:
-    """Return the message of a vectorized program's error; empty if there is none, or it only ends the run."""
+    """Return a vectorized program's error message; empty if there is none, or the error only ends the run."""
     if isinstance(declined.__cause__, Standstill | ScenarioError | None):
         return ""
     return format_error(declined.__cause__)
 
 
 def _warn_engine_failed(failure: str, engine: EngineName | None, repeated: Outcome) -> None:
-    """Warn of an engine's error that the repeated run does not have: it may be a bug in the engine."""
+    """Warn of an engine's error that the repeated run does not have, which may indicate a bug in the engine."""
     if failure and repeated.error is None:
         message = f"the engine {engine!r} failed, so {repeated.engine!r} computed the run; the error was: {failure}"
         logger.debug(message)
@@ -316,7 +317,7 @@ def evaluate_only(experiment: Experiment, journal: RunJournal | None) -> Outcome
 
 
 def run_clock(experiment: Experiment) -> Outcome:
-    """Simulate only the timing of an experiment; compute values only if the events depend on them."""
+    """Simulate only the timing of an experiment, unless the events depend on computed values."""
     error = None
     if experiment.task.schedule.last_step and fast_paths.NO_VALUES.applies(experiment):
         result = _run_on_group_clock(experiment)
@@ -330,7 +331,7 @@ def run_clock(experiment: Experiment) -> Outcome:
 
 
 def run_timed(experiment: Experiment) -> Outcome:
-    """Simulate only the timing of an experiment, which must not depend on array values; it has no models or losses.
+    """Simulate only an experiment's timing, without models or losses; timing must not depend on array values.
 
     Raises:
         PsgdsimError: the run fails.

@@ -1,4 +1,4 @@
-"""A run in virtual time: wires the clock, the network and the ranks together, and runs them."""
+"""A run in virtual time, which connects and drives the clock, the network and the ranks."""
 
 from __future__ import annotations
 
@@ -64,15 +64,15 @@ def _choose_backend(experiment: Experiment, *, is_vectorized: bool) -> ValueBack
 
 
 class Simulation:
-    """One run in virtual time. Its attributes are the components, which reach each other through it.
+    """One run in virtual time. The attributes are the components, which reach each other through this object.
 
     Args:
         experiment: the experiment to run.
         progress: called after every step of the first counting rank.
-        journal: writes intermediate results when they are due.
-        is_vectorized: whether to use the vectorized engine instead of the event-driven one.
+        journal: writes intermediate results when due.
+        is_vectorized: whether to use the vectorized engine instead of the event-driven engine.
         values: replaces the default value backend; with `ShapeBackend`, only time is simulated.
-        has_shortcuts: whether collectives may be computed without their messages.
+        has_shortcuts: whether collectives may be computed without simulating messages.
         verdict: with `ShapeBackend`, takes the place of each evaluation.
         may_skip: with `ShapeBackend`, whether steps may be skipped.
         make_node: makes the node of a rank in the event-driven engine.
@@ -157,7 +157,7 @@ class Simulation:
         return self.resuming.backend_for(node) if self._pairs is None else self._pairs.shapes
 
     def deliver(self, dst: int, message: Message) -> None:
-        """Put a message that has arrived into its receiver's mailbox."""
+        """Put a message that has arrived into the receiver's mailbox."""
         self.nodes[dst].mailbox.put(message)
 
     def _create_program(self, node: SimNode, first_step: int) -> Coroutine[Any, Any, None]:
@@ -175,7 +175,7 @@ class Simulation:
     # --- running ----------------------------------------------------------------------------------------------
 
     def run(self, *, keeps_series: bool = True) -> Outcome:
-        """Run all programs until they end or one fails.
+        """Run all programs to the end, or until a program fails.
 
         Args:
             keeps_series: whether to keep the rows of all steps and the traffic over time, or only the totals.

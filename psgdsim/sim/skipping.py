@@ -1,8 +1,8 @@
-"""Skip predictable steps of a run without values, and record the times and counts that they would have had.
+"""Skip predictable steps of a run without values, and record the times and counts of the skipped steps.
 
-A rank skips *local steps* by drawing their times at once. All members skip *whole rounds* once one round has taken
+A rank skips *local steps* by drawing all step times at once. All members skip *whole rounds* once one round has taken
 every member equally long: such a round only shifts the state in time, and so will the next. This requires
-deterministic compute times. The local steps of sharded islands have messages, so they are skipped like rounds of one
+deterministic compute times. The local steps of sharded islands have messages, and so are skipped like rounds of one
 step. No skip passes the next fault, checkpoint or limit, or the next evaluation of a retimed run.
 """
 
@@ -26,14 +26,14 @@ from psgdsim.sim.recovery.saving import SimCheckpointer
 from psgdsim.strategies.base import StepRow
 
 MIN_ROUNDS: Final = 3
-"""Fewer rounds are not worth skipping, which evens out their traffic in `link_series.csv`."""
+"""Fewer rounds are not worth skipping, because a skip evens out the traffic in `link_series.csv`."""
 
 ROUND_TOLERANCE: Final = 1e-7
 """Rounds are equally long within this fraction; in a ring, parts that differ by one value may delay ranks in turn."""
 
 
 class _SkipContext(SimContext, Protocol):
-    """The parts of a simulation that limit a skip, or must know of it."""
+    """The parts of a simulation that limit skips, or must be told of skips."""
 
     saving: SimCheckpointer
 
@@ -44,7 +44,7 @@ def with_skips(task: Task, node: RankProcess) -> Task:
 
 
 class _RoundStart(NamedTuple):
-    """The beginning of a rank's round: the step before it, its time [s], and the rank's counts by then."""
+    """The beginning of a rank's round: the preceding step, the time [s], and the rank's counts so far."""
 
     step: int
     time: float
@@ -52,7 +52,7 @@ class _RoundStart(NamedTuple):
 
 
 class _ObservedRound(NamedTuple):
-    """One rank's round: its end [s], its length [s], what it added to the counts, and its rows that are kept."""
+    """One rank's round: the end time [s], the length [s], the increase of the counts, and the kept rows."""
 
     end: float
     seconds: float
@@ -62,7 +62,7 @@ class _ObservedRound(NamedTuple):
 
 @dataclass
 class _SteadyRound:
-    """A round that repeats: its length [s], the time from its first end to its last [s], and the links' traffic."""
+    """A repeating round: the length [s], the spread of the ranks' end times [s], and the links' traffic."""
 
     seconds: float
     spread: float
@@ -75,7 +75,7 @@ class StepSkipper:
 
     Args:
         run: the simulation.
-        is_retimed: whether the evaluations are those of another run, and need the times of their steps.
+        is_retimed: whether the evaluations come from another run, and need the times of the evaluated steps.
         period: the number of steps per round, to skip shorter rounds inside the strategy's rounds.
     """
 
@@ -105,7 +105,7 @@ class StepSkipper:
         self._num_skipped = 0  # the rounds that each of them skips after it
 
     async def after_step(self, node: RankProcess, *, has_paused: bool, stop: float = math.inf) -> None:
-        """Skip a rank's next steps, ending before step `stop`; `has_paused` if it paused for a checkpoint."""
+        """Skip a rank's next steps, ending before step `stop`; `has_paused` marks a pause for a checkpoint."""
         conditions = (self._run.faults.num_events, self._run.members.view, stop)
         if conditions != self._conditions:
             self._reset(conditions)
@@ -199,7 +199,7 @@ class StepSkipper:
         ]
 
     def _plan_skip(self, node: RankProcess, stop: float) -> int:
-        """Return how many rounds all members skip after this one, and account for them."""
+        """Return how many rounds all members skip after the current round, and account for the skipped rounds."""
         run = self._run
         steady = self._steady
         if steady is None:
@@ -258,7 +258,7 @@ def _draw_step_ends(node: RankProcess, num: float, deadline: float) -> list[floa
 
 
 def _local_rows(node: RankProcess, ends: Sequence[float], samples: int) -> list[StepRow]:
-    """Return the rows of a rank's next local steps, which end at these times [s]."""
+    """Return the rows of a rank's next local steps, given the end times [s]."""
     log = node.log
     spans = list(enumerate(itertools.pairwise([node.now, *ends]), node.step + 1))
     if not log.keeps_rows:
@@ -271,7 +271,7 @@ def _local_rows(node: RankProcess, ends: Sequence[float], samples: int) -> list[
 
 
 def _detect_steady_round(rounds: dict[int, _ObservedRound], traffic: Floats) -> _SteadyRound | None:
-    """Return the round if it took all ranks equally long, and none sent before all ended the previous one."""
+    """Return the round if all ranks took equally long, and none sent before all ended the previous round."""
     ends = [observed.end for observed in rounds.values()]
     lengths = [observed.seconds for observed in rounds.values()]
     spread = max(ends) - min(ends)

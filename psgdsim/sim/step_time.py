@@ -26,7 +26,7 @@ from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.strategies.capabilities import StaggeredExchanges
 
 RANDOM_STEPS: Final = 32
-"""The least number of steps that are averaged if their times differ."""
+"""The minimum number of steps that are averaged if step times differ."""
 
 SETTLING_TOLERANCE: Final = 0.01
 SETTLING_ROUNDS: Final = 6
@@ -40,9 +40,9 @@ class SteadyStep(NamedTuple):
     """The mean step of a long run.
 
     Attributes:
-        seconds: its time, with its share of the exchanges of a round [s].
+        seconds: the step time, including the step's share of a round's exchanges [s].
         utilisation: the share of that time in which a worker computes, in the mean over the workers.
-        is_estimate: whether the group clock has estimated a collective, as it does in a run.
+        is_estimate: whether the group clock has estimated a collective, as in a normal run.
     """
 
     seconds: float
@@ -67,10 +67,10 @@ class _CachedBuild(NamedTuple):
 
 
 class StepTimer:
-    """A timer of scenarios that ignores their faults, changes, checkpoints, evaluations and stop rules.
+    """A timer of scenarios that ignores faults, changes, checkpoints, evaluations and stop rules.
 
     Scenarios that differ only in network and compute times (`TIME_KEYS`) are built and traced once. The timer keeps
-    each task, with its data, for as long as it lives.
+    each task and the task's data for the timer's lifetime.
 
     Args:
         is_rough: whether the group clock may estimate the collectives of a few workers too, which is much faster.
@@ -81,7 +81,7 @@ class StepTimer:
         self._builds: list[_CachedBuild] = []
 
     def __call__(self, scenario: Scenario) -> SteadyStep:
-        """Return the steady step of a scenario; it is trained for a few steps only if its times depend on values.
+        """Return the steady step of a scenario; a few steps are trained only if times depend on values.
 
         Raises:
             PsgdsimError: the scenario cannot be built, or its run fails.
@@ -100,11 +100,11 @@ class StepTimer:
         return SteadyStep(seconds, utilisation(experiment, outcome, seconds), _is_estimated(outcome))
 
     def experiment(self, scenario: Scenario) -> Experiment:
-        """Return the experiment that is timed, for its memory and assumptions, without building it twice."""
+        """Return the timed experiment, for its memory and assumptions, without a second build."""
         return self._build(scenario)[0]
 
     def _time_with_turns(self, experiment: Experiment, cached: _CachedBuild, turns: StaggeredExchanges) -> SteadyStep:
-        """Simulate the shortest period, and add the local steps that it lacks."""
+        """Simulate the shortest period, and add the remaining local steps of the real period."""
         period = experiment.strategy.steps.period
         spec = experiment.scenario.strategy
         short = replace(spec, parameters={**spec.parameters, "period": turns.shortest})
@@ -206,7 +206,7 @@ def _mean_step_seconds(experiment: Experiment, outcome: Outcome, window: _Timing
 
 
 def utilisation(experiment: Experiment, outcome: Outcome, seconds: float) -> float:
-    """Return the share of the time in which the workers of a run compute, if its steps take `seconds` each."""
+    """Return the share of the time in which the workers of a run compute, if each step takes `seconds`."""
     computing = experiment.mean_seconds(outcome, range(experiment.world_size))["compute"]
     total = seconds * experiment.num_steps(outcome.rows) if experiment.strategy.is_lock_step else outcome.time
     return min(1.0, computing / total) if total else 0.0

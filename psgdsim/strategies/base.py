@@ -34,7 +34,7 @@ def _no_note(_task: Task, _world_size: int) -> str:
 
 
 def _no_choice(_world_size: int, _codec: Codec) -> Mapping[str, Any]:
-    """Leave all parameters as they are."""
+    """Leave all parameters unchanged."""
     return {}
 
 
@@ -75,31 +75,31 @@ async def _fail(error: Exception) -> None:
 @with_flat_names(STRATEGY_ARGUMENTS)
 @dataclass(frozen=True)
 class Strategy:
-    """A distributed training algorithm: its programs, and what it declares about them.
+    """A distributed training algorithm: the programs of the ranks, and the declared capabilities.
 
     The flat keywords of earlier releases, such as `survives_loss=True`, still work.
 
     Args:
         worker: the program of ranks 0 .. world_size - 1.
         check: `(world_size, codec)`; raises a `ValueError` that says what to change if either is unsupported.
-        server: the program of the servers, whose ranks come after those of the workers; None without servers.
+        server: the program of the servers, whose ranks follow the workers' ranks; None without servers.
         num_servers: number of servers.
         is_lock_step: whether all ranks end every step together with `Node.checkpoint`. If not, ranks run freely. The
             servers then count the run's steps, or all workers if there are none: each calls `checkpoint` after its own
             steps. Other workers call `Node.end_step`, and continue until a server tells them to stop. A server's step
             uses as many samples as one step of all workers.
-        check_task: `(task, world_size)`; raises a `ValueError` if the model or the data does not fit. It is called
+        check_task: `(task, world_size)`; raises a `ValueError` if the model or the data does not fit. Called
             before the run, and by `psgdsim check`.
         describe: `(task, world_size)` -> a note to show before the run; empty for none.
         choose: `(world_size, codec)` -> values for the parameters that the scenario left at `auto`, by name.
-        summarize: `(world_size, step rows of all ranks)` -> entries for `summary.json`. It may rely only on the last
-            row of each rank, because `trace: off` keeps no others.
-        steps: its period, and how a step uses the data; see `Steps`.
+        summarize: `(world_size, step rows of all ranks)` -> entries for `summary.json`. The function may rely only on
+            the last row of each rank, because `trace: off` keeps no others.
+        steps: the period, and how a step uses the data; see `Steps`.
         models: the models that the ranks hold; see `Models`.
-        updates: what the workers send; see `Updates`.
-        recovery: its response to a lost worker; see `Recovery`.
-        needs: its requirements on the scenario; see `Needs`.
-        engines: the faster engines that may simulate it; see `Engines`.
+        updates: the updates that the workers send; see `Updates`.
+        recovery: the response to a lost worker; see `Recovery`.
+        needs: the requirements on the scenario; see `Needs`.
+        engines: the faster engines that may simulate the strategy; see `Engines`.
 
     Raises:
         ValueError: there is a `server` but no `num_servers`, or the reverse.
@@ -130,12 +130,12 @@ class Strategy:
     def program(self, rank: int, world_size: int) -> Program:
         """Return the program of a rank.
 
-        An error in starting the program is raised when it runs, like any other error.
+        An error in starting the program is raised when the program runs, like any other error.
         """
         return _guard_program(self.worker if self.server is None or rank < world_size else self.server)
 
     def counting_ranks(self, world_size: int) -> range:
-        """Return the ranks that count the steps of a run: those that end them with `Node.checkpoint`."""
+        """Return the ranks that count a run's steps, by ending each step with `Node.checkpoint`."""
         first = 0 if self.is_lock_step or not self.num_servers else world_size
         return range(first, world_size + self.num_servers)
 

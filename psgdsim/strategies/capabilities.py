@@ -36,29 +36,30 @@ class Steps:
     """The steps of a strategy.
 
     Args:
-        period: the number of steps after which its messages repeat; `plan` ends its trials at multiples of it.
+        period: the number of steps after which the messages repeat; `plan` ends trials at multiples of the period.
         num_blocks: `(world_size) -> int`, the number of blocks that the samples of a step are divided into.
         has_epochs: whether each worker iterates over its own samples in batches, the last of which may be smaller.
             batch_size may then exceed the number of samples. `plan` and `explain` treat such a strategy as federated.
         depends_on_time: whether times can change the values in a run without faults, as through the order of arrivals
             or a timeout. If not, a sweep trains once for all networks and compute times.
-        accumulation: the number of micro-batches per batch; the scenario's key of that name sets it.
-        batch_sizes: `(task, world_size)` -> for each worker, the sizes that its batches can have; none if it never
-            trains. None if they are those of `Task.rows`.
+        accumulation: the number of micro-batches per batch; set by the scenario key of the same name.
+        batch_sizes: `(task, world_size)` -> each worker's possible batch sizes; empty for a worker that never
+            trains. None for the sizes from `Task.rows`.
         repeats_from: the step from which all periods make the same calls, with messages only in their last step and
             none in flight after it; or None. The programs must take their steps from `Task.steps`, because a
             simulation without values may then skip steps.
         redundancy: the number of workers that compute each sample; throughput counts a sample once. With None, a
             worker that computes several blocks in one call is taken to share them with others, and the run says so.
-            It may also be a function, `(task, world_size)` -> the mean number.
+            May also be a function, `(task, world_size)` -> the mean number.
         between_steps: the strategy's use of a worker's single steps, shown when a model with `train=` is refused. None
             if the strategy does not use single steps, and its workers hand whole rounds of such a model to `OwnRounds`.
         turns: allows timing a long period from a few steps; None if the exchanges are not staggered.
         num_updates: `(world_size)` -> the number of updates that the model gets from `world_size` gradients: 1 for
-            their mean, `world_size` if each is applied alone. `compare` warns if it differs between strategies that
-            are ranked at one learning rate. None if each step is one update, from a varying number of workers.
+            their mean, `world_size` if each is applied alone. `compare` warns if this number differs between strategies
+            that are ranked at one learning rate. None if each step is one update, from a varying number of workers.
         mean_weight: `({staleness: share of the gradients})` -> the mean factor on a gradient, if stale ones count less.
-        has_own_optimizer: whether it scales its steps itself, as with outer momentum, so that their size is unknown.
+        has_own_optimizer: whether the strategy scales the steps itself, as with outer momentum, so that the step size
+            is unknown.
     """
 
     period: int = 1
@@ -85,12 +86,12 @@ class Steps:
             raise ValueError(f"redundancy: expected a whole number of at least 1; got {self.redundancy!r}")
 
     def num_full_updates(self, world_size: int, num_steps: int, staleness: Mapping[float, float]) -> float | None:
-        """Return `num_updates` times their mean weight, or None if the size of the steps is unknown.
+        """Return `num_updates` times the mean weight of an update, or None if the step size is unknown.
 
         Args:
             world_size: the number of workers.
             num_steps: the number of a run's steps.
-            staleness: the number of its gradients for each staleness.
+            staleness: the number of the run's gradients for each staleness.
         """
         if self.has_own_optimizer:
             return None
@@ -103,7 +104,7 @@ class Steps:
         return float(num_updates)
 
     def batches(self, task: Task, world_size: int) -> Sequence[Sequence[int]]:
-        """Return for each block of samples the sizes that its batches can have."""
+        """Return the possible batch sizes of each block of samples."""
         if self.batch_sizes is not None:
             return self.batch_sizes(task, world_size)
         return [(rows,) for rows in task.rows(self.num_blocks(world_size))]
@@ -137,18 +138,19 @@ class Models:
 
     Args:
         is_replicated: whether all counting ranks with the whole model end with the same parameters, bit for bit; the
-            run fails if they do not.
-        is_sharded: whether each server has a part of the model, and only workers have all of it.
-        is_personal: whether workers keep some parameters for themselves, which they pass to `Node.keep_local`.
+            run fails on a mismatch.
+        is_sharded: whether each server has a part of the model, and only workers have the whole model.
+        is_personal: whether workers keep personal parameters, passed to `Node.keep_local`.
         is_bitwise: whether ranks must compute bit-identical results; simulations then always use `execution: exact`.
         evaluates_average: whether `checkpoint` receives the result of `Task.evaluated`, as schedule-free optimizers
             need.
         averages_state: whether model state, such as batch normalisation statistics, is exchanged with the parameters;
-            otherwise it stays local. This suits programs that average models or fresh gradients and step with
+            otherwise the state stays local. This suits programs that average models or fresh gradients and step with
             `Task.apply`. Other updates may make a variance negative.
         seed_offsets: `(world_size)` -> the first argument of `Task.init` for each model that is trained, so that the
             initial models can be evaluated.
-        shard: how groups of workers divide the model `sized`, or that of `timed_as`; None if each has all of it.
+        shard: how groups of workers divide the model `sized`, or the `timed_as` model; None if each worker has the
+            whole model.
     """
 
     is_replicated: bool = True
@@ -170,8 +172,8 @@ class Updates:
         is_in_pieces: whether the codec gets each update in several pieces: buckets, fragments or the shards of servers.
         sends_state: whether workers also send state that depends on their data, such as control variates.
         is_postprocessed: set by `postprocessed`.
-        is_attackable: whether the server's program takes a third argument, the `AttackerGroup`, and forges their
-            updates with an `UpdateAggregator`.
+        is_attackable: whether the server's program takes a third argument, the `AttackerGroup`, and forges the
+            attackers' updates with an `UpdateAggregator`.
         is_summed: whether payloads are summed in transit, as in a ring, instead of being decoded one by one.
         is_weighted: whether an update is a mean of the same step over workers, weighted by their samples.
         has_feedback: whether values that the scenario's codec drops are included in a later update even without error
@@ -179,7 +181,7 @@ class Updates:
         has_downlink_feedback: the same for a codec among the strategy's own parameters.
         sends_models: whether the codec gets parameters instead of gradients or changes.
         takes_signed_steps: whether each parameter moves by about the learning rate per step, as with Adam.
-        privacy: the noise that a server adds to their sum in each step; evaluations then report `epsilon`.
+        privacy: the noise that a server adds to the sum of the updates in each step; evaluations then report `epsilon`.
         island: the number of neighbouring ranks that each send one shard of the same update.
         fragments: the number of fragments that are exchanged one by one, if the model has that many arrays.
     """
@@ -206,14 +208,15 @@ class Recovery:
 
     Args:
         survives_loss: whether the programs continue without the lost worker.
-        awaits_lost: whether the programs wait for the worker instead; the run fails if it does not come back.
+        awaits_lost: whether the programs wait for the worker instead; the run fails if the worker does not return.
         needs_all: the reason to show when losing a rank ends the run.
         elasticity: set by `elastic`, whose programs consult a coordinator about the members.
-        invariant: `(states)` -> a description of the flaw, or None. It gets the states that all members passed to
-            `Node.checkpoint` after one step, by `node.rank` and with numpy arrays. Only the search for faults calls it,
-            for strategies in lock step without servers.
+        invariant: `(states)` -> a description of the flaw, or None. The function gets the states that all members
+            passed to `Node.checkpoint` after one step, by `node.rank` and with numpy arrays. Only the search for faults
+            calls it, for strategies in lock step without servers.
         group: the number of neighbouring ranks that can only train together, if that exceeds the group of
-            `Models.shard`. With `elastic`, they leave and join as one, and may exchange messages in local steps.
+            `Models.shard`. With `elastic`, the ranks of a group leave and join together, and may exchange messages in
+            local steps.
         is_local: set by `elastic`: `(task, step)` -> whether that step has no vote, and so ends no round.
     """
 
@@ -227,7 +230,7 @@ class Recovery:
 
     @property
     def tolerates_loss(self) -> bool:
-        """Whether the programs continue without a lost worker, or wait for it."""
+        """Whether the programs either continue without a lost worker or wait for the worker."""
         return self.survives_loss or self.awaits_lost
 
 
@@ -238,12 +241,12 @@ class Needs:
     Args:
         sgd: the strategy keeps its own optimizer moments, so the scenario's optimizer must be `sgd`, or declare
             `is_plain_sgd`.
-        values: its programs branch on numbers (`Node.read`), which the model `sized` does not have.
+        values: the programs branch on numbers (`Node.read`), which the model `sized` does not have.
         stages: the strategy computes gradients stage by stage, which rules out dropout and model state.
         plain_ring: the strategy has rings in chunks, which rule out network models that treat each message by itself.
         matrices: the strategy compresses vectors much less than matrices.
-        idle_keys: its parameters that have no effect beside the others, each with the reason, such as "without
-            redundancy". A run warns if one of them differs from its default.
+        idle_keys: the strategy's parameters that have no effect given the other settings, each with the reason, such as
+            "without redundancy". A run warns if such a parameter differs from its default.
     """
 
     sgd: bool = False
@@ -256,14 +259,15 @@ class Needs:
 
 @dataclass(frozen=True, kw_only=True)
 class Engines:
-    """The faster engines that may simulate a strategy; the event-driven one always can.
+    """The faster engines that may simulate a strategy; the event-driven engine always can.
 
     Args:
         vectorized: whether all workers run the same operations on their own data. Control flow and peers must not
             depend on the rank, which may only be passed to `SampleOrder.ids`, `pick` or a kernel. A simulation may then
-            run the program once for all workers (see `per_rank`). It detects a violation, but must then restart.
+            run the program once for all workers (see `per_rank`). The simulation detects a violation, but must then
+            restart.
         arrivals_first: set only if the programs do exactly what `AsyncUpdates` describes. A simulation may then compute
-            the result without running them.
+            the result without running the programs.
     """
 
     vectorized: bool = False

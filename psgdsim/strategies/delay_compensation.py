@@ -1,4 +1,4 @@
-"""Delay compensation: a first-order correction of a stale gradient for the model's movement since it was read."""
+"""Delay compensation: a first-order correction of a stale gradient for later changes to the model."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from psgdsim.core.node import Kernel
 
 @dataclass(frozen=True)
 class DelayCompensation:
-    """A correction for gradients computed at older parameters. It runs on the server and sends nothing.
+    """A correction for gradients computed at older parameters; runs on the server and sends nothing.
 
     Args:
-        init: `(like) -> state`: the state kept for each worker, besides the parameters sent to it.
+        init: `(like) -> state`: the state kept for each worker, besides the parameters sent to that worker.
         correct: `(gradient, params, read, state) -> (gradient, state)`: estimates the gradient at `params` from the
             gradient at `read`. All are pytrees of the same shapes.
     """
@@ -49,7 +49,7 @@ register_delay_compensation = delay_compensations.register
 def constant(lambda0: NonNegative = 0.04) -> DelayCompensation:
     """Correct stale gradients to first order, with the outer product of the gradient as its Hessian: DC-ASGD-c.
 
-    The server applies g + lambda0 g g (w - w_read), elementwise. It stores the parameters that each worker read last.
+    The server applies g + lambda0 g g (w - w_read), elementwise, and stores the parameters that each worker read last.
 
     Source: Zheng et al., ICML 2017, arXiv 1609.08326.
 
@@ -72,12 +72,13 @@ def adaptive(
     """Correct stale gradients like `constant`, but less where gradients are large: DC-ASGD-a.
 
     The server applies g + lambda0 / sqrt(s + eps) g g (w - w_read), elementwise, where `s <- decay s + (1 - decay) g g`
-    is a running mean for each worker. It stores 2 D numbers per worker.
+    is a running mean for each worker. The server stores 2 D numbers per worker.
 
     Source: Zheng et al., ICML 2017, arXiv 1609.08326.
 
     Note:
-        The paper's algorithm has one running mean for all workers. As in its authors' code, each worker has one here.
+        The paper's algorithm has one running mean for all workers. Here, as in the authors' code, each worker has a
+        separate running mean.
 
     Args:
         lambda0: strength of the correction; 0 for none.

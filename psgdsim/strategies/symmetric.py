@@ -15,15 +15,15 @@ from psgdsim.strategies.base import Program
 class Symmetric:
     """A worker's program that makes the same calls on every rank, so that rank 0 can represent all ranks.
 
-    With the model `sized`, a simulation may then run it only on rank 0, with a clock for each worker. It first
-    compares the calls of one round on the second, the middle and the last rank with those on rank 0, and runs every
-    rank's program if they differ. It cannot notice other differences, so a function that wraps the program loses this
-    mark.
+    With the model `sized`, a simulation may then run the program only on rank 0, with a clock for each worker. The
+    simulation first compares the calls of one round on the second, the middle and the last rank with the calls on rank
+    0, and runs every rank's program on a mismatch. Other differences go undetected, so a function that wraps the
+    program loses this mark.
 
     Args:
-        program: its calls and the shapes of their arrays depend neither on the rank nor on the time. It communicates
-            through `psgdsim.collectives`. Each group of rank 0 is a range whose shifted copies are the other groups,
-            such as `range(8)` or `range(0, world_size, 8)`.
+        program: a program whose calls and array shapes depend neither on the rank nor on the time, and that
+            communicates through `psgdsim.collectives`. Each group of rank 0 is a range whose shifted copies are the
+            other groups, such as `range(8)` or `range(0, world_size, 8)`.
     """
 
     program: Program
@@ -34,7 +34,7 @@ class Symmetric:
 
     @property
     def is_built_in(self) -> bool:
-        """Whether the program is one of psgdsim's own, which need no check."""
+        """Whether the program is built into psgdsim, and so needs no check."""
         return getattr(self.program, "__module__", "").startswith("psgdsim.")
 
 

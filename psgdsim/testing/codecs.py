@@ -82,7 +82,7 @@ def check_codec(codec: Codec, updates: list[Any] | None = None, *, keeps_zero: b
 
 
 class _JittedCodec:
-    """A codec's functions, compiled for one update, with a count of their traces.
+    """A codec's functions, compiled for one update, with a trace counter.
 
     Attributes:
         codec: the codec.

@@ -1,4 +1,4 @@
-"""The laws that a run must keep under faults, checked against the same run without them."""
+"""The laws that a run must keep under faults, checked against the same run without faults."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from psgdsim.strategies import Recovery, Strategy
 from psgdsim.testing.watched import set_time_limit
 
 LOSS_JUMP_FRACTION: Final = 0.5
-"""The share of its progress that the loss must give up at once to count as a jump."""
+"""The share of the progress so far that the loss must give up at once to count as a jump."""
 
 LOSS_NOISE_FACTOR: Final = 3.0
 """A jump also exceeds the largest rise of the run without faults this many times."""
@@ -38,7 +38,7 @@ RankStep = tuple[int, int]
 
 @dataclass
 class ObservedRun:
-    """A simulated run, and the facts that its ranks have passed to `checkpoint`.
+    """A simulated run, and the facts that the ranks have passed to `checkpoint`.
 
     Attributes:
         outcome: the outcome of the run.
@@ -88,7 +88,7 @@ class _ObservedNode(SimNode):
         return await super().checkpoint(step, models, state)
 
     def _check_invariant(self, invariant: Callable[[Sequence[Any]], str | None], step: int, state: Any) -> None:
-        """Check the invariant once all members have ended a step, so that their states need not be kept."""
+        """Check the invariant once all members have ended a step, so that the states need not be kept."""
         members, rank_state = (tuple(range(self.world_size)), state) if self._recovery.elasticity is None else state
         states = self._observed.states.setdefault((step, members), {})
         states[self.rank] = to_numpy(rank_state)
@@ -104,7 +104,7 @@ class _ObservedNode(SimNode):
 
 
 def observe_run(experiment: Experiment, fault_free: ObservedRun | None = None) -> ObservedRun:
-    """Simulate an experiment; given the run without faults, end it with an error if it seems endless."""
+    """Simulate an experiment; with `fault_free` as a reference, fail a run that seems endless."""
     observed = ObservedRun()
     make_node = partial(_ObservedNode, observed=observed, strategy=experiment.strategy)
     simulation = Simulation(experiment, has_shortcuts=False, make_node=make_node)

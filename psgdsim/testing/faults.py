@@ -50,7 +50,7 @@ class FaultEvent(NamedTuple):
 
 
 class FaultFinding(NamedTuple):
-    """A scenario with the smallest fault script that was found, and the law that its run breaks."""
+    """A scenario with the smallest fault script that was found, and the law that the run breaks."""
 
     scenario: ScenarioData
     flaw: str
@@ -105,7 +105,7 @@ class _FaultScriptRunner:
         return observe_run(replace(self._experiment, faults=tuple(spec.build() for spec in specs)), self._fault_free)
 
     def _end_of_recovery(self, faults: Sequence[ScenarioData], now: float) -> float:
-        """Return a time just before the next new member has its state [s]; `now` if there is none."""
+        """Return a time just before the next new member has received the state [s]; `now` if none joins."""
         history = self._run(faults).outcome.membership if faults else None
         for change in () if history is None else history.changes:
             if change.time > now and change.recover_s > 0:
@@ -134,18 +134,18 @@ def search_faults(
     seed: int = 0,
     on_end: Callable[[Exception | None], None] = lambda _error: None,
 ) -> FaultFinding | None:
-    """Run scenarios under random crashes, returns, freezes, cuts, delays and late joins, in place of their own faults.
+    """Run scenarios with `faults` replaced by random crashes, returns, freezes, cuts, delays and late joins.
 
-    A run may end with an error that names a lost rank. It must not deadlock, fail otherwise, or lose half its progress
-    in the training loss at once. Without servers and in lock step, no rank may apply a step twice or use other samples
-    than without faults, and after every step all ranks must have the same count of updates and equal replicas. Their
-    states must also keep the strategy's `Recovery.invariant`.
+    A run may end with an error that names a lost rank. A run must not deadlock, fail otherwise, or lose half its
+    progress in the training loss at once. Without servers and in lock step, no rank may apply a step twice or use other
+    samples than without faults, and after every step all ranks must have the same count of updates and equal replicas.
+    The ranks' states must also keep the strategy's `Recovery.invariant`.
 
     Args:
         scenarios: the scenarios as plain data; a failing case is shrunk towards the first scenario.
         num_scripts: the number of scripts to try in all.
         seed: determines the scripts.
-        on_end: called with the error of each run, or None if it completed.
+        on_end: called with the error of each run, or None for a completed run.
 
     Returns:
         The failing case with the smallest script, or None.

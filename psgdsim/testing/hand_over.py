@@ -19,7 +19,7 @@ from psgdsim.sim.values import unwrap, wrap
 
 
 def find_resume_problem(experiment: Experiment, steps: Sequence[int]) -> str | None:
-    """Describe what fails when a run with `execution: exact` is resumed after each of `steps`.
+    """Describe the first failure when a run with `execution: exact` is resumed after each of `steps`.
 
     Return None if nothing fails or the programs save no state.
     """

@@ -60,7 +60,7 @@ def run_program(
         model: how messages share the network; plain max-min fairness by default.
 
     Returns:
-        The run; tensors in its results are handles that hold the array (`array`).
+        The run; tensors in the results are handles that hold the array (`array`).
 
     Raises:
         PsgdsimError: the program fails, or waits for a message that no rank sends.

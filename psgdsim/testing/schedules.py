@@ -1,7 +1,7 @@
 """Random schedules: run a strategy many times, each with different compute times and message delays.
 
-If a program assumes which rank is faster, which message arrives first or when a run ends, some schedule will break it.
-A schedule depends only on its seed, so a failure can be reproduced.
+If a program assumes which rank is faster, which message arrives first or when a run ends, some schedule will break the
+program. A schedule depends only on its seed, so a failure can be reproduced.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class RandomSchedules:
         return replace(self.experiment, scenario=scenario, task=task, topology=network, compute=times, changes=changes)
 
     def run(self, seed: int, *, cancel_at: float = math.inf, stop: Schedule | None = None) -> Outcome:
-        """Run one schedule, and check that it terminates cleanly.
+        """Run one schedule, and check that the run terminates cleanly.
 
         Args:
             seed: the seed of the schedule.
@@ -164,7 +164,7 @@ def tiny_scenario(strategy: Spec, world_size: int) -> dict[str, Any]:
 
 @functools.cache
 def _tiny_task(world_size: int) -> Task:
-    """Return the task of the tiny scenario; strategies share it, so its kernels are compiled only once."""
+    """Return the tiny scenario's task, shared among strategies so that the kernels compile only once."""
     return build(from_dict(tiny_scenario("all_reduce", world_size))).task
 
 

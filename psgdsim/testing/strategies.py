@@ -47,22 +47,23 @@ def check_strategy(
     The basic checks use a noisy quadratic with two parameters. Under random compute times and message delays (see
     `psgdsim.testing.schedules`), the run must terminate with no message lost or unread, and with `is_replicated` all
     counting ranks must end with the same bits. A run cancelled at a random time must leave nothing running. In lock
-    step, timing must not change the result. If the strategy passes a state to `Node.checkpoint`, it must resume from
-    that state as in real mode; in lock step it must reach the same bits, also with a stateful optimizer.
+    step, timing must not change the result. A strategy that passes a state to `Node.checkpoint` must resume from
+    that state as in real mode; in lock step the resumed run must reach the same bits, also with a stateful optimizer.
 
     Args:
-        strategy: the strategy's name, or a spec with its parameters such as `{"kind": "my_strategy", "fan_out": 2}`.
+        strategy: the strategy's name, or a spec with parameters such as `{"kind": "my_strategy", "fan_out": 2}`.
         world_size: the number of workers.
         num_schedules: the number of random schedules; a tenth as many runs are cancelled.
-        alone: the strategy's name or spec for one worker, if it then reduces to plain SGD.
+        alone: the strategy's name or spec for one worker, if the strategy then reduces to plain SGD.
         is_symmetric: whether the result must not depend on which worker has which samples.
-        has_twin: whether to also run it in real mode, as processes over TCP, and require the same bits and bytes. This
-            takes a few seconds, and the module that registers the strategy must be importable.
-        faults: whether to search for faults that break it (see `search_faults`), or with how many scripts instead of
-            100. The error has a scenario with the smallest script that was found. This needs the extra `faults`.
+        has_twin: whether to also run the strategy in real mode, as processes over TCP, and require the same bits and
+            bytes. This takes a few seconds, and the module that registers the strategy must be importable.
+        faults: whether to search for faults that break the strategy (see `search_faults`), or with how many scripts
+            instead of 100. The error has a scenario with the smallest script that was found. This needs the extra
+            `faults`.
 
     Raises:
-        AssertionError: a check fails; the message says which, and how to reproduce it.
+        AssertionError: a check fails; the message says which, and how to reproduce the failure.
         PsgdsimError: the strategy does not exist or does not support these settings.
 
     Example:

@@ -24,7 +24,7 @@ APART: Final[dict[str, Any]] = {
         "schedule": {"kind": "step_decay", "every_steps": 1, "factor": 1e-12},
     },
 }
-"""Scenario keys with which noise separates the ranks in the first step; later steps only mix their models."""
+"""Scenario keys with which noise separates the ranks in the first step; later steps only mix the models."""
 
 
 def run_scenario(scenario: Mapping[str, Any] | Experiment) -> Outcome:

@@ -25,7 +25,7 @@ def set_time_limit(simulation: Simulation, limit: float) -> None:
 
 
 class WatchedSimulation(Simulation):
-    """A simulation that reports leftover coroutines and messages; it cancels all programs at `cancel_at` [s]."""
+    """A simulation that reports leftover coroutines and messages, and cancels all programs at `cancel_at` [s]."""
 
     def __init__(self, experiment: Experiment, cancel_at: float = math.inf) -> None:
         super().__init__(experiment)
@@ -48,7 +48,7 @@ class WatchedSimulation(Simulation):
         return problems + [str(program.error) for program in cancelled if program.error is not None]
 
     def unreceived(self) -> dict[int, list[str]]:
-        """Return, for each rank, the messages that were sent to it but not received."""
+        """Return the messages that were sent but not received, by destination rank."""
         by_rank = {node.rank: _describe_unreceived(node.mailbox) for node in self.nodes}
         return {rank: messages for rank, messages in by_rank.items() if messages}
 

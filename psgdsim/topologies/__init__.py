@@ -2,7 +2,7 @@
 
 A registered factory (`star`, `fat_tree`, `custom`, ...) turns a scenario's `topology` into a `TopologyPart`. `Hosts`
 places the ranks on hosts and asks the part to build a `Topology`, whose links and routes the simulator uses. Regular
-networks are assembled in `wiring`; user-written ones are read by `network_file` and routed by `graph`.
+networks are assembled in `wiring`; user-written networks are read by `network_file` and routed by `graph`.
 
 Read `base` first: it defines the interface.
 """

@@ -15,8 +15,8 @@ from psgdsim.topologies.other_names import NAMES
 Multicast = Literal["native", "relay", "unicast"]
 """How one payload reaches several ranks.
 
-- `native`: the network copies it in transit, so each link of the tree carries it once.
-- `relay`: it is uploaded once, whole, and a relay sends the copies: in the network, or on a host of `hosts.kinds`.
+- `native`: the network copies the payload in transit, so each link of the tree carries one copy.
+- `relay`: the whole payload is uploaded once; a relay, in the network or on a host of `hosts.kinds`, sends the copies.
 - `unicast`: the sender sends a copy to each receiver, all at the same time.
 """
 
@@ -26,11 +26,11 @@ class Link:
     """One direction of a cable, or a medium that both directions share.
 
     Args:
-        name: its name in reports.
-        bandwidth: its capacity [bit/s]; infinite if there is no limit.
-        latency: its one-way propagation delay [s].
-        src: the host or switch that it leaves; for a shared medium, the medium's name.
-        dst: the host or switch that it enters; for a shared medium, the medium's name.
+        name: the name in reports.
+        bandwidth: the capacity [bit/s]; infinite if there is no limit.
+        latency: the one-way propagation delay [s].
+        src: the source host or switch; for a shared medium, the medium's name.
+        dst: the destination host or switch; for a shared medium, the medium's name.
     """
 
     name: str
@@ -50,17 +50,17 @@ class Topology:
 
     Args:
         hosts: the names of the hosts.
-        links: all links; routes refer to them by index.
+        links: all links, which routes refer to by index.
         route: `(src, dst)` hosts by index -> the links that a message crosses, in order; from a host to itself the
-            links of its loopback, or none.
+            loopback links, or none.
         multicast: how one payload reaches several hosts.
         relay_route: `(host, is_upload)` -> the links between a host and the relay; needed for `relay`.
         switches: the names of the switches.
-        grid: the dimensions of the grid of hosts, in row-major order; empty if they form no grid.
-        host_of: rank -> the index of its host.
+        grid: the dimensions of the grid of hosts, in row-major order; empty if there is no grid.
+        host_of: rank -> host index.
         speeds: the relative compute speed of each host; empty if all have speed 1.
-        between_hosts: if ranks have links of their own, the network without those links. Routes then differ between the
-            ranks of a host, so `hosts` repeats the host's name for each of them, and `host_of` gives that index.
+        between_hosts: if ranks have dedicated links, the network without the per-rank links. Routes then differ between
+            the ranks of a host, so `hosts` repeats the host's name for each rank, and `host_of` gives that index.
         twins: pairs of a switch and the name of its ECMP group, the switches among which a hash chooses a route.
         relay_host: the host that runs the relay, by index; None if the relay is in the network.
     """
@@ -80,7 +80,7 @@ class Topology:
 
     @property
     def by_host(self) -> Topology:
-        """The network in which each host appears once, and `host_of` is equal for its ranks."""
+        """The network in which each host appears once, and `host_of` is equal for all ranks of a host."""
         return self.between_hosts or self
 
     @cached_property
@@ -96,7 +96,7 @@ class Topology:
         """Return the links that a native multicast crosses, each once.
 
         The result is the union of the routes, except that each host or switch is entered only once. The payload is
-        copied where the routes diverge, and equal-cost routes do not duplicate it.
+        copied where the routes diverge, and equal-cost routes cause no duplicates.
         """
         crossed: dict[int, None] = {}
         reached: set[str] = set()
@@ -132,7 +132,7 @@ class Topology:
 
 @dataclass(frozen=True)
 class TopologyPart:
-    """The product of a topology's factory; it builds a `Topology` once the number of hosts is known.
+    """The result of a topology factory; builds a `Topology` once the number of hosts is known.
 
     Args:
         build: number of hosts -> the network.

@@ -1,4 +1,4 @@
-"""Links as users write them: one row per cable, or one row per direction."""
+"""Links in user input: one row per cable, or one row per direction."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ class LinkRow(NamedTuple):
         bandwidth: the bandwidth from `src` to `dst` [bit/s]; infinite if there is no limit.
         latency: the latency from `src` to `dst` [s].
         is_shared: whether both directions share the bandwidth.
-        is_undirected: whether the row explicitly describes both directions, like an undirected edge of a graph; it is
-            then never paired with another row.
+        is_undirected: whether the row explicitly describes both directions, like an undirected edge of a graph; the row
+            is then never paired with another row.
         is_one_way: whether the row explicitly describes one direction, like a directed edge of a graph; the reverse
-            link then exists only if another row describes it.
-        place: its location in the input, which prefixes error messages.
+            link then exists only if described by another row.
+        place: the row's location in the input, which prefixes error messages.
     """
 
     src: str
@@ -57,7 +57,8 @@ def pair_into_cables(rows: Iterable[LinkRow]) -> list[CableLinks]:
     with the n-th row in the other, and the remaining rows are symmetric cables.
 
     Returns:
-        The cables in order of first appearance. Link names are unique: those of parallel cables end in `#1`, `#2`, ...
+        The cables in order of first appearance. Link names are unique: the names of parallel cables end in `#1`, `#2`,
+        ...
 
     Example:
         >>> down, up = LinkRow("cloud", "home", 1e8, 0.01), LinkRow("home", "cloud", 1e7, 0.01)

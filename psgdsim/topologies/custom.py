@@ -34,9 +34,9 @@ def custom(
     a, it is one cable with separate values for each direction. Listed twice from a to b, it is two cables, whose names
     end in `#1` and `#2`.
 
-    Messages take the route with the fewest links; among these the one that a message of 1 MB crosses first; among these
-    the one whose links are listed first. Hosts forward messages of others if that is the shortest route. Ranks are
-    placed on the hosts in the order in which these are listed. The multicast relay is in the switch nearest to all
+    Messages take the route with the fewest links; ties go to the route that a message of 1 MB crosses first, and then
+    to the route whose links are listed first. Hosts forward messages of others if that is the shortest route. Ranks are
+    placed on the hosts in the listed order. The multicast relay is in the switch nearest to all
     hosts, or in the nearest host if there is no switch.
 
     A file has at most 8 MiB and is one of these:
@@ -86,7 +86,7 @@ def _load_network(
 
 
 def _with_hosts_first(network: NetworkDescription, hosts: tuple[str, ...]) -> NetworkDescription:
-    """Return the network with `hosts` moved to the front of its host list."""
+    """Return the network with `hosts` moved to the front of the host list."""
     others = {*network.hosts}
     for name in hosts:
         if name not in others:

@@ -98,7 +98,7 @@ def full_mesh(bandwidth: Bandwidth | None, latency: Duration, multicast: Multica
 def _build_torus(
     sizes: tuple[int, ...], rate: float, latency: float, multicast: Multicast, grid: tuple[int, ...]
 ) -> Topology:
-    """Return the torus of these sizes."""
+    """Return a torus with the given sizes."""
     hosts = host_names(math.prod(sizes))
     strides = tuple(math.prod(sizes[axis + 1 :]) for axis in range(len(sizes)))
     wiring = TopologyBuilder()

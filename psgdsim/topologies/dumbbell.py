@@ -17,8 +17,8 @@ def dumbbell(
 ) -> TopologyPart:
     """Connect two switches by a bottleneck link, with half of the hosts on each side.
 
-    The first hosts are on the left; if their number is odd, the left side has one more. The multicast relay is in the
-    left switch.
+    The first hosts are on the left; if the number of hosts is odd, the left side has one more. The multicast relay is
+    in the left switch.
 
     Args:
         bandwidth: bandwidth of each host's link, per direction; null for no limit.

@@ -1,4 +1,4 @@
-"""Edge lists: tables with a link in each row, or what networkx writes."""
+"""Edge lists: tables with a link in each row, or networkx's output format."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def read_edge_list(source: str, data: bytes, defaults: LinkDefaults) -> ParsedNe
     """Return the network in an edge list.
 
     Args:
-        source: the file's name; messages begin with it.
+        source: the file's name, which prefixes error messages.
         data: the content of the file.
         defaults: the values for attributes that a link omits.
 

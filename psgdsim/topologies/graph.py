@@ -1,4 +1,4 @@
-"""Networks as graphs: named hosts and switches, cables between any two of them, and the shortest routes."""
+"""Networks as graphs: named hosts and switches, cables between any two nodes, and the shortest routes."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class NetworkGraph:
     Args:
         names: the names of all hosts and switches, the hosts first.
         rows: the descriptions of the links (see `pair_into_cables`).
-        source: the location of the names and links, if they share one; it prefixes error messages.
+        source: the common location of the names and links, if any, which prefixes error messages.
 
     Attributes:
         links: for each cable, one link per direction or one shared link.

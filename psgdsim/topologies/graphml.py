@@ -1,4 +1,4 @@
-"""Networks in GraphML, as networkx, drawing tools and the Internet Topology Zoo write it."""
+"""Networks in GraphML, as written by networkx, drawing tools and the Internet Topology Zoo."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def read_graphml(source: str, data: bytes, defaults: LinkDefaults) -> ParsedNetw
     Args:
         source: the document's location, which prefixes error messages.
         data: the content of the file.
-        defaults: the values for links that omit them.
+        defaults: the values for attributes that a link omits.
 
     Raises:
         ValueError: the document is invalid; the message names the line.

@@ -1,4 +1,4 @@
-"""A first pass over a GraphML document, which checks that it is safe to parse and records line numbers."""
+"""A first pass over a GraphML document, which checks that parsing is safe and records line numbers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ GraphmlNodes = list[tuple[int, str]]
 
 
 class GraphmlEdge(NamedTuple):
-    """An edge: its line, its two ends, and whether it is directed."""
+    """A directed or undirected edge, with a line number and two endpoints."""
 
     line: int
     src: str

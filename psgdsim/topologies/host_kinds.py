@@ -74,7 +74,7 @@ def lay_out_hosts(
     are_servers_beside: bool,
     has_relay: bool,
 ) -> HostLayout:
-    """Place ranks on the first hosts that take them, as a real run does with a hosts file."""
+    """Place ranks on the first eligible hosts, as a real run does with a hosts file."""
     used: list[HostKind] = []
     homes: list[int] = []
 
@@ -112,7 +112,7 @@ def _hosts_with_role(kinds: Sequence[HostKind], role: str) -> Iterator[HostKind]
 
 
 def apply_host_kinds(base: Topology, layout: HostLayout) -> Topology:
-    """Return a network with the speeds and the links of its hosts, and with the relay on its host.
+    """Return a network with the layout's host speeds, host links and relay host.
 
     Raises:
         ValueError: a host has an `uplink` or a `downlink`, but not exactly one cable to a switch.

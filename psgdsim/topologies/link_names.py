@@ -10,11 +10,11 @@ from fnmatch import translate
 
 
 class LinkNames:
-    """The names of a network's links, in their order.
+    """The names of a network's links, in link order.
 
     Attributes:
         matching: a name, or a pattern such as `host3.*` -> the indices of the matching links, possibly none. The name
-            of parallel links without their number matches all of them.
+            of parallel links without the number suffix matches all the parallel links.
     """
 
     def __init__(self, names: Iterable[str]) -> None:

@@ -35,7 +35,7 @@ class NetworkDescription(NamedTuple):
         hosts: the names of the hosts.
         switches: the names of the switches.
         rows: the descriptions of the links.
-        source: the file that describes the network, if any; it prefixes error messages.
+        source: the file that describes the network, if any, which prefixes error messages.
     """
 
     hosts: tuple[str, ...]
@@ -49,7 +49,7 @@ def read_network(path: str, switches: tuple[str, ...] = (), defaults: LinkDefaul
 
     Args:
         path: a GraphML file (`.graphml`) or an edge list (`.edges`, `.edgelist`, `.csv`, `.tsv`, `.txt`) of at most
-            8 MiB; a relative one is looked for in the working directory.
+            8 MiB; a relative path is resolved against the working directory.
         switches: names, or patterns such as `leaf*`, of switches that the file does not mark as switches.
         defaults: the values for attributes that a link omits.
 

@@ -34,8 +34,8 @@ class Hosts(Section):
     """The machines: which ranks run on each, and how fast they are.
 
     Worker i runs on host `i // ranks_per_host`. Each worker has its own CPU, so the ranks of one host compute
-    concurrently at full speed, but they share the host's links to the network. A message between two of them crosses
-    only the loopback. A strategy's servers run either on their own hosts, one each after the workers' hosts, or
+    concurrently at full speed, but share the host's links to the network. A message within a host crosses
+    only the loopback. A strategy's servers run either on dedicated hosts, one each after the workers' hosts, or
     `beside` the workers: server j on host j, wrapping around to host 0 if there are more servers than hosts. Hosts that
     `kinds` reserves for servers take the last servers.
     """
@@ -61,12 +61,12 @@ class Hosts(Section):
         )
 
     def num_hosts(self, num_ranks: int, num_servers: int = 0) -> int:
-        """Return how many hosts the ranks need; the last `num_servers` of them are servers."""
+        """Return how many hosts the ranks need; the last `num_servers` ranks are servers."""
         return len(self.layout(num_ranks, num_servers).kinds)
 
     @property
     def has_own_links(self) -> bool:
-        """Whether some hosts replace bandwidths of the topology."""
+        """Whether any host overrides a bandwidth of the topology."""
         return any(kind.uplink or kind.downlink for kind in self.kinds)
 
     def check(self, part: TopologyPart, num_ranks: int, num_servers: int = 0) -> None:
@@ -98,7 +98,7 @@ class Hosts(Section):
         return f"topology: expected room for {need}; there is room for {max_hosts}{advice}"
 
     def place(self, part: TopologyPart, num_servers: int = 0) -> TopologyPart:
-        """Return a part whose `build` takes the number of ranks instead of that of hosts.
+        """Return a part whose `build` takes the number of ranks instead of the number of hosts.
 
         Args:
             part: the network.
@@ -123,7 +123,7 @@ class Hosts(Section):
         return self._with_rank_links(base, num_ranks) if self.loopback.per_rank else self._with_loopbacks(base)
 
     def _with_rank_links(self, base: Topology, num_ranks: int) -> Topology:
-        """Join the ranks of each host by a switch that never blocks; messages between hosts do not cross it."""
+        """Join the ranks of each host by a non-blocking switch, which messages between hosts do not cross."""
         first, num_hosts = len(base.links), len(base.hosts)
         host_ids = (*range(num_hosts), *map(base.host_of, range(num_ranks)))
         rate, latency = self.loopback.bandwidth or math.inf, self.loopback.latency
@@ -149,7 +149,7 @@ class Hosts(Section):
         )
 
     def _with_loopbacks(self, base: Topology) -> Topology:
-        """Add a link from each host to itself, unless it would neither limit nor delay anything."""
+        """Add a loopback link to each host, unless the link would neither limit nor delay anything."""
         if self.loopback == Loopback():
             return base
         rate = math.inf if self.loopback.bandwidth is None else self.loopback.bandwidth

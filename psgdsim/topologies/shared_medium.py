@@ -15,8 +15,8 @@ _MEDIUM = "medium"
 def shared_medium(bandwidth: Bandwidth | None, latency: Duration, multicast: Multicast = "native") -> TopologyPart:
     """Put all hosts on one half-duplex medium, such as a bus or a radio channel.
 
-    All messages share the bandwidth max-min fairly, no matter who sends them. A native multicast is one transmission
-    that all receivers hear. The multicast relay is a station on the medium, so its copies use the medium, too.
+    All messages share the bandwidth max-min fairly, regardless of the sender. A native multicast is one transmission
+    that all receivers hear. The multicast relay is a station on the medium, so the relay's copies use the medium, too.
 
     Args:
         bandwidth: bandwidth of the medium, for all directions together; null for no limit.

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 Adjacency = Mapping[str, Mapping[str, int]]
-"""For each node, its neighbours and the links to them."""
+"""For each node, the link to each neighbour."""
 
 MAX_CACHED_ROUTES: Final = 2**16
 """The maximum number of cached routes."""
@@ -17,7 +17,7 @@ _MAX_CACHED_NODES: Final = 2**21
 
 
 class _PartialRoute(NamedTuple):
-    """The route to a node: its number of links, its total cost, the previous node and the link from that node."""
+    """The route to a node: the number of links, the total cost, the previous node and the link from there."""
 
     num_links: int
     cost: int
@@ -82,11 +82,11 @@ class ShortestRoutes:
 
     This totally orders the routes between two nodes, and every part of a best route is itself a best route. The result
     therefore does not depend on the direction or depth of earlier searches. Hosts with a single neighbour never forward
-    traffic, so searches skip them.
+    traffic, so searches skip such hosts.
 
     Args:
-        out: for each node, its neighbours and the links to them; a link may be one-way. Every queried route must exist.
-        cost: the cost of each link; integers, so that sums do not depend on their order.
+        out: for each node, the link to each neighbour; a link may be one-way. Every queried route must exist.
+        cost: the cost of each link; integers, so that sums do not depend on the order of addition.
     """
 
     def __init__(self, out: Adjacency, cost: Sequence[int]) -> None:

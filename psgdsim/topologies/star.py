@@ -25,7 +25,7 @@ def star(
 
     A host sends and receives at its full rates at the same time. A message that is alone in the network takes latency +
     bits / bandwidth, or latency + bits / uplink from a worker with a lower `uplink`. Messages on the same host's link
-    share it max-min fairly. The multicast relay is in the switch, unless `hosts.kinds` gives it a host.
+    share the bandwidth max-min fairly. The multicast relay is in the switch, unless `hosts.kinds` assigns a relay host.
 
     Args:
         bandwidth: bandwidth of each host's link, per direction; null for no limit.

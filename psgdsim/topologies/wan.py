@@ -18,7 +18,7 @@ Count = Annotated[int, Field(ge=1, le=10_000)]
 _Matrix = Sequence[Sequence[float | None]]
 _MatrixOrScalar = _Matrix | float | None
 _SiteLinks = dict[tuple[str, str], tuple[float, float]]
-"""The bandwidth and the latency of each link, by the switches at its ends."""
+"""The bandwidth and the latency of each link, keyed by the two end switches."""
 
 # The form of a value chooses its type, so that an error speaks of only that form.
 _Entry = TypeVar("_Entry")
@@ -110,7 +110,7 @@ def _backbone_links(sites: Sequence[str], bandwidth: _MatrixOrScalar, latency: _
 
 
 def _validate_site_names(sites: Sequence[str]) -> tuple[str, ...]:
-    """Check that the site names are valid in host and link names, and return them."""
+    """Return the site names, validated for use in host and link names."""
     for site in sites:
         if re.fullmatch(r"[A-Za-z0-9_-]{1,40}", site) is None:
             raise ValueError(f"sites: expected names of 1 to 40 of the characters A-Z a-z 0-9 _ -; got {site[:60]!r}")
@@ -120,7 +120,7 @@ def _validate_site_names(sites: Sequence[str]) -> tuple[str, ...]:
 
 
 def _to_matrix(name: str, rows: _MatrixOrScalar, size: int) -> _Matrix:
-    """Return a matrix of `size` by `size`; a single value fills it."""
+    """Return a `size` by `size` matrix; a single value fills every entry."""
     if not isinstance(rows, Sized):
         return [[rows] * size] * size
     lengths = [len(row) for row in rows]

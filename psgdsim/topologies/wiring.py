@@ -30,7 +30,7 @@ def link_capacity(bandwidth: float | None, name: str = "bandwidth") -> float:
 
 
 def check_count(count: int, name: str, noun: str = "hosts in all") -> int:
-    """Check that the parameter `name`, a number of hosts or of `noun`, is within bounds, and return it.
+    """Check that the parameter `name`, a number of hosts or of `noun`, is within bounds; return `count`.
 
     Raises:
         ValueError: `count` exceeds `MAX_HOSTS`.

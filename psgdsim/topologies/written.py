@@ -13,14 +13,14 @@ from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.topologies.cables import LinkRow
 
 _MISSPELLING_CUTOFF: Final = 0.8
-"""How similar an attribute's name must be to one of ours to be a misspelling of it, as `difflib` measures it."""
+"""The `difflib` similarity to a known attribute name at which a name counts as a misspelling."""
 
 
 class ParsedNetwork(NamedTuple):
     """A network as described in a file.
 
     Args:
-        nodes: hosts and switches by name, with whether they are switches.
+        nodes: a `(name, is_switch)` pair for each host and switch.
         links: the links between the nodes.
     """
 
@@ -49,7 +49,7 @@ def parse_bandwidth(value: object) -> float:
 
 
 def is_shared_duplex(value: object) -> bool:
-    """Return whether both directions of a link share its bandwidth."""
+    """Return whether both directions of a link share the bandwidth."""
     return parse_choice(value, ("full", "shared")) == "shared"
 
 
@@ -102,10 +102,10 @@ def _is_misspelt(key: str, known: tuple[str, ...]) -> bool:
 
 
 def make_link_row(place: str, ends: tuple[str, str], values: Mapping[str, Any], defaults: LinkDefaults) -> LinkRow:
-    """Build a link's row from its parsed attributes and the defaults.
+    """Build a link's row from the parsed attributes and the defaults.
 
     Raises:
-        ValueError: its bandwidth or latency is missing and has no default.
+        ValueError: the bandwidth or latency is missing and has no default.
     """
     attributes = {key: value for key, value in defaults._asdict().items() if value is not None} | dict(values)
     for key in ("bandwidth", "latency"):

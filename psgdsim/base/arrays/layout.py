@@ -52,7 +52,7 @@ class Layout:
     """The meaning of the axes of a model's arrays, for methods that work on matrices, such as PowerSGD and Muon.
 
     Args:
-        outputs: by an array's name, such as `layers.0.weight`, the axis of its outputs; the last for all others.
+        outputs: the output axis by array name, such as `layers.0.weight`; the last axis for unlisted arrays.
         embeddings: the names of the arrays whose rows are looked up.
 
     Example:
@@ -71,7 +71,7 @@ class Layout:
 
     @property
     def is_usual(self) -> bool:
-        """Whether all arrays have their outputs last."""
+        """Whether the output axis of every array is the last axis."""
         return all(axis == LAST_AXIS for axis in self.outputs.values())
 
     def axis(self, name: str) -> int:
@@ -103,14 +103,14 @@ class Layout:
         return Layout(dict.fromkeys(shapes, LAST_AXIS) | dict(self.outputs), self.embeddings)
 
     def of_list(self, like: PyTree, places: Sequence[int]) -> Layout:
-        """Return the layout of a list with some of a model's arrays, given their leaf indices."""
+        """Return the layout of a list of a model's arrays, selected by leaf index."""
         all_names = [name for name, _ in trees.named_leaves(like)]
         names = {str(i): all_names[index] for i, index in enumerate(places)}
         outputs = {i: self.axis(name) for i, name in names.items() if self.axis(name) != LAST_AXIS}
         return Layout(outputs, [i for i, name in names.items() if self.is_embedding(name)])
 
     def oriented(self, tree: PyTree) -> Any:
-        """Return a pytree whose arrays all have their outputs last: the others become matrices."""
+        """Return a pytree with all output axes last; arrays with another output axis become matrices."""
 
         def orient(name: str, leaf: Array) -> Any:
             return to_matrix(leaf, self.axis(name)) if self._needs_transpose(name, leaf) else leaf

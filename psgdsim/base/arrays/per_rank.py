@@ -1,7 +1,7 @@
 """Per-rank values of the vectorized engine, which runs a program once for all workers.
 
 Workers that run the same code on different data can share one program. `Node.rank` is then a `PerRank` that holds one
-number per worker. A program may compute with it, pass it to a kernel or use it to request a block's samples. An
+number per worker. A program may use a `PerRank` in arithmetic, as a kernel argument or to request a block's samples. An
 operation that needs a single value where the ranks differ raises `EngineNotApplicable`, and the run restarts with the
 event-driven engine. Programs cannot observe the difference.
 """
@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 class EngineNotApplicable(BaseException):
     """Raised when a faster engine turns out not to apply; the run restarts with the event-driven engine.
 
-    It does not derive from `Exception`, so that programs do not catch it.
+    The class does not derive from `Exception`, so that programs do not catch it.
     """
 
 

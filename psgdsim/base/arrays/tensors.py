@@ -1,4 +1,4 @@
-"""Recognize PyTorch's tensors without importing it, and convert them to numpy's arrays and back, bit for bit."""
+"""Recognize tensors without importing PyTorch, and convert to and from numpy arrays bit for bit."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _NOT_IN_NUMPY: Final = ("bfloat", "float8")
 
 
 def is_instance_lazy(value: object, module: str, *class_names: str) -> bool:
-    """Return whether a value is an instance of the named classes of a module, without importing it."""
+    """Return whether a value is an instance of a module's named classes, without importing the module."""
     imported = sys.modules.get(module)
     return imported is not None and isinstance(value, tuple(getattr(imported, name) for name in class_names))
 
@@ -25,7 +25,7 @@ def is_tensor(value: object) -> bool:
 
 
 def to_numpy(tensor: Any) -> Array:
-    """Return a tensor as a numpy array, without a copy if it is on the CPU."""
+    """Return a tensor as a numpy array; a CPU tensor is not copied."""
     name = str(tensor.dtype).removeprefix("torch.")
     if not name.startswith(_NOT_IN_NUMPY):
         return tensor.numpy(force=True)
@@ -34,7 +34,7 @@ def to_numpy(tensor: Any) -> Array:
 
 
 def tensor_copy(array: Array) -> Any:
-    """Return a copy in PyTorch's own memory, whose alignment decides the order in which its kernels add."""
+    """Return a copy in memory that PyTorch allocates; alignment decides the kernels' order of addition."""
     torch = import_module("torch")
     array = np.asarray(array, order="C")
     if not array.dtype.name.startswith(_NOT_IN_NUMPY):

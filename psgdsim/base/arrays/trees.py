@@ -1,6 +1,6 @@
 """Small helpers for pytrees: leaf names, flattening, weighted sums, conversion to numpy, and digests.
 
-They take numpy or jax arrays alike and import jax only when called.
+The helpers take numpy or jax arrays alike and import jax only when called.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def named_leaves(tree: Any) -> list[tuple[str, Any]]:
 
 
 def with_leaves(tree: Any, named: Mapping[str, Any]) -> Any:
-    """Return a tree in which some leaves, by their names from `named_leaves`, are replaced."""
+    """Return a tree with the named leaves replaced; the names come from `named_leaves`."""
     return map_named(named.get, tree)
 
 
@@ -111,12 +111,12 @@ def from_vectors(vectors: Sequence[Any], like: Any) -> Any:
 
 
 def sum_dtype(dtype: Any) -> Any:
-    """Return the dtype of a weighted sum of arrays: their own, or float32 for integers and booleans."""
+    """Return the dtype of a weighted sum: the addends' dtype, or float32 for integers and booleans."""
     return dtype if jnp.issubdtype(dtype, jnp.inexact) else jnp.result_type(jnp.float32, dtype)
 
 
 def weighted_sum(weights: Any, addends: Sequence[Any]) -> Any:
-    """Return the weighted sum of trees, added in the given order and in their own dtypes (see `sum_dtype`).
+    """Return the weighted sum of trees, added in the given order and in the leaves' dtypes (see `sum_dtype`).
 
     The trees are added a few at a time, because a program that sums hundreds takes seconds to compile.
     """
@@ -139,7 +139,7 @@ def _add_weighted(total: Any, weights: Any, addends: Sequence[Any], *, is_last: 
 
 
 def to_host(value: Any) -> Any:
-    """Return a pytree with its arrays as numpy arrays."""
+    """Convert all arrays of a pytree to numpy arrays."""
     if value is None or isinstance(value, bool | int | float | str):
         return value
 
@@ -147,7 +147,7 @@ def to_host(value: Any) -> Any:
 
 
 def to_storable(array: Any) -> Any:
-    """Return an array that numpy files can store; a dtype that numpy lacks becomes raw bits in a field of its name.
+    """Return an array for numpy files; an unsupported dtype becomes raw bits in a field named for the dtype.
 
     Example:
         >>> import jax.numpy as jnp

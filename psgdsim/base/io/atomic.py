@@ -46,5 +46,5 @@ def temp_path_for(path: Path) -> Path:
 
 
 def leftover_temp_files(folder: Path) -> dict[Path, str]:
-    """Return the temporary files of unfinished `write_atomically` calls in a folder, with their targets' names."""
+    """Map each temporary file that `write_atomically` left unfinished in a folder to the target's name."""
     return {path: match[1] for path in folder.glob(".*") if (match := _TEMP_NAME.fullmatch(path.name))}

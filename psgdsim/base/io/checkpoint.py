@@ -1,8 +1,8 @@
-"""Save pytrees of arrays and load them bit for bit: parameters, optimizer states and codec states.
+"""Save and load pytrees of arrays bit for bit: parameters, optimizer states and codec states.
 
-A checkpoint is one safetensors file: a JSON header followed by raw little-endian numbers. Nothing in it is ever
+A checkpoint is one safetensors file: a JSON header followed by raw little-endian numbers. No content is ever
 executed. Tensors are named by their path in the tree, such as `layers/0/weight` (see `trees.named_leaves`). The header
-entry `psgdsim` holds the metadata, the PRNG implementation of each jax random key, and a sha256 of these and all
+entry `psgdsim` holds the metadata, the PRNG implementation of each jax random key, and a sha256 of both and of all
 tensors.
 """
 
@@ -42,7 +42,7 @@ MAX_HEADER: Final = 100_000_000
 
 _METADATA: Final = "__metadata__"
 _LENGTH_NBYTES: Final = 8
-"""The size of the number at the start of a file, which is the size of its header."""
+"""The size of the header-length field at the start of a file."""
 
 
 class Checkpoint(NamedTuple):
@@ -84,7 +84,7 @@ def save(path: str | os.PathLike[str], tree: PyTree, metadata: Mapping[str, str]
     """Save a tree atomically: a crash leaves either the complete new file or the previous one.
 
     Args:
-        path: the file, replaced if it exists; its folder must exist.
+        path: the file, replaced if it exists; the folder must exist.
         tree: a pytree of arrays (bool, integer, float or complex64), numbers and random keys. None stores nothing.
         metadata: additional strings to store in the file.
 
@@ -107,7 +107,7 @@ def save(path: str | os.PathLike[str], tree: PyTree, metadata: Mapping[str, str]
 
 
 def dumps(name: str | os.PathLike[str], tree: PyTree, metadata: Mapping[str, str] | None = None) -> bytes:
-    """Serialize a tree to the bytes of a checkpoint file (see `save`); `name` identifies it in errors."""
+    """Serialize a tree to the bytes of a checkpoint file (see `save`); `name` appears in error messages."""
     leaves = _stored_leaves(name, tree)
     file = io.BytesIO()
     _write_safetensors(file, leaves, _header_info(name, leaves, metadata))
@@ -125,7 +125,7 @@ def _header_info(
 
 
 def _write_safetensors(file: io.BufferedIOBase, leaves: Mapping[str, StoredArray], about: _HeaderInfo) -> None:
-    """Write a file piece by piece; safetensors' own writer needs all tensors in memory, and copies them."""
+    """Write a file piece by piece; safetensors' writer holds and copies all tensors in memory."""
     entries = {}
     end = 0
     for name in sorted(leaves, key=lambda name: (-leaves[name].dtype.itemsize, name)):  # so that each is aligned
@@ -153,7 +153,7 @@ def _encode_header(entries: Mapping[str, _TensorEntry], hashed: _HashedHeader) -
 def load(path: str | os.PathLike[str], like: PyTree) -> Checkpoint:
     """Validate a checkpoint and load its tree.
 
-    Memory use is a few times the file's size, whatever sizes its header declares.
+    Memory use is a few times the file's size, whatever sizes the header declares.
 
     Args:
         path: the file.
@@ -182,7 +182,7 @@ def read(path: str | os.PathLike[str]) -> Checkpoint:
     """Validate a checkpoint and read all its tensors by name, without a template tree.
 
     Args:
-        path: the file; it is read whole.
+        path: the file, which is read whole.
 
     Returns:
         A dict of numpy arrays and random keys by name, and the metadata.
@@ -252,7 +252,7 @@ def _sha256(
 
 
 def _parse_bytes(path: str | os.PathLike[str], data: bytes) -> tuple[dict[str, StoredArray], _HeaderInfo]:
-    """Return the tensors among the bytes of a file, each in its own memory, and the header data."""
+    """Parse the bytes of a file into separately allocated tensors and the header data."""
     from safetensors import SafetensorError, deserialize
 
     try:

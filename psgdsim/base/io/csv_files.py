@@ -20,7 +20,7 @@ CHUNK_ROWS: Final = 256
 """Rows that are read or written at once."""
 
 LARGE_NBYTES: Final = 2**20
-"""A larger table of numbers is converted in pieces of this size, because its cells as texts would fill the memory."""
+"""Larger numeric tables are converted in pieces of this size; all cells as strings would fill the memory."""
 
 _NUMBER: Final = r"[+-](?:(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?|inf)"
 _FORMULA: Final = re.compile(rf"(?!{_NUMBER}\Z)'*[=+@\t\r-]")
@@ -28,7 +28,7 @@ _FORMULA: Final = re.compile(rf"(?!{_NUMBER}\Z)'*[=+@\t\r-]")
 
 _FORMULA_IN_CSV: Final = re.compile(rf"[,\n](?!{_NUMBER}[,\n])\"?'*[=+@\t\r-]")
 _QUOTED: Final = re.compile(r"'[^']*'")
-"""A YAML-quoted text, which also occurs in files without escaping; it is written and read as it is."""
+"""A YAML-quoted text, which also occurs in files without escaping and is written and read unchanged."""
 
 
 def read_table(path: Path, *, is_growing: bool = False) -> dict[str, np.ndarray]:
@@ -131,7 +131,7 @@ def write_table(path: Path, columns: Sequence[str], rows: Iterable[dict[str, Any
 
 
 def rows_to_csv(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> str:
-    """Return rows that have all columns, in their order, as CSV; empty where a cell is None.
+    """Format rows as CSV. Each row has all columns in order; None becomes an empty cell.
 
     A text that a spreadsheet would take for a formula gets an apostrophe in front, which `read_table` removes.
     """

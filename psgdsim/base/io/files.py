@@ -62,10 +62,10 @@ def read_json_object(path: Path) -> dict[str, Any]:
 
 
 def decode(data: bytes) -> str:
-    """Return the text in bytes: UTF-8, or UTF-16 as Windows writes it, with or without a byte order mark.
+    """Decode UTF-8 or Windows' UTF-16, with or without a byte order mark.
 
     Raises:
-        ValueError: it is neither; the message begins with line and column, `LINE:COLUMN: `.
+        ValueError: the data is in neither encoding; the message begins with line and column, `LINE:COLUMN: `.
     """
     encoding = encoding_of(data)
     try:
@@ -83,17 +83,17 @@ def decode_error_message(byte: int, head: bytes) -> str:
 
 
 def compression_of(head: bytes) -> str | None:
-    """Return a file's compression, if any, given its first bytes."""
+    """Detect the compression, if any, from a file's first bytes."""
     return match.lastgroup if (match := _COMPRESSION_MAGIC.match(head)) else None
 
 
 def encoding_of(head: bytes) -> str:
-    """Return a text's encoding, given its first bytes; see `decode`."""
+    """Detect the encoding from a text's first bytes; see `decode`."""
     return next((name for mark, name in _BYTE_ORDER_MARKS if head.startswith(mark)), None) or _guess_encoding(head)
 
 
 def _guess_encoding(data: bytes) -> str:
-    """Return the encoding of a text without a byte order mark: where every other byte is 0, it is UTF-16."""
+    """Return the encoding of a text without a byte order mark: UTF-16 if every other byte is 0."""
     head = data[:_SNIFF_NBYTES]
     for name, zeros, others in (("utf-16-le", head[1::2], head[::2]), ("utf-16-be", head[::2], head[1::2])):
         if zeros and not any(zeros) and all(others):

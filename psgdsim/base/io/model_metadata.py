@@ -1,6 +1,6 @@
 """The metadata of a trained model: class names, clients, column scales and training history.
 
-Runs and exports store the metadata, and a run that starts from a stored model reads it.
+Runs and exports store the metadata, and a run that starts from a stored model reads that model's metadata.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class ColumnScale(NamedTuple):
 
 
 class TrainingStage(NamedTuple):
-    """One run in a model's training history, for privacy accounting; `noise` is 0 if it was not private."""
+    """One run in a model's training history, for privacy accounting; `noise` is 0 for a non-private run."""
 
     rounds: int
     sampling_rate: float = 1.0
@@ -34,7 +34,7 @@ class TrainingStage(NamedTuple):
 
     @classmethod
     def from_summary(cls, summary: Mapping[str, Any]) -> TrainingStage:
-        """Return the stage of a run, given its summary."""
+        """Build a stage from a run's summary."""
         privacy = summary.get("privacy", {})
         return cls(summary.get("steps", 1), privacy.get("sampling_rate", 1.0), privacy.get("noise", 0.0))
 
@@ -45,9 +45,9 @@ class ModelMetadata:
 
     Attributes:
         classes: the name of each output.
-        clients: for each rank the names of its groups of samples, if each group is on one rank.
+        clients: the names of each rank's groups of samples, if each group is on one rank.
         inputs: the scale of a table's inputs; the one-hot input for a category is called `column=word`.
-        target: the scale of its target.
+        target: the scale of the table's target.
         has_units: whether the model undoes that scale itself, as an export may.
         stages: the runs that have trained the model, oldest first.
     """
@@ -66,12 +66,12 @@ class ModelMetadata:
 
     @property
     def client_names(self) -> list[str]:
-        """The name of each rank's client; a rank with several groups lists their names."""
+        """The name of each rank's client; for a rank with several groups, a list of the group names."""
         return [names[0] if len(names) == 1 else format_list(names, 3) for names in self.clients]
 
     @property
     def ranks(self) -> dict[str, int]:
-        """The rank of each group by its name."""
+        """The rank of each group, by group name."""
         return {name: rank for rank, names in enumerate(self.clients) for name in names}
 
     def after(self, stage: TrainingStage) -> ModelMetadata:
@@ -121,7 +121,7 @@ def read_metadata(folder: Path) -> ModelMetadata | None:
     """Read the metadata in the folder of a run or an export; None if there is no such file.
 
     Raises:
-        ValueError: the file cannot be read; the message begins with its path.
+        ValueError: the file cannot be read; the message begins with the path.
     """
     try:
         return from_json((folder / METADATA_FILE).read_bytes(), folder / METADATA_FILE)
@@ -132,7 +132,7 @@ def read_metadata(folder: Path) -> ModelMetadata | None:
 
 
 def match_classes(classes: Sequence[str], outputs: Sequence[str]) -> list[int]:
-    """Return each class's index among a model's outputs: the output of its name, or the next free one.
+    """Return each class's index among a model's outputs: the output of the same name, or the next free index.
 
     Example:
         >>> match_classes(["bad", "good", "mixed"], ["GOOD", "BAD", "NEUTRAL"])

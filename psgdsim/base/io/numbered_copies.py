@@ -1,4 +1,4 @@
-"""Numbered copies of a file, for the time in which Windows cannot replace it because a program has it open."""
+"""Numbered copies, written while Windows cannot replace a file that a program has open."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def write_or_copy(path: Path, write: Callable[[Path], None]) -> Path:
 
 
 def newest_version(path: Path) -> Path:
-    """Return a file's copy with the highest number, or the file itself if it has none."""
+    """Return a file's copy with the highest number, or the original if there are no copies."""
     versions = {0: path} | _find_copies(path)
     return versions[max(versions)]
 

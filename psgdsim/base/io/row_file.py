@@ -1,4 +1,4 @@
-"""An append-only file of blocks of rows, in which each block points to the block before it in its series.
+"""An append-only file of blocks of rows; each block points to the previous block of the same series.
 
 No byte is ever changed, so a `RowLink` stays valid after later writes. A series that continues from an earlier link
 branches off there. The rows of the abandoned branch, and a block that a kill has cut short, are never read.
@@ -24,7 +24,7 @@ Row = dict[str, Any]
 OpenMode = Literal["rb", "r+b", "ab"]
 
 _HEADER: Final = struct.Struct("<QIQqqI")
-"""The link to the earlier rows, the block's lowest and highest step, and the size of its compressed rows."""
+"""The link to the earlier rows, the block's lowest and highest step, and the size of the compressed rows."""
 
 
 class RowLink(NamedTuple):
@@ -36,7 +36,7 @@ class RowLink(NamedTuple):
 
 
 class RowBlock(NamedTuple):
-    """A block's offset and CRC-32, the number of rows before it in its series, and the range of its steps."""
+    """A block's offset, CRC-32 and step range, and the number of earlier rows in the series."""
 
     offset: int
     checksum: int
@@ -46,7 +46,7 @@ class RowBlock(NamedTuple):
 
 
 class RowFile:
-    """A file of blocks; it is created, with its folder, by the first `append`."""
+    """A file of blocks; the first `append` creates the file and the folder."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -101,7 +101,7 @@ class RowFile:
 
 
 class HeldRowFile(RowFile):
-    """The file of an active run. It is held open, and written again if a user deletes it along with old checkpoints."""
+    """The file of an active run: held open, and rewritten if deleted by a user along with old checkpoints."""
 
     _open_handle: BinaryIO | None = None
 
@@ -123,7 +123,7 @@ class HeldRowFile(RowFile):
 
 
 def _read_verified_block(file: BinaryIO, offset: int, checksum: int) -> bytes:
-    """Return the bytes of a block; raise `CheckpointError` if its CRC-32 differs."""
+    """Return the bytes of a block; raise `CheckpointError` on a CRC-32 mismatch."""
     size = file.seek(0, os.SEEK_END)
     file.seek(offset)
     data = file.read(_HEADER.size)

@@ -23,7 +23,7 @@ _INDEX_ENTRY: Final = struct.Struct("<QIQqq")
 
 
 class LazyRows(Sequence[Row]):
-    """Rows that are read when they are needed, so a change to one of them does not last."""
+    """Rows that are read on demand, so a change to a row does not persist."""
 
     @abstractmethod
     def iter_range(self, start: int, stop: int) -> Iterator[Row]:
@@ -50,7 +50,7 @@ class LazyRows(Sequence[Row]):
 
 
 class RowSeries(LazyRows):
-    """A growing sequence of rows, which go to a file block by block; without a file or space they stay in memory."""
+    """A growing sequence of rows, written block by block, or kept in memory if there is no file or space."""
 
     def __init__(self, file: RowFile | None = None) -> None:
         self.file = file
@@ -60,7 +60,7 @@ class RowSeries(LazyRows):
 
     @classmethod
     def from_state(cls, file: RowFile | None, saved: Mapping[str, Any]) -> RowSeries:
-        """Rebuild a series from `to_state`; raise `CheckpointError` if the file lacks any of its rows."""
+        """Rebuild a series from `to_state`; raise `CheckpointError` if rows are missing from the file."""
         series = cls(file)
         if LINK_KEY in saved:
             assert file is not None
@@ -118,18 +118,18 @@ class RowSeries(LazyRows):
                 del self._unwritten[:BLOCK_ROWS]
 
     def truncate(self, num: int) -> None:
-        """Keep only the first `num` rows; the file and all links to it stay as they are."""
+        """Keep only the first `num` rows; the file and all links stay unchanged."""
         del self._unwritten[max(0, num - self._num_stored) :]
         if num < self._num_stored:
             del self._index[(self._block_number(num - 1) + 1) * _INDEX_ENTRY.size :]
             self._num_stored = num
 
     def to_state(self) -> dict[str, Any]:
-        """Return the series as plain data: its link, and the rows that are not in the file."""
+        """Return the series as plain data: the link, and the rows that are not in the file."""
         return series_state(self.link, self._unwritten[:])
 
     def state_until(self, num: int) -> dict[str, Any]:
-        """Like `to_state` for the first `num` rows, but always with the last of them under `rows`."""
+        """Like `to_state` for the first `num` rows, but the last row is always stored under `rows`."""
         num_linked = max(0, min(self._num_stored, num - 1))
         return series_state(self.link._replace(num_rows=num_linked), self[num_linked:num])
 
@@ -140,7 +140,7 @@ class RowSeries(LazyRows):
         return itertools.chain.from_iterable(self._iter_chunks(start, stop, 1))
 
     def iter_every(self, start: int, stop: int, every: int) -> Iterator[Row]:
-        """Yield those rows of `iter_range` whose step is a multiple of `every`; blocks without any are not read."""
+        """Yield the rows of `iter_range` whose step is a multiple of `every`; read only blocks with such rows."""
         return (row for rows in self._iter_chunks(start, stop, every) for row in rows if row["step"] % every == 0)
 
     def max_step_rows(self) -> Iterable[Row]:
@@ -209,7 +209,7 @@ def _iter_range(rows: Sequence[Row], start: int, stop: int) -> Iterable[Row]:
 
 
 def chain_rows(parts: Iterable[Sequence[Row]]) -> Sequence[Row]:
-    """Concatenate sequences of rows that no longer grow; lazily if a lazy one exceeds a block."""
+    """Concatenate sequences of rows that no longer grow; lazily if a lazy sequence exceeds a block."""
     parts = list(parts)
     if any(isinstance(part, LazyRows) and len(part) > BLOCK_ROWS for part in parts):
         return _ChainedRows(parts)
@@ -217,9 +217,9 @@ def chain_rows(parts: Iterable[Sequence[Row]]) -> Sequence[Row]:
 
 
 def sorted_table(rows: Sequence[Row], key: Callable[[Row], Any]) -> tuple[list[str], Iterable[Row]]:
-    """Return the columns of rows in the order in which they appear once sorted, and the stably sorted rows.
+    """Return the columns, in order of first appearance after sorting, and the stably sorted rows.
 
-    Lazy rows are merged from their ascending stretches, with one block of each in memory.
+    Lazy rows are merged from ascending stretches, with one block per stretch in memory.
     """
     if not isinstance(rows, LazyRows):
         ordered = sorted(rows, key=key)

@@ -1,4 +1,4 @@
-"""Arrays as they are saved and sent: in pieces, so that an array in a file is never fully in memory."""
+"""Arrays that are saved and sent in pieces, so that an array in a file is never fully in memory."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ DTYPES: Final = {
     "C64": "complex64",
     **{f"{kind[0].upper()}{size}": f"{kind}{size}" for kind, sizes in _BIT_WIDTHS.items() for size in sizes},
 }
-"""The supported dtypes, by their safetensors names."""
+"""The supported dtypes, by safetensors name."""
 
 DTYPE_CODES: Final = {name: code for code, name in DTYPES.items()}
 """The inverse of `DTYPES`."""
@@ -46,9 +46,9 @@ class StoredArray:
     Attributes:
         dtype: one of `DTYPES`.
         shape: the array's shape.
-        source: a numpy array with its bytes in C order, or their place in a file.
+        source: a numpy array in C order, or the location of the bytes in a file.
         key_kind: the PRNG implementation, for random keys.
-        name: its name in the file or the message that it comes from.
+        name: the array's name in the source file or message.
     """
 
     dtype: np.dtype[Any]
@@ -112,7 +112,7 @@ def is_key(leaf: Any) -> bool:
 
 
 def to_stored_array(label: str, leaf: Any) -> StoredArray:
-    """Return an array, a number or random keys in their saved form, without a copy where possible.
+    """Convert an array, a number or random keys to a `StoredArray`, without a copy where possible.
 
     Raises:
         CheckpointError: the leaf cannot be saved; the message begins with `label`.

@@ -1,5 +1,5 @@
 """Checks of optional libraries.
 
 Before a feature imports a library, `extras` or `torch_versions` checks the installed release, and words the advice
-for installing it. `torch_store` opens PyTorch's rendezvous store. Read `extras` first.
+on installation. `torch_store` opens PyTorch's rendezvous store. Read `extras` first.
 """

@@ -1,4 +1,4 @@
-"""Optional dependencies (extras): their minimum versions, and the command that installs them."""
+"""Minimum versions and install commands of the optional dependencies (extras)."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ _NESTED_EXTRAS: Final = re.compile(rf"{_DISTRIBUTION}\[(.*)\]")
 def install_command(extra: str, *, without: str | None = None) -> str:
     """Return a command that installs an extra's libraries, except the one named `without`, into this environment.
 
-    It names the libraries, and never psgdsim: that is not on PyPI, so a package of this name there is a stranger's.
-    It also names the core requirements. An installer ignores the needs of installed packages that its command leaves
-    out, and would replace their libraries with any version that the extra asks for.
+    The command names the libraries, and never psgdsim, which is not on PyPI, so a package of this name there is a
+    stranger's. The command also names the core requirements. An installer ignores the needs of installed packages that
+    the command leaves out, and would replace such packages' dependencies with any version that the extra asks for.
     """
     try:
         distribution = metadata.distribution(_DISTRIBUTION)
@@ -41,7 +41,7 @@ def install_command(extra: str, *, without: str | None = None) -> str:
 
 
 def check_versions(extra: str, *libraries: str) -> None:
-    """Raise `ValueError` if one of these libraries is installed in a version below the extra's lower bound.
+    """Raise `ValueError` if any of `libraries` is installed in a version below the extra's lower bound.
 
     No installer has checked the bound of a library that was installed without the extra.
     """
@@ -57,7 +57,7 @@ def check_versions(extra: str, *libraries: str) -> None:
 
 
 def is_older(library: str, release: tuple[int, ...]) -> bool:
-    """Return whether a library is known to be older than a release, without importing it."""
+    """Return whether a library is known to be older than a release, without importing the library."""
     try:
         return _version_tuple(metadata.version(library)) < release
     except metadata.PackageNotFoundError:
@@ -87,7 +87,7 @@ def _extra_requirements(declared: list[str], extra: str) -> list[str]:
 
 
 def _installer_prefix(installer: str) -> str:
-    """Return the command without its packages. The environments of pipx and uv have no pip of their own."""
+    """Return the install command without the packages. The environments of pipx and uv contain no pip."""
     environment = Path(sys.prefix)
     if (environment / "pipx_metadata.json").exists():
         return f"pipx runpip {shell.quote(environment.name)} install"  # `inject` would resolve each requirement alone

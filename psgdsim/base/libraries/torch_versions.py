@@ -1,4 +1,4 @@
-"""The installed release of PyTorch, found without importing it."""
+"""Find the installed PyTorch release without importing PyTorch."""
 
 from __future__ import annotations
 

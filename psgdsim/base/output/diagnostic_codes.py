@@ -1,4 +1,4 @@
-"""The codes of warnings and notes, each with the scenario key that it usually concerns, and its meaning.
+"""The codes of warnings and notes, with each code's usual scenario key and meaning.
 
 Summaries store the codes and users silence them, so a code is never renamed or removed.
 """

@@ -14,7 +14,7 @@ SILENCE_VARIABLE: Final = "PSGDSIM_SILENCE"
 
 
 class Diagnostic(str):
-    """A warning or a note. The string is the text, because results promise their remarks as strings.
+    """A warning or a note. The string value is the text, because results promise remarks as strings.
 
     Attributes:
         code: the kind of problem, from `CODES`. Code that needs the kind reads this, never the text.
@@ -41,7 +41,7 @@ class Diagnostic(str):
 
     @property
     def label(self) -> str:
-        """The code as it is shown and stored: `code`, or `code:key` if the key is not the code's usual key."""
+        """The displayed and stored code: `code`, or `code:key` if the key is not the code's usual key."""
         return self.code if self.key == _usual_key(self.code) else f"{self.code}:{self.key}"
 
     @property
@@ -55,7 +55,7 @@ class Diagnostic(str):
 
 
 def from_label(label: str, text: str) -> Diagnostic:
-    """Rebuild a diagnostic that was stored or sent as its `Diagnostic.label` and its text."""
+    """Rebuild a diagnostic from a stored or sent `Diagnostic.label` and text."""
     code, _, key = label.partition(":")
     return Diagnostic(code, text, key)
 

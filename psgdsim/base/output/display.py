@@ -66,7 +66,7 @@ def as_text(blocks: Iterable[DisplayBlock], page: TextLayout = FILE_LAYOUT) -> s
 
 
 def layout_for_str() -> TextLayout:
-    """Return the layout of `str(result)`. It is usually printed, but may go anywhere, so it has no colour."""
+    """Return the layout of `str(result)`: no colour, as the text is usually printed but may go anywhere."""
     return layout_for(sys.stdout)._replace(has_colour=False)
 
 
@@ -93,7 +93,7 @@ def _colour_paragraph(lines: Sequence[str], style: TextStyle | None, page: TextL
 
 
 def as_html(blocks: Iterable[DisplayBlock]) -> str:
-    """Return blocks as HTML in which all text is literal. It has no colours, so it suits any theme."""
+    """Return blocks as HTML with all text literal, and without colours so as to suit any theme."""
     visible = filter(None, _visible(blocks))
     parts = [
         _html_table(block) if isinstance(block, TextTable) else _html_element("p", block, _LINE_CSS)
@@ -103,7 +103,7 @@ def as_html(blocks: Iterable[DisplayBlock]) -> str:
 
 
 def as_code(text: str) -> str:
-    """Return HTML that shows a text as it is, in a font of fixed width."""
+    """Return HTML that shows a text verbatim, in a fixed-width font."""
     return f'<pre class="{_NO_MATHJAX}">{html.escape(text)}</pre>'
 
 

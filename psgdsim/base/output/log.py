@@ -1,9 +1,10 @@
-"""The package's logger, and the bridge from it to callbacks such as `announce=`.
+"""The package's logger, and the forwarding of messages to callbacks such as `announce=`.
 
 `logger.info` is for the user's terminal; `logger.debug` goes only to a run's `log.txt`. Records do not reach the root
 logger: to see them, add a handler to `logging.getLogger("psgdsim")`. A `logger.warning` that neither a listener nor a
-handler takes goes to standard error, so that callers in Python see it too. `log_progress` is for a line that the next
-one outdates. A `Diagnostic` reaches each listener once, and only `log.txt` if the user has silenced its code.
+handler takes goes to standard error, so that callers in Python see the warning too. `log_progress` is for a line that
+the next line supersedes. A `Diagnostic` reaches each listener once, and only `log.txt` if the user has silenced the
+diagnostic's code.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ class _Logger(logging.Logger):
 
 
 def _printable(record: logging.LogRecord) -> str:
-    """Return a message for the terminal. Other listeners get plain text, which they may store or send."""
+    """Return a message for the terminal. Other listeners get plain text to store or send."""
     if isinstance(record.msg, Diagnostic):
         return record.msg
     return StyledText(record.getMessage(), "warning" if record.levelno >= logging.WARNING else None)
@@ -100,13 +101,13 @@ def print_message(line: str) -> None:
 
 
 def is_printed() -> bool:
-    """Whether the messages of this context have a reader already: a listener, or a handler that prints them."""
+    """Whether a listener or a printing handler already receives the messages of this context."""
     streams = [each.stream for each in _public.handlers if isinstance(each, logging.StreamHandler)]
     return bool(_listeners.get()) or sys.stderr in streams or sys.stdout in streams
 
 
 def printed_messages() -> AbstractContextManager[None]:
-    """Print the messages of a block, unless they have a reader already."""
+    """Print the messages of a block, unless a listener or a printing handler is already present."""
     return messages_to(None if is_printed() else print_message)
 
 

@@ -15,11 +15,11 @@ _ANSI_CODES: Final[dict[TextStyle, str]] = {"head": "1", "command": "1", "good":
 
 
 class TextLayout(NamedTuple):
-    """How text is laid out. The defaults are those of a pipe or a file.
+    """How text is laid out. The defaults suit a pipe or a file.
 
     Attributes:
         width: the room for tables [characters].
-        is_terminal: whether prose is wrapped, too. Elsewhere a message is one line, so that programs can find it.
+        is_terminal: whether prose is wrapped, too. Elsewhere a message is one line, which programs can search for.
         has_colour: whether styles are shown.
     """
 

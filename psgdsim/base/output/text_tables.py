@@ -1,7 +1,7 @@
 """Text tables that fit a width: headers wrap first, then long cells, and then the table is split.
 
 This module chooses the widths and the line breaks, because rich would break a quantity, crop a path and never split a
-table. rich draws the result; it is imported on first use, so that `--help` stays quick.
+table. rich draws the result and is imported on first use, so that `--help` stays quick.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class VerbatimText(StyledText):
 
 
 def style_of(text: str) -> TextStyle | None:
-    """Return the style of a cell or a line, if it has one."""
+    """Return the style of a cell or a line, if any."""
     return text.style if isinstance(text, StyledText) else None
 
 
@@ -53,7 +53,7 @@ class TextTable(NamedTuple):
         rows: the cells of each row.
         breaks: the indices of the rows that begin a new part.
         right: the indices of the columns that are aligned to the right.
-        num_keys: how many of the first columns name a row. If the table is split, each piece repeats them.
+        num_keys: how many of the first columns name a row. If the table is split, each piece repeats the key columns.
         widths: fixed widths of the columns, for a table that is printed row by row.
     """
 
@@ -65,7 +65,7 @@ class TextTable(NamedTuple):
     widths: Sequence[int] = ()
 
     def lines(self, page: TextLayout = FILE_LAYOUT) -> list[str]:
-        """Return the table as aligned lines, without its empty columns.
+        """Return the table as aligned lines, omitting empty columns.
 
         Example:
             >>> table = TextTable(["name", "time", "sent in all"], [["ring", "1.5 s", "20 MB"]])
@@ -77,7 +77,7 @@ class TextTable(NamedTuple):
 
 
 class _ColumnWidths(NamedTuple):
-    """A column's place in its table, and its width at each stage of narrowing."""
+    """A column's position in the table, and the width at each stage of narrowing."""
 
     position: int
     full_width: int
@@ -202,7 +202,7 @@ def _render_lines(table: TextTable, columns: Sequence[_ColumnWidths], page: Text
 
 
 def _wrap_cell(cell: str, width: int, page: TextLayout) -> Text:
-    """Return a cell with its line breaks and its colour; brackets in it are not markup."""
+    """Return a wrapped and coloured cell; brackets are not treated as markup."""
     from rich.text import Text
 
     lines = cell.expandtabs().splitlines()

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Final
 
 _CLI_ENV_VAR: Final = "PSGDSIM_COMMAND_LINE"
-"""Set while a command runs. It is in the environment because the command's threads and processes give advice too."""
+"""Set while a command runs; in the environment, as the command's threads and processes give advice too."""
 
 
 def cli_or_python(command: str, python: str) -> str:

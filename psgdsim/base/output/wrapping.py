@@ -30,7 +30,7 @@ _UNBROKEN_IF_FITS: Final = re.compile(
 def wrap(text: str, width: int, indent: str = "") -> list[str]:
     """Return a text as lines of at most `width` characters; all but the first begin with `indent`.
 
-    A piece that must not be broken gets a line of its own if it is longer than that.
+    An unbreakable piece longer than `width` gets a separate line.
 
     Example:
         >>> wrap("a link of 10 Gbit/s; next: psgdsim explain runs/ring", 16)

@@ -1,7 +1,7 @@
 """Aliases: the names that libraries and papers use for parts and keys, and their meaning in psgdsim.
 
-A name that can mean only one thing is accepted. One that means something slightly different is refused, with the line
-to write instead. Names are compared without regard to letter case, dashes and underscores.
+A name that can mean only one thing is accepted. A name that means something slightly different is refused, with the
+line to write instead. Names are compared without regard to letter case, dashes and underscores.
 """
 
 from __future__ import annotations
@@ -28,10 +28,11 @@ class RejectedAlias(NamedTuple):
     """A name that is refused. `$value` in a line stands for the value that was given.
 
     Attributes:
-        reason: how its meaning differs, or that psgdsim lacks it. If it ends with a comma, the advice continues it.
-        write: what to write in its place: keys of the same mapping, or for a kind, a spec.
-        top_level: what to write at the top of the scenario instead; a key may be dotted.
-        is_exact: whether the numbers in these lines follow from the scenario; otherwise they are examples.
+        reason: how the meaning differs, or that psgdsim lacks the feature. After a trailing comma, the advice continues
+            the sentence.
+        write: the replacement: keys of the same mapping, or for a kind, a spec.
+        top_level: the replacement at the top level of the scenario; a key may be dotted.
+        is_exact: whether the numbers in the replacements follow from the scenario, rather than being examples.
     """
 
     reason: str
@@ -41,7 +42,7 @@ class RejectedAlias(NamedTuple):
 
 
 class AliasError(ValueError):
-    """A `Translation` cannot read a value; its argument is a `RejectedAlias`."""
+    """A `Translation` cannot read a value; the exception's argument is a `RejectedAlias`."""
 
 
 class UnitAlias(NamedTuple):
@@ -56,9 +57,9 @@ class AliasInput(NamedTuple):
 
     Attributes:
         value: the value.
-        siblings: the other keys of its mapping.
+        siblings: the other keys of the same mapping.
         scenario: the whole raw scenario.
-        is_override: whether an override has set it.
+        is_override: whether an override has set the value.
     """
 
     value: Any
@@ -75,21 +76,21 @@ class AliasInput(NamedTuple):
 
 
 Translation = Callable[[AliasInput], Mapping[str, Any]]
-"""Returns the keys, perhaps dotted, that a value stands for; or raises `AliasError`. The manual has its docstring."""
+"""Maps a value to keys, perhaps dotted, or raises `AliasError`. The manual shows the function's docstring."""
 
 AliasTarget = str | UnitAlias | RejectedAlias | Translation
-"""The target of an alias. A string is the standard key, dotted if it is nested."""
+"""The target of an alias. A string is the standard key, dotted if nested."""
 
 
 @dataclass(frozen=True)
 class PartPreset:
-    """A name for a part with some of its parameters; their keys may be dotted.
+    """A name for a part with preset parameters, whose keys may be dotted.
 
     Attributes:
         kind: the part.
         fixed: the parameters that the name stands for.
         defaults: further parameters, which a scenario may change.
-        title: the name in papers, if results should use it.
+        title: the name in papers, if results should use that name.
     """
 
     kind: str
@@ -123,12 +124,12 @@ class FamilyAliases:
     """The aliases of a family that belong to no single part.
 
     Attributes:
-        kinds: its presets, and the methods that it lacks.
-        keys: aliases of keys. They apply to every part that has the standard key, including users' parts.
-        values: other spellings of choices, such as `fp16`, wherever the standard one is a choice.
-        parse_shorthand: reads a value that is neither a kind nor a mapping, such as a time; None if it cannot.
+        kinds: the family's presets and unsupported methods.
+        keys: aliases of keys, which apply to every part that has the standard key, including users' parts.
+        values: other spellings of choices, such as `fp16`, wherever the standard spelling is a choice.
+        parse_shorthand: reads a value that is neither a kind nor a mapping, such as a time; returns None on failure.
         usage_line: how a scenario names the spec `$value`, for the advice on a kind in the wrong place.
-        unknown_advice: the advice on a kind that is unknown, besides the list of valid ones.
+        unknown_advice: the advice on a kind that is unknown, besides the list of valid kinds.
     """
 
     kinds: Mapping[str, PartPreset | RejectedAlias] = field(default_factory=dict)
@@ -142,11 +143,11 @@ class FamilyAliases:
 def also_called(
     kinds: str = "", keys: Mapping[str, AliasTarget] | None = None, unlike: Mapping[str, str] | None = None
 ) -> Callable[[Named], Named]:
-    """Return a decorator that declares other names for a part and its parameters; put it below the one that registers.
+    """Return a decorator that declares aliases of a part and its parameters; use below the registration.
 
     Args:
         kinds: other names of the part, between spaces.
-        keys: for other names of parameters, between spaces, the parameter that they stand for.
+        keys: maps space-separated aliases to the name of a parameter.
         unlike: for parameters with another default elsewhere, a text such as `0.01 in PyTorch`. A scenario that uses
             other names, and leaves such a parameter out, gets a note.
 

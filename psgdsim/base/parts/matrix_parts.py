@@ -15,7 +15,7 @@ from psgdsim.base.user_code.sources import is_built_in
 
 @dataclass(frozen=True, eq=False)
 class MatrixPart:
-    """A registered function, with the parameters that the scenario gives it.
+    """A registered function, with the parameters from the scenario.
 
     Attributes:
         key: the strategy's parameter that names the part; error messages begin with this key.
@@ -34,7 +34,7 @@ class MatrixPart:
         return argument in inspect.signature(self.function).parameters
 
     def call(self, **supplied: Any) -> Any:
-        """Call the function with its parameters, and with the supplied arguments that it takes.
+        """Call the function with `parameters`, and with the supplied arguments that the signature accepts.
 
         Raises:
             ValueError: the function fails.

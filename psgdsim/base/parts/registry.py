@@ -1,6 +1,6 @@
 """Registries of parts (codecs, strategies, models, ...), which users can extend.
 
-A part is a plain factory function registered under a name. Its YAML spec is derived from the function: parameter names,
+A part is a plain factory function registered under a name. The YAML spec is derived from the function: parameter names,
 types, defaults and bounds come from the signature, and help texts from the docstring's `Args:` section.
 
 Example:
@@ -52,7 +52,7 @@ REQUIRED: Any = inspect.Parameter.empty
 
 @dataclass(frozen=True)
 class PartParameter:
-    """One parameter of a part: its name, annotation, default (or `REQUIRED`) and one line of help."""
+    """The name, annotation, default (or `REQUIRED`) and help line of one parameter of a part."""
 
     name: str
     annotation: Any
@@ -67,7 +67,7 @@ class RegisteredPart:
     Attributes:
         finish: post-processes the factory's product.
         origin: the spec of the module whose import has registered the part; None if no import has.
-        is_of_main: whether a notebook cell or the running script has defined or registered it.
+        is_of_main: whether a notebook cell or the running script has defined or registered the part.
         hidden: the imported part whose name this part from a cell or script has taken.
         supplied: as in `PartRegistry`.
     """
@@ -89,7 +89,7 @@ class RegisteredPart:
 
     @property
     def is_built_in(self) -> bool:
-        """Whether psgdsim itself has registered it."""
+        """Whether psgdsim itself has registered the part."""
         return top_level_name(self.home) == "psgdsim"
 
     @property
@@ -104,7 +104,7 @@ class RegisteredPart:
 
     @property
     def description(self) -> str:
-        """The factory's docstring without its first line and its arguments; a `Note:` comes last."""
+        """The factory's docstring without the first line and the arguments; a `Note:` comes last."""
         _, _, body = (inspect.getdoc(self.factory) or "").partition("\n")
         text, *sections = re.split(r"^(\w+):\n(?= {4})", body, flags=re.MULTILINE)
         titled = zip(sections[::2], sections[1::2], strict=True)
@@ -113,12 +113,12 @@ class RegisteredPart:
 
     @cached_property
     def parameters(self) -> tuple[PartParameter, ...]:
-        """The factory's parameters in order, followed by those common to all parts of the family."""
+        """The factory's parameters in order, followed by the family's common parameters."""
         return (*self._parameters_of(self.factory), *self._common_parameters)
 
     @cached_property
     def _common_parameters(self) -> tuple[PartParameter, ...]:
-        """The parameters of `finish` after the first (the product), except those that the factory defines itself."""
+        """The parameters of `finish` after the first (the product) that the factory does not define."""
         common = () if self.finish is None else self._parameters_of(self.finish)[1:]
         factory_names = {parameter.name for parameter in self._parameters_of(self.factory)}
         return tuple(parameter for parameter in common if parameter.name not in factory_names)
@@ -213,12 +213,14 @@ class PartRegistry:
 
     Args:
         name: the family's name in the singular, such as `"codec"`.
-        product: the class that the factories return. A parameter annotated with it (the inner codec of
+        product: the class that the factories return. A parameter annotated with this class (the inner codec of
             `error_feedback`, say) is written in YAML as a nested spec of this family.
-        finish: post-processes the product of every factory; its other arguments become parameters of every part.
-        names: its presets, and the other names that belong to no single part.
-        supplied: the arguments that a strategy gives the registered functions, such as `world_size`; specs lack them.
-            With these, building a part does not call its function, but makes `product(name, function, parameters)`.
+        finish: post-processes the product of every factory; this function's other arguments become parameters of every
+            part.
+        names: the family's presets, and the other names that belong to no single part.
+        supplied: the arguments that a strategy gives the registered functions, such as `world_size`; not in specs.
+            If there are any, building a part does not call the function, but makes `product(name, function,
+            parameters)`.
     """
 
     def __init__(
@@ -247,7 +249,7 @@ class PartRegistry:
 
         Raises:
             PsgdsimError: the name is taken by a factory of another module or function. A notebook cell or a script
-                may define a part again, and may take a name from a module of the user's or lose one to it.
+                may define a part again, and may take a name from a user's module or lose a name to such a module.
         """
         if not re.fullmatch(r"[a-z][a-z0-9_]*", name):
             raise PsgdsimError(f"{self.name} name {name!r}: expected snake_case, such as 'my_{self.name}'")
@@ -304,7 +306,7 @@ class PartRegistry:
 
     @contextmanager
     def register_temporarily(self, name: str, factory: Callable[..., Any]) -> Iterator[None]:
-        """Register a factory for a `with` block, in this context only; iteration does not list it."""
+        """Register a factory for a `with` block, in this context only; iteration does not list the part."""
         token = self._temporary_part.set(RegisteredPart(self.name, name, factory, self.product, self._finish))
         try:
             yield

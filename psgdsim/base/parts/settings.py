@@ -21,7 +21,7 @@ DataPath = Annotated[str, Field(min_length=1), AfterValidator(os.path.expanduser
 ColumnName = Annotated[
     str, BeforeValidator(lambda name: str(name) if type(name) is int else name, json_schema_input_type=str | int)
 ]
-"""The title of a table's column, or its number where there are no titles."""
+"""A column title, or a column number in a table without titles."""
 
 
 class Settings(BaseModel):

@@ -1,4 +1,4 @@
-"""Seed the global random generators for a user's factory, without importing the libraries that they belong to."""
+"""Seed the libraries' global random generators for a user's factory, without importing the libraries."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _RNG_ACCESSORS: Final = {
     "numpy.random": attrgetter("get_state", "set_state", "seed"),
     "torch": attrgetter("get_rng_state", "set_rng_state", "default_generator.manual_seed"),
 }
-"""For each module, its functions that read, restore and seed its generator."""
+"""The functions that read, restore and seed each module's generator."""
 
 
 @contextlib.contextmanager

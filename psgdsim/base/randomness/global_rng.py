@@ -11,13 +11,13 @@ from typing import Any
 from psgdsim.base.lazy import np
 
 RNG_LOCK = threading.RLock()
-"""jax runs callbacks in threads of its own, and the generators belong to the whole process."""
+"""jax runs callbacks in separate threads, and the generators belong to the whole process."""
 
 _NUMPY_SEED_MASK = 0x9E3779B9
 """PyTorch and numpy have the same generator, and would draw the same numbers from the same seed."""
 
 _spare_generators: list[Any] = []
-"""Generators that stand in for numpy's; saving and restoring its state takes as long as reading five samples."""
+"""Stand-ins for numpy's generator, whose state takes as long to save and restore as five samples to read."""
 
 
 def seed_all(seed: int) -> None:

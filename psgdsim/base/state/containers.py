@@ -1,4 +1,4 @@
-"""The containers that saved state may have, and how to rebuild one without losing its type."""
+"""The containers that saved state may have, and how to rebuild a container with the same type."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CONTAINERS: Final = (*MAPPINGS, *SEQUENCES, *COLLECTIONS)
 
 
 def container_base(value: object) -> Any:
-    """Return the class in `CONTAINERS` that a value behaves like; None if there is none, or it overrides a method."""
+    """Return the class in `CONTAINERS` that a value behaves like, with no method overridden; else None."""
     kind: type = type(value)
     return _unchanged_base(kind)
 

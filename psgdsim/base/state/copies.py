@@ -1,7 +1,7 @@
 """Copies of the arrays that a program can change in place: numpy's arrays and PyTorch's tensors.
 
-psgdsim keeps arrays without copying them, so it needs ones that never change. jax's arrays and a simulation's handles
-are such arrays already, and pass through all functions here. PyTorch is imported only to deliver a tensor.
+psgdsim keeps arrays without copying them, so the arrays must never change. jax's arrays and a simulation's handles
+are immutable already, and pass through all functions here. PyTorch is imported only to deliver a tensor.
 """
 
 from __future__ import annotations
@@ -54,16 +54,17 @@ def writable_payload(payload: Payload) -> Payload:
 
 
 def writable_copy(tree: PyTree) -> PyTree:
-    """Return a tree with writable copies of its numpy arrays."""
+    """Return a tree with writable copies of all numpy arrays."""
     return map_leaves(lambda leaf: leaf.copy() if isinstance(leaf, np.ndarray) else leaf, tree)
 
 
 def match_array_types(saved: PyTree, like: PyTree) -> PyTree:
-    """Return a saved state with tensors or writable numpy arrays wherever a program's initial state has them.
+    """Convert a saved state's arrays to tensors or writable numpy arrays, as in the program's initial state.
 
     Args:
         saved: the state, with arrays of numpy or jax, or with handles.
-        like: the initial state. Where it has no array, as in a list that was empty at first, its first array decides.
+        like: the initial state. Where `like` has no array, as in an initially empty list, the first array of `like`
+            decides.
     """
     first_array = next((leaf for leaf in jax.tree.leaves(like) if getattr(leaf, "shape", ())), None)
 
@@ -76,7 +77,7 @@ def match_array_types(saved: PyTree, like: PyTree) -> PyTree:
 
 
 def map_leaves(function: Callable[[Any], Any], tree: PyTree) -> PyTree:  # noqa: PLR0911 - one per kind
-    """Like `jax.tree.map`, but it skips plain numbers, and dicts keep their order; a `state_dict` becomes a dict."""
+    """Like `jax.tree.map`, but skips plain numbers and preserves dict order; a `state_dict` becomes a dict."""
     kind = type(tree)
     if kind in _SCALAR_TYPES:
         return tree

@@ -1,7 +1,8 @@
 """Turn a state into an outline, which JSON and msgpack can hold, and back.
 
-A node of an outline is an atom, or a list that begins with its kind, such as `["deque", maxlen, items]`. The usual
-nodes of a tree have a short form: `{"dict": pairs}`, `{"list": items}`, `{"tuple": items}` and `{"array": index}`.
+A node of an outline is an atom, or a list that begins with the node's kind, such as `["deque", maxlen, items]`. The
+usual nodes of a tree have a short form: `{"dict": pairs}`, `{"list": items}`, `{"tuple": items}` and `{"array":
+index}`.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ KNOWN_CLASSES: Final[dict[str, Any]] = {kind.__name__: kind for kind in (*CONTAI
 
 
 class UnsavableValueError(ValueError):
-    """A state has a value that cannot be saved; the message begins with its path."""
+    """A state has a value that cannot be saved; the message begins with the value's path."""
 
 
 class StateWriter(ABC):
@@ -112,7 +113,7 @@ def _describe_refused(value: Any) -> str:
 
 
 class _CheckpointWriter(TreeWriter):
-    """Writes numpy's scalars in keys as Python's, because a checkpoint returns them as arrays, which have no hash."""
+    """Writes numpy scalars in keys as Python scalars, because a checkpoint would return unhashable arrays."""
 
     def _key(self, key: Any, path: str) -> Any:
         if isinstance(key, tuple):
@@ -141,7 +142,7 @@ class StateReader:
         return value
 
     def _create(self, node: list[Any]) -> Any:  # noqa: PLR0911 - one per kind
-        """Return a value without those children that may refer to it."""
+        """Create a value, leaving out the children that may refer back to the value."""
         match node:
             case [kind, items] if KNOWN_CLASSES.get(kind) in COLLECTIONS:
                 return KNOWN_CLASSES[kind](map(self.read, items))
@@ -181,7 +182,7 @@ def _named_tuple_class(name: str, *fields: str) -> Any:
 
 
 def outline(tree: Any) -> tuple[Any, list[Any]]:
-    """Return a tree's outline and its arrays.
+    """Return a tree's outline and arrays.
 
     Args:
         tree: `CONTAINERS`, numbers, strings, None and anything with a dtype. Named tuples become tuples.
@@ -201,7 +202,7 @@ def outline(tree: Any) -> tuple[Any, list[Any]]:
 
 
 def from_outline(outline: Any, arrays: Sequence[Any]) -> Any:
-    """Rebuild a tree from its outline and its arrays.
+    """Rebuild a tree from an outline and arrays.
 
     Example:
         >>> from_outline({"dict": [[1, {"tuple": [2.5, {"array": 0}]}]]}, ["x"])

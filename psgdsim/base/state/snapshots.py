@@ -1,7 +1,7 @@
 """The attributes of a Python object as one array of bytes, which programs can hold and save.
 
-A snapshot has only data. It refers to classes, functions and the like by their position in a list of those that the new
-object had, so loading one can neither import nor call anything else.
+A snapshot has only data. Classes, functions and the like are stored as indices into a list of the constants that the
+new object had, so loading a snapshot can neither import nor call anything else.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ class ObjectSnapshotter:
 
     Args:
         root: the new object.
-        shared: objects that `root` refers to, but that are not its state. Views of shared tensors are shared too.
+        shared: objects that `root` refers to, but that are not part of the state. Views of shared tensors are shared
+            too.
 
     Attributes:
         first: the snapshot of the new object.
@@ -168,7 +169,7 @@ class _SnapshotWriter(StateWriter):
 
 
 def _storage_address(tensor: Any) -> int:
-    """Return the address of a tensor's storage; 0 if it has none."""
+    """Return the address of a tensor's storage, or 0 without storage."""
     return 0 if tensor.is_sparse else int(tensor.untyped_storage().data_ptr())
 
 

@@ -1,7 +1,7 @@
 """Everything that depends on the operating system; other packages never test the platform themselves.
 
-`limits` reads the cores, memory and threads that this process may use, `budget` divides them among child processes,
-`processes` starts the children, and `signals` and `lifetime` end them. Read `processes` first.
+`limits` reads the cores, memory and threads that this process may use, `budget` divides the resources among child
+processes, `processes` starts the children, and `signals` and `lifetime` handle termination. Read `processes` first.
 
 platforms, windows                         the kind of system; the Windows calls that Python lacks
 processes, children, search_path, streams  starting processes

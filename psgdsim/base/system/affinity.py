@@ -15,7 +15,7 @@ def allowed_cores() -> list[int]:
 
 
 def pin(cores: Sequence[int]) -> None:
-    """Pin all threads of this process to these cores, if there are any and the system allows it."""
+    """Pin all threads of this process to `cores`, if any are given and the system allows pinning."""
     for thread in psutil.Process().threads() if cores else ():
         with contextlib.suppress(OSError):
             os.sched_setaffinity(thread.id, cores)

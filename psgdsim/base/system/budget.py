@@ -1,6 +1,6 @@
 """One budget of cores, memory and threads, divided among the workers of a sweep or the ranks on a machine.
 
-Libraries size their thread pools by the cores that they see, so each child keeps to its share of them.
+Libraries size thread pools by the visible cores, so each child keeps to a share of the cores.
 The pools that decide the last bits are the exception (see `pools`).
 """
 
@@ -47,7 +47,7 @@ class MachineShare(NamedTuple):
         return self._slice_cores(available, first, end)
 
     def separate_cores(self, available: Sequence[int]) -> Sequence[int]:
-        """Return cores that this child shares with the fewest others; all if they do not divide evenly.
+        """Return cores that this child shares with the fewest others; all cores if no even division exists.
 
         Example:
             >>> MachineShare(1, 2).separate_cores([0, 1, 2, 3, 4]), MachineShare(3, 4).separate_cores([0, 1])
@@ -75,7 +75,7 @@ def core_budget() -> int:
 
 
 def memory_budget() -> float:
-    """Return how much memory this process should plan with, where more only makes it faster [byte]."""
+    """Return how much memory this process should plan with, where more memory only adds speed [byte]."""
     return _budget_stack[-1].nbytes if _budget_stack else limits.machine_memory()
 
 

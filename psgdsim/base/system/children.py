@@ -21,8 +21,8 @@ class AsyncProcess:
     """A spawned, forked or remote process, with the needed part of the interface of an `asyncio` process.
 
     Attributes:
-        returncode: its exit code once it has ended, negative if that was by a signal.
-        reason: why it has ended, if more is known than the exit code.
+        returncode: the exit code once the process has ended; negative after a signal.
+        reason: why the process has ended, if more is known than the exit code.
     """
 
     def __init__(self, pid: int, stdout: asyncio.StreamReader, send_signal: Callable[[int], None]) -> None:

@@ -39,7 +39,7 @@ def free_threads() -> Iterator[int]:
 
 
 def _cgroup_folders(controller: str) -> Iterator[Path]:
-    """Yield the folders of this process's group and of all above it; in a container, only the topmost may exist."""
+    """Yield the folders of this process's group and all ancestors; in a container, only the top may exist."""
     lines = []
     with contextlib.suppress(OSError):
         lines = MEMBERSHIP_FILE.read_text(encoding="utf-8", errors="surrogateescape").splitlines()

@@ -1,7 +1,7 @@
 """An event loop whose sockets and timers behave alike on all systems.
 
-The default loop of Windows loses data when a read is cancelled, and its clock has steps of 15.6 ms before Python 3.13.
-So has `time.monotonic`, which is why real mode measures with `time.perf_counter`.
+The default loop of Windows loses data when a read is cancelled, and that loop's clock has steps of 15.6 ms before
+Python 3.13. So has `time.monotonic`, which is why real mode measures with `time.perf_counter`.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def run(main: Coroutine[Any, Any, T]) -> T:
 
 
 def shut_down(sock: socket.socket) -> None:
-    """End a connection, and with it the reads and writes that wait on its socket."""
+    """End a connection, including the pending reads and writes on the socket."""
     with contextlib.suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)
         _shut_down_sockets[sock.fileno()] = sock

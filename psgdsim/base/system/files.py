@@ -33,7 +33,7 @@ def replace(source: Path, target: Path) -> None:
 
 
 def remove(path: Path) -> None:
-    """Remove a file, or a folder with its content, if it exists."""
+    """Remove a file or a whole folder, if the path exists."""
     if path.is_dir() and not path.is_symlink():
         _retry_while_busy(lambda: shutil.rmtree(path))
     else:
@@ -56,7 +56,7 @@ def _retry_while_busy(operation: Callable[[], object]) -> None:
 
 
 def read_error_reason(path: str | os.PathLike[str], error: Exception) -> str:
-    """Return the cause of an error in reading a file, also where Windows names a misleading one."""
+    """Return the cause of an error in reading a file, even where Windows reports a misleading cause."""
     if os.path.isdir(path):  # noqa: PTH112 - any text, without an error
         return "Is a directory"
     reason = getattr(error, "strerror", None) or str(error)
@@ -65,7 +65,7 @@ def read_error_reason(path: str | os.PathLike[str], error: Exception) -> str:
 
 
 def sync_folder(folder: Path) -> None:
-    """Sync a folder's entries to disk, where the system supports it."""
+    """Sync a folder's entries to disk, where supported."""
     with contextlib.suppress(OSError):
         handle = os.open(folder, os.O_RDONLY)
         try:

@@ -1,4 +1,4 @@
-"""The addresses of this machine's network interfaces, by their names."""
+"""The addresses of this machine's network interfaces, by interface name."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def interface_names() -> list[str]:
 
 
 def resolve_interface(host: str) -> str:
-    """Return the address of an interface, IPv4 if it has one; anything that names no interface stays as it is.
+    """Return the address of an interface, preferring IPv4; return any other `host` unchanged.
 
     Raises:
         ScenarioError: the interface has no address.

@@ -24,9 +24,9 @@ _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
 
 
 def end_with_parent() -> bool:
-    """Make this process exit with its parent, if that is a local coordinator or its fork server.
+    """Make this process exit with the parent, if the parent is a local coordinator or fork server.
 
-    Ctrl-C is the coordinator's to handle: it reaches all processes of the terminal, and the coordinator ends the
+    The coordinator handles Ctrl-C: the signal reaches all processes of the terminal, and the coordinator ends the
     others in order.
 
     Returns:
@@ -102,7 +102,7 @@ async def save_on_termination(
 
 
 def _set_parent_death_signal(signum: int) -> None:
-    """Change the signal that this process gets when its parent ends, if it gets any."""
+    """Change the signal that this process gets when the parent exits, if such a signal is set."""
     if IS_LINUX:
         prctl, before = ctypes.CDLL(None).prctl, ctypes.c_int()
         prctl(_PR_GET_PDEATHSIG, ctypes.byref(before), 0, 0, 0)

@@ -12,7 +12,7 @@ from psgdsim.base.system import affinity, control_groups
 from psgdsim.base.system.platforms import IS_LINUX
 
 MAX_OPEN_FILES: Final = 10240
-"""The most open files that macOS grants; it starts with 256, and Linux with 1,024."""
+"""The most open files that macOS grants; the initial limit is 256 on macOS and 1,024 on Linux."""
 
 _AMPLE_THREADS: Final = 2**14
 """From this limit, the user's other threads matter too little to look at every process before every run."""

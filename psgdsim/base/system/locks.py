@@ -1,6 +1,6 @@
-"""Advisory locks on files and folders; the system releases those of a process that has died.
+"""Advisory locks on files and folders; the system releases the locks of a process that has died.
 
-An attempt returns True with the lock, False if another process holds it, and None on a file system without locks.
+An attempt returns True on success, False if another process holds the lock, and None on a file system without locks.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from psgdsim.base.system import windows
 from psgdsim.base.system.platforms import IS_WINDOWS
 
 _WHOLE_FILE_OFFSET: Final = 2**40
-"""The byte that stands for a whole file on Windows, where others cannot read what is locked."""
+"""The byte that stands for a whole file on Windows, where other processes cannot read locked bytes."""
 
 
 def try_lock(file: int | IO[Any], *, is_shared: bool = False) -> bool | None:
@@ -92,7 +92,7 @@ def folder_lock(folder: Path, *, is_shared: bool = False) -> Iterator[bool | Non
 
 
 def _open_folder(folder: Path) -> int:
-    """Open a folder; on Windows, which locks none, an empty file that stands for it."""
+    """Open a folder; on Windows, which cannot lock folders, open an empty stand-in file."""
     if not IS_WINDOWS:
         return os.open(folder, os.O_RDONLY)
     digest = hashlib.sha256(os.fsencode(folder.resolve())).hexdigest()

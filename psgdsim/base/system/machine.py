@@ -23,7 +23,7 @@ def identity() -> str:
 
 
 def cpu_description() -> str:
-    """Return the CPU's model and its instruction sets."""
+    """Return the CPU's model and instruction sets."""
     if IS_LINUX:
         with suppress(OSError):
             text = Path("/proc/cpuinfo").read_text(encoding="utf-8", errors="replace").split("\n\n")[0]

@@ -39,7 +39,7 @@ def private_block(nbytes: int) -> mmap.mmap:
 
 
 def reserve_address_range(nbytes: int) -> mmap.mmap:
-    """On Unix, return a mapping that may be far larger than the memory, as long as little of it is written."""
+    """On Unix, return a mapping that may be far larger than the memory, as long as few pages are written."""
     return mmap.mmap(-1, nbytes, flags=mmap.MAP_PRIVATE | _MAP_NORESERVE)
 
 
@@ -56,7 +56,7 @@ def peak_nbytes() -> int:
 
 
 def private_nbytes(pid: int) -> int:
-    """Return the memory that a process does not share with others; 0 if it has ended or the system does not tell."""
+    """Return the unshared memory of a process; 0 if the process has ended or the system does not tell."""
     with contextlib.suppress(psutil.Error, AttributeError):
         usage = psutil.Process(pid).memory_info()
         return int(usage.rss - usage.shared)

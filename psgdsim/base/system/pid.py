@@ -1,4 +1,4 @@
-"""The process of a run, recorded in its folder so that other processes can stop it."""
+"""The process of a run, recorded in the run folder so that other processes can stop the run."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def describe_process() -> dict[str, Any] | None:
 
 
 def _start_time(pid: int) -> int | None:
-    """Return when a process has started [10 ms], or None if it has ended or the time is unavailable."""
+    """Return a process's start time [10 ms], or None if the process has ended or the time is unavailable."""
     with suppress(ImportError), suppress(psutil.Error, OSError):  # a simulation can do without psutil
         origin = psutil.boot_time() if IS_LINUX else 0.0  # there, both times move when the clock is set
         process = psutil.Process(pid)
@@ -36,7 +36,7 @@ def _start_time(pid: int) -> int | None:
 
 
 def is_running(process: Mapping[str, Any]) -> bool | None:
-    """Whether a process of this machine, as `describe_process` described it, still runs; None if that is not known."""
+    """Whether a local process, as recorded by `describe_process`, still runs; None if unknown."""
     if "id" not in process:
         return None
     if process.get("started") is None:
@@ -45,7 +45,7 @@ def is_running(process: Mapping[str, Any]) -> bool | None:
 
 
 def request_termination(process: Mapping[str, Any]) -> None:
-    """Send SIGTERM to a process that `describe_process` described, unless it has ended: its PID may have been reused.
+    """Send SIGTERM to a process from `describe_process`, only if still running: the PID may have been reused.
 
     Raises:
         PsgdsimError: the process is on another machine, or belongs to another user.

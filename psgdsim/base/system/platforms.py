@@ -12,7 +12,7 @@ IS_WINDOWS: Final = sys.platform == "win32"
 
 
 def require_unix(feature: str, alternative: str = "") -> None:
-    """Raise `ScenarioError` on Windows; `alternative` is what works there instead."""
+    """Raise `ScenarioError` on Windows; `alternative` names a substitute that works there."""
     if IS_WINDOWS:
         advice = f"WSL2, or {alternative}" if alternative else "WSL2"
         raise ScenarioError(f"{feature}: not available on Windows; use {advice}")

@@ -1,6 +1,7 @@
-"""The thread pools of XLA and BLAS. Their sizes decide how a long sum is split, and so its last bits.
+"""The thread pools of XLA and BLAS. Pool sizes decide how a long sum is split, and so the sum's last bits.
 
-They therefore have one size in a run alone, in a sweep's workers and in real ranks, whatever share of cores those get.
+The size is therefore the same in a standalone run, in a sweep's workers and in real ranks, whatever share of cores a
+process gets.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from typing import Final
 from psgdsim.base.system import affinity
 
 SIZE_ENV_VAR: Final = "PJRT_NPROC"
-"""XLA's environment variable for the size of its pools; without it, XLA reads `NPROC`, or counts the cores."""
+"""XLA's environment variable for the pool size; if unset, XLA reads `NPROC` or counts the cores."""
 
 MAX_SIZE: Final = 32
 """The default limit on that size, without which the threads of a sweep grow with the square of the cores."""
 
 
 def size() -> int:
-    """Return the size that XLA gives its pools if it starts now."""
+    """Return the pool size that XLA would use if started now."""
     return _requested_size() or len(affinity.allowed_cores()) or os.cpu_count() or 1
 
 
@@ -33,7 +34,7 @@ def _requested_size() -> int | None:
 
 
 def limit_size(*, has_started: bool) -> None:
-    """Choose the size for this process and its children, unless the user has; once XLA has started, it is fixed."""
+    """Choose the pool size for this process and its children, unless set by the user; fixed once XLA starts."""
     if _requested_size() is None and size() > MAX_SIZE:
         os.environ[SIZE_ENV_VAR] = str(size() if has_started else MAX_SIZE)
 
@@ -59,7 +60,7 @@ def freeze_sizes() -> None:
 
 
 def _end_blas_threads() -> None:
-    """Fork, for the side effect: OpenBLAS then ends its threads, and starts them again if it has work for them."""
+    """Fork, for the side effect: OpenBLAS's threads then end, and restart only when there is work."""
     with contextlib.suppress(OSError), warnings.catch_warnings(action="ignore"):
         pid = os.fork()
         if pid == 0:

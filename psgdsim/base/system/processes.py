@@ -18,7 +18,7 @@ from psgdsim.base.system import search_path, signals
 from psgdsim.base.system.platforms import IS_WINDOWS
 
 PARENT_VARIABLE: Final = "PSGDSIM_PARENT"
-"""The environment variable with the id of the parent, for a child that ends when its parent does."""
+"""The environment variable with the parent's PID, for a child that exits with the parent."""
 
 _CREATE_NEW_PROCESS_GROUP: Final = 0x200
 
@@ -34,7 +34,7 @@ def module_command(module: str, *arguments: object) -> list[str]:
 
 
 def child_environment(variables: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Return the environment of a child: that of this process, its id and search path, and further variables."""
+    """Return a child's environment: this process's environment, PID and search path, plus `variables`."""
     defaults = {PARENT_VARIABLE: str(os.getpid()), "PYTHONIOENCODING": "utf-8:surrogateescape", "PYTHONUNBUFFERED": "1"}
     return {**os.environ, **defaults, **search_path.child_variables(), **(variables or {})}
 
@@ -46,11 +46,11 @@ def start_module(
     prefix: Sequence[str] = (),
     **options: Any,
 ) -> subprocess.Popen[str]:
-    """Run a module in a child process. Its standard input and output are pipes of UTF-8 text by default.
+    """Run a module in a child process. Standard input and output are pipes of UTF-8 text by default.
 
     Args:
-        module: its dotted name.
-        arguments: its command-line arguments.
+        module: the dotted module name.
+        arguments: the command-line arguments.
         variables: added to `child_environment`.
         prefix: a command that starts the interpreter, such as `srun`.
         options: passed to `start`.
@@ -66,8 +66,8 @@ def start(
 
     Args:
         command: the program and its arguments.
-        env: its environment.
-        is_detached: whether it leads a group of its own, which Ctrl-C does not reach.
+        env: the environment variables.
+        is_detached: whether the process leads a new process group, which Ctrl-C does not reach.
         options: passed to `subprocess.Popen`; Windows ignores `pass_fds`.
     """
     if IS_WINDOWS:
@@ -85,7 +85,7 @@ def _bypass_venv_launcher(command: Sequence[str], env: Mapping[str, str]) -> tup
 
 
 def send_signal(process: subprocess.Popen[Any], signum: int) -> None:
-    """Send a child a signal, unless it has ended."""
+    """Send a signal to a child that is still running."""
     if process.poll() is None:
         with contextlib.suppress(OSError):  # it ends at this moment
             signals.send(process.pid, signum)
@@ -111,7 +111,7 @@ def after_fork(function: Callable[[], object]) -> None:
 
 @functools.cache
 def allow_loader_processes() -> None:
-    """Let a `DataLoader` start its processes from a thread of a pool.
+    """Let a `DataLoader` start worker processes from a thread of a pool.
 
     In Python 3.11, such a process inherits the list of the pool's threads, tries to join itself at exit, and fails.
     """

@@ -1,7 +1,7 @@
-"""Pass `sys.path` to child processes, so that they import the same files as their parent.
+"""Pass `sys.path` to child processes, so that parent and children import the same files.
 
-`PYTHONPATH` cannot do that: Python searches all of its folders before site-packages. So it only leads the child to
-psgdsim, which restores the parent's order before it imports anything else.
+`PYTHONPATH` cannot do that: Python searches all `PYTHONPATH` folders before site-packages. So the variable only leads
+the child to psgdsim, which restores the parent's order before importing anything else.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 PATH_ENV_VAR: Final = "PSGDSIM_SEARCH_PATH"
-"""The environment variable with the parent's `sys.prefix`, followed by its `sys.path`."""
+"""The environment variable with the parent's `sys.prefix` and `sys.path`, in that order."""
 
 
 def child_variables() -> dict[str, str]:
@@ -32,7 +32,7 @@ def _is_standard_library(folder: Path) -> bool:
 
 
 def adopt_parent_path() -> None:
-    """Search the parent's folders first, in its order, if it has passed them and runs in the same environment."""
+    """Search any folders passed by the parent first, in order, if both processes run in the same environment."""
     prefix, *folders = os.environ.pop(PATH_ENV_VAR, "").split(os.pathsep)
     if prefix == sys.prefix:
         sys.path[:] = dict.fromkeys([*folders, *sys.path])

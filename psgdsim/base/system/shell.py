@@ -12,7 +12,7 @@ from psgdsim.base.system import platforms
 
 
 def quote(word: str | os.PathLike[str]) -> str:
-    """Return a word as this system's shells read it. cmd knows only double quotes."""
+    """Quote a word for this system's shells. cmd knows only double quotes."""
     text = os.fspath(word)
     if not platforms.IS_WINDOWS:
         return shlex.quote(text)

@@ -87,7 +87,7 @@ def kill_after(seconds: int) -> Iterator[None]:
 
 
 def signed_exit_code(exit_code: int) -> int:
-    """Return an exit code that is negative after a signal; Windows reports it without a sign."""
+    """Return an exit code that is negative after a signal; Windows reports unsigned codes."""
     return exit_code - 2**32 if exit_code >= 2**32 - _MAX_SIGNAL else exit_code
 
 
@@ -106,7 +106,8 @@ def signal_name(signum: int) -> str:
 def route_interrupts(interrupt: Callable[[int], None]) -> Iterator[None]:
     """Route Ctrl-C and similar signals to a function within the block, if this is the main thread.
 
-    They are handlers of the process, not of an event loop: they also work while the run has a loop in another thread.
+    The handlers belong to the process, not to an event loop, and so also work while the run has a loop in another
+    thread.
     """
     listen_for_terminate()
     names = ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")  # the last is Ctrl-Break on Windows, which has no SIGHUP

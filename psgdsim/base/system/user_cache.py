@@ -9,7 +9,7 @@ from pathlib import Path
 def user_cache_folder() -> Path | None:
     """Return the user's cache folder, which need not exist; None for a user without a home directory.
 
-    It is `$XDG_CACHE_HOME`, or `~/.cache` where that is unset, empty or relative: a relative one is invalid.
+    The folder is `$XDG_CACHE_HOME`, or `~/.cache` where that is unset, empty or relative: a relative path is invalid.
     """
     chosen = Path(os.environ.get("XDG_CACHE_HOME", ""))
     if chosen.is_absolute():

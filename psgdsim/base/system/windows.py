@@ -42,7 +42,7 @@ def _os_handle(file: int) -> c_void_p:
 
 
 def lock_byte(file: int, offset: int, *, is_shared: bool) -> None:
-    """Lock a byte of a file; raise `BlockingIOError` if it is taken."""
+    """Lock a byte of a file; raise `BlockingIOError` if the byte is already locked."""
     flags = _FAIL_IMMEDIATELY if is_shared else _FAIL_IMMEDIATELY | _EXCLUSIVE_LOCK
     if not _kernel32().LockFileEx(_os_handle(file), flags, 0, 1, 0, ctypes.byref(_OverlappedStruct(offset=offset))):
         raise BlockingIOError if _ctypes.get_last_error() == _ERROR_LOCK_VIOLATION else _last_error()
@@ -68,7 +68,7 @@ def await_event(event: int) -> None:
 
 
 def set_event(name: str) -> bool:
-    """Set a named event, and return whether it exists; raise `PermissionError` if it is another user's."""
+    """Set a named event, and return whether it exists; raise `PermissionError` for another user's event."""
     event = _kernel32().OpenEventW(_EVENT_MODIFY_STATE, 0, name)
     if not event:
         if _ctypes.get_last_error() == _ERROR_ACCESS_DENIED:

@@ -1,4 +1,4 @@
-"""Readers for the tables that users supply, as spreadsheets, pandas and R save them.
+"""Readers for users' tables, as saved by spreadsheets, pandas and R.
 
 A data set of any size enters through `reading`. `formats` detects the file's format, and that format's reader
 (`delimited`, `json_tables`, `arrow`, `arrays`, `libsvm` or `workbooks`) yields a `cells.TableChunk` at a time.

@@ -1,4 +1,4 @@
-"""Arrays that numpy has saved, mapped from their files."""
+"""Memory-mapped arrays from numpy files."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def array_names(path: Path) -> list[str]:
 
 
 def map_arrays(path: Path) -> dict[str, np.ndarray]:
-    """Return the array of a `.npy` file by the name `""`, or those of a `.npz` file, unpacked to temporary files.
+    """Return a `.npy` file's array under the name `""`, or a `.npz` file's arrays, unpacked to temporary files.
 
     Raises:
         ValueError: the file cannot be read; the message begins with the path.

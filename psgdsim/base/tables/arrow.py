@@ -1,4 +1,4 @@
-"""Tables in files of Parquet or Arrow, as pandas and Hugging Face's `datasets` save them."""
+"""Tables in Parquet or Arrow files, as saved by pandas and Hugging Face's `datasets`."""
 
 from __future__ import annotations
 

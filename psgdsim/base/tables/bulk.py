@@ -1,7 +1,7 @@
-"""Parse the body of a large, regular text table with pyarrow, once psgdsim has detected its layout.
+"""Parse the body of a large, regular text table with pyarrow, once psgdsim has detected the layout.
 
-The result equals that of the readers in Python. Anything that those treat specially raises `IrregularTable`, and the
-caller then reads the whole table with them.
+The result is the same as with the Python readers. Any input that the Python readers treat specially raises
+`IrregularTable`, and the caller then reads the whole table in Python.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ MIN_NBYTES: Final = 2**20
 """Smaller files are read in the time that it takes to import pyarrow."""
 
 _NUM_BLOCKS: Final = 4
-"""The number of blocks in one chunk; they are parsed in parallel."""
+"""The number of blocks in one chunk, which are parsed in parallel."""
 
 _NULLS: Final = sorted(
     {form for marker in MISSING_NUMBER for form in (marker, marker.upper(), marker.title())} | {"NaN"}
@@ -46,7 +46,7 @@ class IrregularTable(Exception):
 
 
 def can_parse(lines: TextFileLines, options: TableReadOptions) -> bool:
-    """Whether the caller allows pyarrow, and it is worth trying."""
+    """Whether pyarrow is allowed by the caller and worth trying."""
     is_large = lines.encoding.startswith("utf-8") and lines.nbytes >= MIN_NBYTES
     return options.is_numeric is not None and is_large and importlib.util.find_spec("pyarrow") is not None
 

@@ -56,8 +56,8 @@ class TableChunk(NamedTuple):
     """Consecutive rows of a table, stored by column.
 
     Attributes:
-        columns: their cells by the column's name, in the order of the file.
-        decimal_mark: the decimal mark in its texts; empty if it is unknown.
+        columns: the cells by column name, in the order of the file.
+        decimal_mark: the decimal mark in text cells; empty if unknown.
         missing_text: the markers of a missing text, in lower case.
         target: the column to predict, if the format names one.
         group: the column with each row's group, if the format names one.
@@ -74,21 +74,21 @@ class TableChunk(NamedTuple):
 
 @dataclass(frozen=True)
 class TableReadOptions:
-    """The caller's knowledge of a table, and where a reader records its decisions.
+    """The caller's hints about a table, and the callbacks that record a reader's decisions.
 
     Args:
         is_wanted: whether a column is needed; others may come without cells.
         header: whether the first row is a header; None to guess.
-        parts: the arrays or sheets to read, each with the name of its column; empty for the default.
-        indices: the features of LIBSVM data; None for those of the one file.
+        parts: the arrays or sheets to read, each with a column name; empty for the default.
+        indices: the features of LIBSVM data; None for the features of this file alone.
         guess: called with each guess, in words.
-        on_drop: called with the reason why rows were left out, and their number.
+        on_drop: called with the reason why rows were left out, and the number of rows.
         is_numeric: whether a column of numbers may come as floats instead of texts. If given, the caller handles
-            `bulk.IrregularTable` and pyarrow's errors, by reading again without it.
+            `bulk.IrregularTable` and pyarrow's errors, by reading again without this option.
         quoting: whether quotes enclose cells; None to guess for a tab-separated file.
         text: the column with sentences, if any.
-        keeps_values: whether JSON and Arrow give their cells as Python's values, lists and objects included.
-        keeps_blanks: whether the cells of CSV and Excel keep the blanks around them, unless the titles have some too.
+        keeps_values: whether JSON and Arrow give cells as Python values, lists and objects included.
+        keeps_blanks: whether the cells of CSV and Excel keep surrounding blanks, unless the titles are padded too.
     """
 
     is_wanted: ColumnFilter = bool
@@ -105,7 +105,7 @@ class TableReadOptions:
 
 
 def strip_number_symbols(text: str) -> str:
-    """Return a number without its currency or per cent, with plain digits and spaces, and its sign in front."""
+    """Return a number without currency or per cent symbols, with plain digits and spaces and a leading sign."""
     text = unicodedata.normalize("NFKC", text).translate(_SYMBOLS).strip()
     return f"-{match[1] or match[2]}" if (match := _NEGATIVE.fullmatch(text)) else text
 
@@ -174,12 +174,12 @@ def has_long_ids(numbers: np.ndarray) -> bool:
 
 
 def columns_from_values(name: str, values: Sequence[Any], first: Any = None) -> Iterator[tuple[str, Cells]]:
-    """Yield the columns in Python's values: numbers, equally long lists of them such as embeddings, or else texts.
+    """Yield columns from Python values: numbers, equally long lists of numbers (embeddings), or else texts.
 
     Args:
         name: the column's name.
         values: the column's values, with None for a missing value.
-        first: the first value in the whole column that is not missing; it tells whether the values are lists.
+        first: the first value in the whole column that is not missing; decides whether the values are lists.
 
     Raises:
         ValueError: `first` is a list of numbers, and another value is not a list of that shape.

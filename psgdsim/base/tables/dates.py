@@ -39,7 +39,7 @@ _FORM_BY_ORDER: Final = {
 _DATE_LIKE: Final = re.compile(
     rf"\d{{1,4}}([./ -])(\d{{1,2}}|[A-Za-z]{{3}})\1\d{{1,4}}(\b|T)|\d{{4}}-W\d\d|(?i:{_MONTH_NAME})-\d\d$"
 )
-"""Dates, also those whose day, month and year may be in several orders."""
+"""Dates, even if the order of day, month and year is ambiguous."""
 
 
 def is_date(text: str) -> bool:
@@ -54,7 +54,7 @@ def detect_order(texts: Sequence[str]) -> str | None:
 
 
 def parse_timestamp(text: str, order: str | None = None) -> float | None:
-    """Return the time since 1970 [s] of a date, or of the start of a month or quarter; None if it is not clear.
+    """Return the time since 1970 [s] of a date, or of the start of a month or quarter; None if unclear.
 
     Args:
         text: a cell.

@@ -1,4 +1,4 @@
-"""Tables with commas or other separators, as spreadsheets, pandas and R write them."""
+"""Tables with commas or other separators, as written by spreadsheets, pandas and R."""
 
 from __future__ import annotations
 
@@ -89,14 +89,14 @@ def _is_padded(lines: TextFileLines, dialect: TableDialect) -> bool:
 
 
 def _find_first_row(head: list[TextRow], options: TableReadOptions) -> tuple[int, bool]:
-    """Like `find_first_row`, but the row is data if `options.text` is a number that is none of its cells."""
+    """Like `find_first_row`, but the row is data if `options.text` is a number that the row does not contain."""
     index, is_header = find_first_row(head, options.header)
     is_numbered = options.header is None and options.text is not None and options.text.isdigit()
     return index, is_header and not (is_numbered and options.text not in head[index].cells)
 
 
 def column_titles(head: list[TextRow], header: TextRow | None, start: int, options: TableReadOptions) -> list[str]:
-    """Return the titles of all columns; the arguments are those of `TableDialect`."""
+    """Return the titles of all columns; see `TableDialect` for the arguments."""
     if options.header is None:
         options.guess("the first row is a header (header: true)" if header else "there is no header (header: false)")
     if start > bool(header):
@@ -138,7 +138,7 @@ def _check_commas(head: list[TextRow]) -> None:
 
 
 def _data_rows(rows: Iterable[TextRow], titles: list[str], options: TableReadOptions) -> Iterator[list[str]]:
-    """Yield full rows, without repeated headers, and without the last one if it alone is called a total."""
+    """Yield full rows; drop repeated headers, and a last row that is the only row labelled as a total."""
     width = len(titles)
     num_totals = 0
     last = None

@@ -15,7 +15,7 @@ from psgdsim.base.errors import format_value
 SEPARATORS: Final = (",", ";", "\t", "|", " ")
 
 NUM_HEAD_ROWS: Final = 50
-"""The number of rows that decide the dialect; the header is among them."""
+"""The number of rows that decide the dialect, including the header."""
 
 MAX_COLUMNS: Final = 2**20
 
@@ -29,10 +29,10 @@ class TextRow(NamedTuple):
     """One row of a table.
 
     Args:
-        line: the line in which it ends.
+        line: the line in which the row ends.
         cells: the row's cells, without trailing empty cells.
-        width: the number of cells, with the empty ones at its end.
-        uncut: where a comment was cut off, the cells that the row has if its `#` is text.
+        width: the number of cells, including trailing empty cells.
+        uncut: where a comment was cut off, the cells that the row has if the `#` is text.
     """
 
     line: int
@@ -46,13 +46,13 @@ class DialectRules(NamedTuple):
 
     Args:
         score: `(first rows, whether a quote is broken after them)` -> a score; the separator with the highest wins.
-        find_first_row: `(first rows)` -> the index of the table's first row, below any title, and whether it is a
+        find_first_row: `(first rows)` -> the index of the table's first row, below any title, and whether that row is a
             header.
         is_typed: whether people type such tables by hand, with comments after the cells.
         separators: the candidates.
-        has_quotes: whether quotes enclose cells; otherwise they are text.
+        has_quotes: whether quotes enclose cells; otherwise quotes are text.
         has_comments: whether a line with a separator may be a comment.
-        keeps_blanks: whether cells keep the blanks around them.
+        keeps_blanks: whether cells keep surrounding blanks.
     """
 
     score: Callable[[list[TextRow], bool], tuple[float, ...]]
@@ -76,7 +76,7 @@ class TableDialect(NamedTuple):
         separator: the character between the cells.
         has_sep_line: whether the file names its separator.
         head: the first rows.
-        header: the row of titles, if there is one.
+        header: the row of titles, if any.
         start: the number of rows above the data.
     """
 
@@ -95,11 +95,11 @@ def detect_dialect(lines: Iterable[str], rules: DialectRules) -> TableDialect:
     """Return the dialect of a text.
 
     Args:
-        lines: the text's lines with their line endings; iterated several times.
+        lines: the text's lines with line endings; iterated several times.
         rules: the rules for this kind of table.
 
     Raises:
-        ValueError: its first rows cannot be split; the message begins with `LINE: `.
+        ValueError: the first rows cannot be split; the message begins with `LINE: `.
     """
     separator, is_marked = detect_separator(lines, rules)
     head = list(itertools.islice(rules.split(lines, separator), NUM_HEAD_ROWS))
@@ -113,7 +113,7 @@ def detect_dialect(lines: Iterable[str], rules: DialectRules) -> TableDialect:
 
 
 def detect_separator(lines: Iterable[str], rules: DialectRules) -> tuple[str, bool]:
-    """Return the separator of a text, and whether its first line names it."""
+    """Return the separator of a text, and whether the first line declares the separator."""
     marked = _SEPARATOR_LINE.fullmatch(next(iter(lines), "").removesuffix("\n"))
     return marked[1] if marked else max(rules.separators, key=lambda sep: _score_separator(lines, sep, rules)), bool(
         marked
@@ -181,7 +181,7 @@ def split_rows(
 
 
 def _untrimmed_cells(lines: list[str], cells: list[str], separator: str, quoting: Any) -> list[str]:
-    """Return the cells of a row's lines untrimmed; blanks before a quote only separate them."""
+    """Return the cells of a row's lines untrimmed; blanks before a quote only separate cells."""
     for skips in (False, True):
         with contextlib.suppress(csv.Error, ValueError):
             [raw] = csv.reader(_normalize_unicode(lines), delimiter=separator, quoting=quoting, skipinitialspace=skips)
@@ -191,7 +191,7 @@ def _untrimmed_cells(lines: list[str], cells: list[str], separator: str, quoting
 
 
 def trim_cells(raw: Iterable[str]) -> list[str]:
-    """Return cells without the spaces around them, and without the empty ones at the end."""
+    """Strip the spaces around each cell, and drop trailing empty cells."""
     cells = list(map(str.strip, raw))
     while cells and not cells[-1]:
         cells.pop()
@@ -209,7 +209,7 @@ def _check_width(number: int, line: str, separator: str) -> None:
 
 
 def _strip_comment(line: str) -> str:
-    """Cut off what follows a `#` that stands at the beginning or after a space, outside of quotes."""
+    """Cut a line at an unquoted `#` that stands at the beginning or after a space."""
     index = line.find("#")
     while index >= 0:
         is_free = index == 0 or line[index - 1].isspace()

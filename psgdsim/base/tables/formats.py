@@ -1,4 +1,4 @@
-"""The format of a file, by its content; formats that psgdsim does not read are named."""
+"""Detect a file's format from the content, and name the formats that psgdsim does not read."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ _YEARS: Final = range(1900, 2100)
 
 
 def find_first_row(head: list[TextRow], has_header: bool | None) -> tuple[int, bool]:  # noqa: FBT001
-    """Return the index of the first row below any title, and whether it is a header, unless the caller knows."""
+    """Return the index of the first row below any title, and `has_header`, which is guessed if None."""
     if not head:
         raise ValueError("1: expected a table; the file has no rows")
     width = usual_width(len(row.cells) for row in head)
@@ -56,7 +56,7 @@ def _is_value(cell: str, below: Sequence[str]) -> bool:
 
 
 def _is_pandas_header(top: list[str], columns: list[list[str]]) -> bool:
-    """Whether a row is what pandas writes for columns without names: 0, 1, 2, perhaps after the index."""
+    """Whether a row is pandas' header for unnamed columns: 0, 1, 2, perhaps after the index."""
     titles = top[1:] if not top[0] else top
     if titles != [str(i) for i in range(len(titles))]:
         return False
@@ -65,7 +65,7 @@ def _is_pandas_header(top: list[str], columns: list[list[str]]) -> bool:
 
 
 def _is_numeric_header(top: list[str], rows: list[list[str]], *, has_words: bool) -> bool:
-    """Whether the numbers in a row name their columns, as years, wavelengths and pixel numbers do."""
+    """Whether the numbers in a row are column names, such as years, wavelengths or pixel numbers."""
     indices = [i for i, cell in enumerate(top) if is_number(cell)]
     numbers = _parse_floats(top, indices)
     below = [_parse_floats(row, indices) for row in rows]

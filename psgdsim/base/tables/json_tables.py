@@ -31,11 +31,11 @@ _NUM_HEAD_ROWS: Final = 200
 
 _Record = dict[str, Any]
 _RecordSource = Callable[[], Iterable[tuple[_Record, int]]]
-"""Returns the rows anew in each call, each with about its size [byte]."""
+"""Returns the rows anew in each call, each with an approximate size [byte]."""
 
 
 def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
-    """Yield the rows of a file; each key that some row has is a column."""
+    """Yield the rows of a file; each key that occurs in any row is a column."""
     try:
         lines = TextFileLines(path)
         if _is_long_array(lines):
@@ -108,7 +108,7 @@ def _is_long_array(lines: TextFileLines) -> bool:
 
 
 def _iter_json_array(lines: TextFileLines) -> Iterator[tuple[_Record, int]]:
-    """Yield the objects of an array, with little more than one of them in memory."""
+    """Yield the objects of an array, with little more than one object in memory."""
     decode = json.JSONDecoder().raw_decode
     with lines.open_text() as file:
         text, num_lines = file.read(_BLOCK_LENGTH), 1

@@ -14,7 +14,7 @@ from psgdsim.base.tables.dialect import DialectRules, TextRow, detect_dialect
 from psgdsim.base.tables.schema import ColumnPositions, ColumnSpec, parse_rows, split_lines
 
 NAME_COLUMN: Final = "name"
-"""The column of keyed tables that holds text, also where it looks like a number."""
+"""The column of keyed tables that holds text, even where a cell looks like a number."""
 
 _QUANTITY: Final = re.compile(
     r"[+-]?(\d{1,3}([.,' ]\d{3})+|\d*)([.,]\d+|[.,](?!\w))?(?<=[\d.,])([eE][+-]?\d+)? ?(?P<unit>\D*)"
@@ -22,15 +22,15 @@ _QUANTITY: Final = re.compile(
 _DIMENSIONS: Final = (units.TIME, units.BANDWIDTH, units.SIZE, units.FLOP_RATE, units.THROUGHPUT)
 
 KeyedRow = tuple[int, dict[str, str]]
-"""The line of a row, and its cells that are not empty, by the keys of their columns."""
+"""A row's line number, and the non-empty cells by column key."""
 
 
 def read_keyed(path: str | os.PathLike[str], keys: Collection[str], limit: int, max_rows: int) -> Iterator[KeyedRow]:
-    """Yield the rows of a table whose header defines its columns.
+    """Yield the rows of a table whose header defines the columns.
 
     Args:
         path: the file.
-        keys: the valid titles, up to their first dot. The header is the first row with only valid titles;
+        keys: the valid titles, up to the first dot. The header is the first row with only valid titles;
             a unit in brackets holds for all numbers below, and columns without a title are passed over.
         limit: how large the file may be [byte].
         max_rows: how many rows there may be.
@@ -68,7 +68,7 @@ def read_keyed(path: str | os.PathLike[str], keys: Collection[str], limit: int, 
 
 
 def _column_for_title(title: str, keys: Collection[str]) -> ColumnSpec | None:
-    """Return the column that a title such as `topology.latency (ms)` stands for, None if it is no key."""
+    """Return the column that a title such as `topology.latency (ms)` stands for; None for an unknown key."""
     key, bracket, unit = re.sub(r"\s*[\[(]", "(", title).partition("(")
     key = key.strip().lower().replace(" ", "_")
     if key.partition(".")[0] not in keys:

@@ -20,7 +20,7 @@ _LEAF_START: Final = re.compile(r'\s*\{\s*"((users|num_samples|hierarchies)"\s*:
 
 
 def is_leaf(file: Path) -> bool:
-    """Whether a file begins as those of LEAF do."""
+    """Whether a file begins like a LEAF file."""
     with contextlib.suppress(ValueError):
         if ".json" in file.suffixes and not file.name.startswith("."):
             head = decompressed_head(file)
@@ -29,7 +29,7 @@ def is_leaf(file: Path) -> bool:
 
 
 def split_files(folder: Path) -> list[Path]:
-    """Return LEAF's files in the folders `train` and `test`; its scripts leave the raw data and copies beside them."""
+    """Return LEAF's files in `train` and `test`, without the raw data and copies that LEAF's scripts leave."""
     train, test = (sorted(filter(is_leaf, (folder / split).glob("*"))) for split in ("train", "test"))
     files = train + test if train and test else []
     return [file for file in files if file.with_suffix("") not in files]  # without packed copies

@@ -46,7 +46,7 @@ def feature_indices(paths: Iterable[Path]) -> range:
     """Return the feature indices of files that belong together: from 1, or from 0 if any file has that index.
 
     Raises:
-        ValueError: a file is not valid or too large; the message begins with its path.
+        ValueError: a file is not valid or too large; the message begins with the path.
     """
     first, last, num_rows = 1, 0, 0
     for path in paths:

@@ -19,7 +19,7 @@ MAX_LINE: Final = 2**26
 """The longest line [character]."""
 
 _DECOMPRESSORS: Final = ("gzip", "bz2", "lzma")
-"""Imported when needed: a Python may be built without them."""
+"""Imported when needed: a Python build may lack these modules."""
 
 _BLOCK_NBYTES: Final = 2**20
 _HEAD_NBYTES: Final = 2**18
@@ -102,7 +102,7 @@ class TextFileLines:
 
     @contextlib.contextmanager
     def open_text(self, newline: str | None = None) -> Iterator[IO[str]]:
-        """Open the text; `newline` is that of `open`."""
+        """Open the text; `newline` works as in `open`."""
         with (
             _open_decompressed(self._path, self._decompressor) as file,
             io.TextIOWrapper(file, self.encoding, newline=newline) as text,

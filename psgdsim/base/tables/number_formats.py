@@ -1,4 +1,4 @@
-"""Numbers as spreadsheets write them: with decimal points or commas, and with separators of thousands."""
+"""Numbers as written by spreadsheets: with decimal points or commas, and with thousands separators."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ def normalize_number(text: str, unit: str, mark: str) -> str:
     """Return a number or quantity with a decimal point, without separators of thousands, and with its unit.
 
     Args:
-        text: the content of a cell; a text that is no number is returned as it is.
+        text: the content of a cell; a text that is no number is returned unchanged.
         unit: the unit for a number that has none.
-        mark: the decimal mark; empty if it is unknown.
+        mark: the decimal mark; empty if unknown.
 
     Raises:
         ValueError: the number is ambiguous, or has another decimal mark.

@@ -19,7 +19,7 @@ _PADDED: Final = re.compile(r"[,;|]\t")
 
 
 def is_tab_separated(lines: TextFileLines) -> bool:
-    """Whether the first line and nearly all after it have the same number of tabs, whatever else they have."""
+    """Whether the first line and nearly all later lines have the same number of tabs, whatever the content."""
     head = list(
         itertools.islice((line for line in lines if _split_on_tabs(line) or line.strip()[:1] not in "#"), NUM_HEAD_ROWS)
     )
@@ -33,11 +33,11 @@ def first_cell(lines: TextFileLines) -> str:
 
 
 def has_literal_quotes(lines: TextFileLines, *, has_texts: bool) -> bool:
-    """Whether some cells begin with a quote that is a part of their text.
+    """Whether any cell begins with a quote that is part of the text.
 
     Args:
         lines: the lines of a tab-separated file.
-        has_texts: whether it has sentences. Weaker signs then count, too, because a sentence may be a quotation.
+        has_texts: whether the file has sentences. Weaker signs then count, too, because a sentence may be a quotation.
     """
     with lines.open_text() as text:
         if not any('"' in block for block in iter(lambda: text.read(2**20), "")):

@@ -1,4 +1,4 @@
-"""Read tables with unknown columns, chunk by chunk: they may be larger than memory."""
+"""Read tables with unknown columns chunk by chunk, because a table may be larger than memory."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def read_chunks(path: Path, is_wanted: ColumnFilter, options: TableReadOptions |
     """Yield the rows of a table, in chunks.
 
     Args:
-        path: a file in one of the formats of `formats.TableFormat`; those that are text may be compressed.
+        path: a file in one of the formats of `formats.TableFormat`; text formats may be compressed.
         is_wanted: whether a column is needed; others may come without cells.
         options: further hints about the table, and the callbacks that record guesses.
 

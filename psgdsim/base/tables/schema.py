@@ -1,8 +1,8 @@
 """Read tables as people save them: from spreadsheets, pandas, R, recorders, or typed by hand.
 
 Commas, semicolons, tabs or bars between the cells; decimal points or commas; quotes, comments, empty rows and cells, a
-title above; a header in any letter case, with columns in any order and a unit for all cells below, or none. What can be
-read in two ways is an error, never a guess.
+title above; a header in any letter case, with columns in any order and a unit for all cells below, or none. Input that
+can be read in two ways is an error, never a guess.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from psgdsim.base.tables.dialect import DialectRules, TableDialect, TextRow, det
 from psgdsim.base.tables.number_formats import detect_decimal_mark, normalize_number
 
 _TYPO_SIMILARITY: Final = 0.8
-"""How similar a column's name must be to one of ours to be a misspelling of it, as `difflib` measures it."""
+"""The `difflib` similarity at which a column name counts as a misspelling of an expected name."""
 
 _IGNORED_TITLES: Final = re.compile(
     r"|#|id|index|no\.?|name|label|description|(note|comment|remark)s?|unnamed: 0", re.IGNORECASE
@@ -29,7 +29,7 @@ _IGNORED_TITLES: Final = re.compile(
 """Titles of columns that are for people only."""
 
 _BITS_OR_BYTES: Final = re.compile(r"[kmgt]?i?b(/s)?", re.IGNORECASE)
-"""Units whose meaning depends on their letter case."""
+"""Case-sensitive units."""
 
 _REQUIRED: Final = object()
 
@@ -42,10 +42,10 @@ class ColumnSpec:
         name: the column's title; without a header, columns come in the requested order.
         parse: returns the value in a cell, or raises `ValueError`.
         aliases: other accepted titles.
-        has_numbers: whether its cells are numbers or quantities.
+        has_numbers: whether the cells are numbers or quantities.
         unit: the unit of bare numbers, if the header names none either.
         default: the value where there is no such column or the cell is empty; such columns come last.
-        is_number: in a column of numbers and texts, whether a cell is a number; texts are kept as they are.
+        is_number: in a column of numbers and texts, whether a cell is a number; texts are kept unchanged.
     """
 
     name: str
@@ -99,7 +99,7 @@ class ColumnPositions(NamedTuple):
 
 
 ParsedRow = tuple[int, tuple[Any, ...]]
-"""The line of a row, and its values in the order in which their columns were asked for."""
+"""A row's line number, and the values in the requested column order."""
 
 
 def read_table(
@@ -131,10 +131,10 @@ class MissingHeaderError(ValueError):
 def parse_one_of(
     text: str, forms: Mapping[str, Sequence[ColumnSpec]], max_rows: int, source: str
 ) -> tuple[str, tuple[str, ...], Iterator[ParsedRow]]:
-    """Read a table that has one of several sets of columns: the first whose header it has, or else the best fit.
+    """Read a table with one of several column sets: the first that matches the header, or else the best fit.
 
     Returns:
-        The name of that set, the units of bare numbers in its columns, and the rows, as from `parse_table`.
+        The name of that set, the units of bare numbers in each column, and the rows, as from `parse_table`.
     """
     lines = split_lines(text)
     try:
@@ -148,7 +148,7 @@ def parse_one_of(
 
 
 def split_lines(text: str) -> list[str]:
-    """Return the lines of a text, however they end, each with a line feed."""
+    """Return the lines of a text, with every line ending converted to a line feed."""
     return [f"{line}\n" for line in text.replace("\r\n", "\n").replace("\r", "\n").split("\n")]
 
 
@@ -178,7 +178,7 @@ def parse_cells(
     separator: str,
     location: Callable[[int], str],
 ) -> Iterator[ParsedRow]:
-    """Yield the values in rows that are already split; an error begins with the `location` of its line."""
+    """Yield the values in rows that are already split; an error message begins with `location(line)`."""
     line = max(1, layout.line)
     try:
         table = [_restore_literal_hash(row, columns, layout) if row.uncut else row for row in rows]
@@ -201,7 +201,7 @@ def _dialect_for_columns(lines: Sequence[str], columns: Sequence[ColumnSpec]) ->
 
 
 def _schema_score(dialect: TableDialect, columns: Sequence[ColumnSpec]) -> tuple[bool, int, int]:
-    """Score a table against columns: whether it has their header, or else rows of their width, and valid rows."""
+    """Score a table against columns: by a matching header, or else by rows of matching width and valid rows."""
     if dialect.header is not None:
         return True, 0, 0
     return (
@@ -230,13 +230,13 @@ def _is_readable(text: str, column: ColumnSpec) -> bool:
 
 
 def _is_data(row: TextRow, columns: Sequence[ColumnSpec]) -> bool:
-    """Whether a row without a header above has values: some number that can be read, if it has any."""
+    """Whether a row without a header above is data: at least one numeric cell, if there are any, is readable."""
     numbers = [(text, column) for text, column in zip(row.cells, columns, strict=False) if column.has_numbers]
     return not numbers or any(itertools.starmap(_is_readable, numbers))
 
 
 def _restore_literal_hash(row: TextRow, columns: Sequence[ColumnSpec], layout: ColumnPositions) -> TextRow:
-    """Return a row in which `#` is text if it is part of a name, as in `run #1`: spreadsheets do not quote that."""
+    """Return a row in which a `#` within a name is text, as in `run #1`: spreadsheets do not quote such names."""
     uncut = list(row.uncut)
     index = next(i for i, cell in enumerate(uncut) if cell != _cell(row, i))
     while len(uncut) > index + 1 and (match := re.search(r"(^|\s)#\s", uncut[-1])):  # a comment after the name

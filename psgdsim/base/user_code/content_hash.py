@@ -1,7 +1,7 @@
 """A hash of a Python object's code and values, which is the same in every process that makes an equal object.
 
 Run folders store these hashes, and psgdsim's own classes and closures count by name. So a name that a model, a data set
-or a notebook's part can reach must stay; `tests/integration/compat/hashed_names.txt` lists them.
+or a notebook's part can reach must stay; `tests/integration/compat/hashed_names.txt` lists such names.
 """
 
 from __future__ import annotations
@@ -55,10 +55,10 @@ def content_digest(root: object) -> str:
 
 
 def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
-    """Return a hash of a factory that has no file, and the user's functions that it refers to.
+    """Return a hash of a factory that has no file, and the user's functions that the factory refers to.
 
     This is stricter than `content_digest`, whose hashes are in stored runs and must not change. A notebook's variable
-    counts only if the code reads it, and not because an attribute has its name. The names of arguments count, as do
+    counts only if read by the code, and not because an attribute has the same name. The names of arguments count, as do
     the attributes of functions and the user's modules that a function imports.
     """
     functions = []
@@ -73,7 +73,7 @@ def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
 
 
 def global_generator_digests() -> dict[str, str]:
-    """Return a hash of the state of each imported library's global generator, by its name in messages."""
+    """Return a hash of the state of each imported library's global generator, by display name."""
     return {
         f"{library}'s global generator": content_digest(generator_state(generator))
         for library, generator in global_generators().items()
@@ -126,7 +126,7 @@ def _digest(root: object, parts_of: Callable[[Any], list[Any]]) -> str:
 
 
 def _object_parts(value: Any) -> list[Any]:
-    """Return the values that determine an object, or its attributes if the object hides its state."""
+    """Return the values that determine an object, or the attributes of an object with hidden state."""
     with suppress(Exception):  # the object's own code may raise anything
         return _code_parts(value) or _array_parts(value) or _value_parts(value)
     with suppress(Exception):
@@ -151,7 +151,7 @@ def _code_parts(value: Any) -> list[Any]:
 
 
 def _wrapper_parts(wrapper: Any) -> list[Any]:
-    """Return the function that a wrapper holds, such as that of `jax.jit` without its cache; else nothing."""
+    """Return the function inside a wrapper such as `jax.jit`, without the cache; empty for other values."""
     is_plain = inspect.unwrap(wrapper) is wrapper  # it raises for a proxy that makes up attributes without end
     return [] if is_plain else [wrapper.__wrapped__]
 
@@ -167,7 +167,7 @@ def _class_parts(kind: type) -> list[Any]:
 
 
 def _class_attributes(kind: type) -> dict[str, Any]:
-    """Return a class's attributes, without the wrapper that PyTorch gives an optimizer's `step` at its first use."""
+    """Return a class's attributes, without the wrapper that PyTorch gives an optimizer's `step` on first use."""
     attributes = dict(vars(kind))
     step = attributes.get("step")
     original = _unwrap_step(step)
@@ -224,7 +224,7 @@ def _operands(code: CodeType, *operations: str) -> list[str]:
 
 
 def _import_user_module(name: str) -> ModuleType | None:
-    """Return a user's module that a function imports; the hash must be the same before and after its first call."""
+    """Return a user's module that a function imports; calling the function must not change the hash."""
     with suppress(Exception):  # the function will report it
         return importlib.import_module(name) if is_users(top_level_name(name)) else None
     return None

@@ -1,7 +1,7 @@
-"""Detect which of the user's modules have been edited since this process imported them.
+"""Detect which of the user's modules have been edited since being imported by this process.
 
-The unit is a top-level module or package, called `top`. It counts as edited if one of its files, or of the siblings
-that it imports, has another content than the one that was executed.
+The unit is a top-level module or package, called `top`. A unit counts as edited if a file of the unit, or of an
+imported sibling, differs from the content that was executed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _UNKNOWN_HASH: Final = ""
 
 @dataclass(frozen=True)
 class _ImportRecord:
-    """One import of a top-level module: its file hashes at that time, and its factories' modules."""
+    """One import of a top-level module: the file hashes at that time, and the factories' modules."""
 
     spec: ModuleSpec
     hashes: dict[Path, str]
@@ -38,7 +38,7 @@ _records: Final[dict[str, _ImportRecord]] = {}
 
 
 def spec_of(module: str) -> ModuleSpec | None:
-    """Return the spec of a module that has been imported; each import or reload makes a new one."""
+    """Return the spec of an imported module; each import or reload makes a new spec."""
     return getattr(sys.modules.get(module), "__spec__", None)
 
 
@@ -53,7 +53,7 @@ def watch(top: str, uses: str = "") -> None:
 
     Args:
         top: the module; nothing is recorded for a library.
-        uses: another top-level module whose edits count as edits of `top`, wherever its file is.
+        uses: another top-level module whose edits count as edits of `top`, regardless of location.
     """
     if spec_of(top) is None or not is_users(top):
         return
@@ -89,7 +89,7 @@ def is_file_edited(module: str) -> bool:
 
 @contextmanager
 def recording_import(module: str) -> Iterator[None]:
-    """Let a block import a module from its present source, and record that source."""
+    """Let a block import a module from the current source, and record that source."""
     top = top_level_name(module)
     if module in sys.modules or not is_users(top):
         yield
@@ -167,7 +167,7 @@ def _related_modules(top: str) -> set[str]:
 
 
 def _executed_hashes(top: str) -> dict[Path, str]:
-    """Return the hashes of a module's files; an imported file has its hash from the time of import."""
+    """Return the hashes of a module's files; for an imported file, the hash at the time of import."""
     hashes = _hashes(top)
     units = _related_modules(top)
     for module in _modules_of(unit for unit in units if _current_record(unit) is None):
@@ -186,7 +186,7 @@ def _modules_of(tops: Iterable[str]) -> list[ModuleType]:
 
 
 def _seems_edited(module: ModuleType, file: Path) -> bool:
-    """Whether a module that was imported unobserved shows an edit: by its cached bytecode, or by its functions."""
+    """Whether the cached bytecode or the functions of a module that was imported unobserved show an edit."""
     if type(vars(module).get("__loader__")) is not SourceFileLoader:  # pytest and type checkers rewrite the code
         return False
     with suppress(OSError):

@@ -9,7 +9,7 @@ from typing import Any
 
 
 def nested_code(code: CodeType) -> Iterator[CodeType]:
-    """Yield a code object, and then those of all functions and classes within it."""
+    """Yield a code object, and then the code objects of all nested functions and classes."""
     yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
@@ -17,7 +17,7 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
 
 
 def code_names(code: CodeType) -> list[str]:
-    """Return the distinct names of globals and attributes in `nested_code`, except those that begin with `__`."""
+    """Return the distinct names of globals and attributes in `nested_code` that do not begin with `__`."""
     names = (name for inner in nested_code(code) for name in inner.co_names if not name.startswith("__"))
     return list(dict.fromkeys(names))
 

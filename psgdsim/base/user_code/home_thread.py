@@ -1,7 +1,8 @@
 """Call a user's code from the thread that started the run, as a plain loop would.
 
-jax runs callbacks in threads of its own, but a database connection or a debugger belongs to one thread. While jax
-computes, the thread that called it can do nothing else. So the run moves to a new thread, and the old one takes calls.
+jax runs callbacks in separate threads, but a database connection or a debugger belongs to one thread. While jax
+computes, the calling thread can do nothing else. So the run moves to a new thread, and the original thread serves
+calls.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _PendingCall = tuple[Callable[[], Any], "Future[Any]"]
 
 
 class _HomeThread:
-    """The thread that started the run and now serves calls, if any, and its queue."""
+    """The thread that started the run and now serves calls, if any, and the queue of calls."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -46,7 +47,7 @@ def call_in_home_thread(function: Callable[[], T]) -> T:
 
 
 def run_serving_calls(run: Callable[[], T]) -> T:
-    """Call `run` in a new thread; until it returns, serve `call_in_home_thread` in this thread."""
+    """Call `run` in a new thread, and meanwhile serve `call_in_home_thread` in this thread."""
     with _home.lock:
         is_serving = _home.thread is not None
         if not is_serving:

@@ -1,4 +1,4 @@
-"""Whose code a module is, and its source files with those of the sibling modules that it imports."""
+"""Tell a user's modules from libraries, and find a module's source files, including imported siblings."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def is_library(module: str) -> bool:
 
 
 def source_files(top: str) -> dict[str, Path]:
-    """Return the source files of a top-level module and of the siblings that it imports, by their relative paths."""
+    """Return the source files of a top-level module and of the imported siblings, by relative path."""
     path = module_path(top)
     return {} if path is None else source_files_at(path)
 
@@ -121,7 +121,7 @@ def _import_candidates(source: bytes) -> set[str]:
 
 @lru_cache(maxsize=1024)
 def _absolute_imports(source: bytes) -> list[str]:
-    """Return the modules that some source code imports by their absolute names."""
+    """Return the modules that `source` imports by absolute name."""
     nodes = list(ast.walk(ast.parse(source)))
     names = [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
     froms = [node for node in nodes if isinstance(node, ast.ImportFrom) and not node.level]

@@ -1,7 +1,7 @@
 """Large buffers that a real rank needs in every step, such as messages and the vectors of a sum.
 
-Among a model's arrays in malloc's heap, they would leave holes of several times the model's size. Mapped anew each
-time, they would cost more than sending them. So they have mappings of their own, which are kept while they are in use.
+Among a model's arrays in malloc's heap, such buffers would leave holes of several times the model's size. Mapping a
+buffer anew each time would cost more than sending the data. So buffers get separate mappings, kept while in use.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from psgdsim.base.system.memory import private_block
 
 MIN_NBYTES: Final = 2**25
 _SPARE_NBYTES: Final = 2**18
-"""Room after a vector, so that the arrays in it can be aligned."""
+"""Padding after a vector, so that the vector's arrays can be aligned."""
 
 _PAGE_NBYTES: Final = 2**21
 """Sizes are rounded up to huge pages, so the nearly equal parts of a vector fit into each other's blocks."""
 
 
 class BufferPool:
-    """A process's pool of memory blocks. Any thread may allocate; a block returns with its last array.
+    """A process's pool of memory blocks. Any thread may allocate; a block returns once no array uses it.
 
     Attributes:
-        is_enabled: whether blocks are used; they need calls of `release_idle`.
+        is_enabled: whether blocks are used, which requires calls of `release_idle`.
     """
 
     def __init__(self) -> None:
@@ -67,9 +67,10 @@ class BufferPool:
 
 
 def compute_in_calling_thread() -> None:
-    """Make jax release a call's arguments before it returns, on the CPU; call this before jax first computes.
+    """Make jax release a call's arguments before returning, on the CPU; call this before jax first computes.
 
-    Its own thread releases them some time after the results are ready, when the next step may have taken a new block.
+    Otherwise jax's thread releases the arguments a while after the results are ready, when the next step may have taken
+    a new block.
     """
     config: Any = jax.config
     config.update("jax_cpu_enable_async_dispatch", False)

@@ -1,7 +1,7 @@
 """Maintenance of psgdsim's folder for jax's persistent compilation cache: a size limit, and no damaged entries.
 
-jax's own `jax_compilation_cache_max_size` is not used: it takes a lock on the folder for every read and scans the
-folder for every write, which serializes the ranks of a real run and the workers of a sweep.
+jax's own `jax_compilation_cache_max_size` is not used: with that option, jax takes a lock on the folder for every read
+and scans the folder for every write, which serializes the ranks of a real run and the workers of a sweep.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ _ZLIB_MAGIC, _ZSTD_MAGIC = b"\x78", b"\x28\xb5\x2f\xfd"
 
 
 def schedule_cleanup(folder: Path) -> None:
-    """Clean up a folder of entries once, just before this process first writes to it. A warm cache costs nothing.
+    """Clean up a cache folder once, just before this process's first write. A warm cache costs nothing.
 
-    jax compiles a program whose entry it cannot read, but never overwrites the entry. So it is removed here.
+    jax compiles a program whose entry is unreadable, but never overwrites the entry. So such entries are removed here.
     """
 
     @functools.cache
@@ -77,7 +77,7 @@ def _is_damaged(entry: bytes) -> bool:
 
 
 def evict_oldest(folder: Path, limit: int = MAX_CACHE_NBYTES) -> None:
-    """Evict least recently used programs once the cache exceeds `limit`, until it fills 3/4 of the limit.
+    """Evict least recently used programs once the cache exceeds `limit`, down to 3/4 of the limit.
 
     Args:
         folder: contains one subfolder per `folder_name`.
@@ -102,7 +102,7 @@ def evict_oldest(folder: Path, limit: int = MAX_CACHE_NBYTES) -> None:
 def folder_name() -> str:
     """Return the name of the cache folder for this jaxlib version, CPU and thread pool.
 
-    XLA divides a program's loops among the threads when it compiles, but their number is not in jax's key.
+    XLA divides a program's loops among the threads at compile time, but the thread count is not in jax's key.
     """
     from importlib import metadata  # slow to import, and reading a table does not need it
 
@@ -110,5 +110,5 @@ def folder_name() -> str:
 
 
 def _cpu_hash() -> str:
-    """Return a hash of the CPU model and its instruction sets: compiled code is not portable between CPUs."""
+    """Return a hash of the CPU model and instruction sets: compiled code is not portable between CPUs."""
     return hashlib.sha256(machine.cpu_description().encode()).hexdigest()[:12]

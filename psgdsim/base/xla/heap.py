@@ -18,14 +18,17 @@ _SETTINGS: Final = (
 _FOR_LARGE_BLOCKS: Final = _MMAP_THRESHOLD, 2**29  # glibc before 2.35 refuses it, and keeps the value above
 
 LARGE_MODEL_NBYTES: Final = 2**27
-"""From this size, a model's ranks should not keep large blocks. malloc seldom reuses the hole of an aligned array for
-the next one, so its heap grows to twice the live arrays, which then costs more than the page faults do."""
+"""From this model size, ranks should not keep large blocks.
+
+malloc seldom reuses the hole of an aligned array for the next array, so the heap grows to twice the live arrays,
+which then costs more than the page faults do.
+"""
 
 
 def keep_freed_memory(*, keeps_large: bool = True) -> None:
-    """Make malloc retain the memory that jax frees; otherwise every step page-faults it in again.
+    """Make malloc retain the memory that jax frees; otherwise every step incurs page faults again.
 
-    Call it before jax starts its threads, or a gradient's working memory is retained only up to 64 MiB.
+    Call this function before jax starts any threads, or a gradient's working memory is retained only up to 64 MiB.
 
     Args:
         keeps_large: whether to retain blocks above 32 MiB too.

@@ -16,7 +16,7 @@ _TINY_BITS: Final = (127 - 100) << 23
 """The bits of 2^-100 in float32. A sum at least this large is the same with or without a subnormal addend."""
 
 _BLOCK_SIZE: Final = 2**16
-"""The number of values that are computed and checked together, so that they stay in the CPU cache."""
+"""The number of values that are computed and checked together, few enough to stay in the CPU cache."""
 
 
 def empty(nbytes: int) -> Any:
@@ -32,7 +32,7 @@ def empty_pooled(nbytes: int) -> Any:
 
 
 def aligned(array: Any) -> Any:
-    """Return an array that jax need not copy: this one, or numpy's copy of it, which is quicker than jax's."""
+    """Return an array that jax need not copy: `array`, or an aligned copy, which numpy makes faster than jax."""
     if type(array) is not np.ndarray or not array.ctypes.data % ALIGNMENT:
         return array
     copy = empty(array.nbytes).view(array.dtype).reshape(array.shape)
@@ -81,7 +81,7 @@ def allocate_adjacent(arrays: Sequence[Any]) -> list[Any]:
 
 
 def try_add(left: Any, right: Any) -> Any:
-    """Return the sum of two arrays, or `NotImplemented` if its bits might differ from those of jax's sum."""
+    """Return the sum of two arrays, or `NotImplemented` if the bits might differ from jax's sum."""
     left, right = np.asarray(left), np.asarray(right)
     if not (left.dtype == right.dtype == np.float32 and left.shape == right.shape):
         return NotImplemented
@@ -90,7 +90,7 @@ def try_add(left: Any, right: Any) -> Any:
 
 
 def try_add_in_place(total: Any, addend: Any, exact: Callable[[Any, Any], Any]) -> Any:
-    """Like `try_add`, but in the memory of the vector `total`; `exact` is jax's sum, for the parts that need it."""
+    """Like `try_add`, but in the memory of the vector `total`; falls back to jax's sum `exact` where needed."""
     addend = np.asarray(addend)
     if not (total.dtype == addend.dtype == np.float32 and total.shape == addend.shape):
         return NotImplemented
@@ -104,7 +104,7 @@ def try_add_in_place(total: Any, addend: Any, exact: Callable[[Any, Any], Any]) 
 
 
 def try_scale(arrays: Sequence[Any], factor: float) -> Any:
-    """Return arrays times a number, adjacent so that they form one vector; or `NotImplemented`, as in `try_add`."""
+    """Return arrays times a number, as adjacent parts of one vector; or `NotImplemented`, as in `try_add`."""
     arrays, number = [np.asarray(array) for array in arrays], np.float32(factor)
     # Beyond these bounds, a subnormal operand could have a product above `_TINY_BITS`.
     if not (2.0**-100 <= abs(number) <= 2.0**20 and all(array.dtype == np.float32 for array in arrays)):

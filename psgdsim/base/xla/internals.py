@@ -1,4 +1,4 @@
-"""The only use of jax's private API. Each function has a safe answer for a version of jax that has changed it."""
+"""The only use of jax's private API. Each function has a safe answer in case jax changes that API."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Any
 
 
 def has_started_backend() -> bool:
-    """Return whether jax may have started a backend, and so its threads, in this process; True if that is unknown.
+    """Return whether jax may have started a backend, and hence threads, in this process; True if unknown.
 
-    Takes no lock and imports nothing, so it is safe directly after a fork. jax's public functions start a backend.
+    Takes no lock and imports nothing, so a call is safe directly after a fork. jax's public functions start a backend.
     """
     return "jax" in sys.modules and bool(getattr(sys.modules.get("jax._src.xla_bridge"), "_backends", True))
 

@@ -8,7 +8,7 @@ from typing import Any
 
 
 def equations(jaxpr: Any) -> Iterator[Any]:
-    """Yield the operations of a traced function, those of its calls, loops and branches included."""
+    """Yield the operations of a traced function, descending into calls, loops and branches."""
     from jax.extend.core import jaxprs_in_params
 
     for equation in jaxpr.eqns:
@@ -22,15 +22,15 @@ def equations(jaxpr: Any) -> Iterator[Any]:
 def multiplications_by_arg(jaxpr: Any, sizes: list[int]) -> dict[int, int]:
     """Return the multiplications in which a function's first arguments meet the others, in the order of first use.
 
-    Operations on those arguments alone, such as casts, are not counted. Several that meet the others in one operation
-    share its multiplications by size.
+    Operations on the first arguments alone, such as casts, are not counted. Several first arguments that meet the
+    others in one operation share the multiplications by size.
 
     Args:
         jaxpr: the traced function, such as a loss of parameters and a batch.
         sizes: the number of values in each of the first arguments.
 
     Returns:
-        The number for each of these arguments that is used, by its index.
+        The number of multiplications by argument index, for each of the first arguments that is used.
     """
     origins = {id(variable): {i} for i, variable in enumerate(jaxpr.invars[: len(sizes)])}
     data_dependent = {id(variable) for variable in jaxpr.invars[len(sizes) :]}

@@ -23,13 +23,13 @@ def lazy_jit(
     donated: tuple[str, ...] = (),
     is_inlined: bool = False,
 ) -> Callable[..., Any]:
-    """Return `jax.jit(function)`, made at the first call so that defining it does not import jax.
+    """Return `jax.jit(function)`, made at the first call so that the definition does not import jax.
 
     Args:
         function: a pure function of arrays.
         static: names of arguments that are part of the compiled shape, not data.
-        donated: names of arguments whose memory the result may take over; their arrays are invalid after the call.
-        is_inlined: whether a traced caller gets its operations instead of a call.
+        donated: names of arguments whose memory the result may take over; donated arrays are invalid after the call.
+        is_inlined: whether a traced caller gets the function's operations instead of a call.
     """
 
     @functools.cache
@@ -46,18 +46,18 @@ def lazy_jit(
 def traced_once(function: Callable[..., Any], *, static: tuple[str, ...] = ()) -> Callable[..., Any]:
     """Return a pure function that is traced once per shape, for models with hundreds of equal arrays.
 
-    Its operations are inlined, so the caller's program stays the same.
+    The operations are inlined, so the caller's program stays the same.
     """
     return lazy_jit(function, static=static, is_inlined=True)
 
 
 class HeldArrays:
-    """Large constant arrays that functions close over; as constants of a program, they would take long to compile.
+    """Large constant arrays that functions close over, and that would compile slowly as program constants.
 
     Args:
         shapes: the shapes and dtypes of the arrays, a pytree.
-        make: returns the arrays. It is called when they are first needed, so a process that computes nothing never puts
-            them on a device.
+        make: returns the arrays. Called on first use, so a process that computes nothing never puts
+            the arrays on a device.
     """
 
     def __init__(self, shapes: Any, make: Callable[[], Any]) -> None:
@@ -92,13 +92,13 @@ class HeldArrays:
 def cached_jit(owner: Any, function: Callable[..., Any], *keys: Hashable) -> Callable[..., Any]:
     """Return `lazy_jit(function)`, cached on `owner` by function name and `keys` after `enable_jit_cache(owner)`.
 
-    A model, optimizer or codec is then compiled once per process, however many runs use it. If the owner has `held`
-    arrays (see `HeldArrays`), they become arguments of the compiled function.
+    A model, optimizer or codec is then compiled once per process, regardless of the number of runs. If the owner has
+    `held` arrays (see `HeldArrays`), the arrays become arguments of the compiled function.
 
     Args:
         owner: the object that the function belongs to and is built from.
-        function: a pure function of arrays, the same whenever owner, name and keys are. It lives as long as an owner
-            that keeps it.
+        function: a pure function of arrays, the same whenever owner, name and keys are. A cached function lives as long
+            as the owner.
         keys: any other values that the function depends on.
     """
     held = getattr(owner, "held", None)
@@ -155,7 +155,7 @@ def compile_clock() -> CompileClock:
 
 @functools.cache
 def use_cache_on_disk() -> Path | None:
-    """Enable jax's persistent compilation cache in the user's cache folder; call it before anything is compiled.
+    """Enable jax's persistent compilation cache in the user's cache folder; call before anything is compiled.
 
     The folder is `$PSGDSIM_CACHE_DIR`, or `psgdsim` in the user's cache folder, with one subfolder per `folder_name`.
     An empty `PSGDSIM_CACHE_DIR` disables the cache. A cache already configured for jax takes precedence.
@@ -185,7 +185,7 @@ def use_cache_on_disk() -> Path | None:
 
 
 def compile_cache_root() -> Path | None:
-    """Return the folder that psgdsim keeps compiled programs in, or None if it keeps none."""
+    """Return psgdsim's folder for compiled programs, or None if nothing is cached."""
     chosen, user_folder = os.environ.get("PSGDSIM_CACHE_DIR"), user_cache_folder()
     if chosen is not None:
         return Path(chosen).absolute() if chosen else None

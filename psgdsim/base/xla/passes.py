@@ -1,8 +1,8 @@
-"""The passes over a device's memory that a traced function needs, with their operations and bytes.
+"""The passes over a device's memory that a traced function needs, with the operations and bytes of each pass.
 
-The count is that of an ideal compiler, so it does not depend on the machine that counts. Element-wise operations and
-changes of shape are fused into the pass that uses their result. Reductions, products, sorts, scatters and loops end a
-pass: it reads the stored arrays that their inputs derive from, and stores their results.
+The count assumes an ideal compiler, and so does not depend on the machine that counts. Element-wise operations and
+changes of shape are fused into the pass that uses the result. A reduction, product, sort, scatter or loop ends a
+pass. The pass reads the stored arrays that this operation's inputs derive from, and stores the results.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base.xla.jaxprs import count_multiplications
 
 MAX_ON_CHIP_SORT: Final = 4096
-"""Rows up to this length are sorted in one pass; longer ones take a pass per byte of their keys, as in a radix sort."""
+"""Rows up to this length are sorted in one pass; longer rows take a pass per key byte, as in radix sort."""
 
 _VIEWS: Final = frozenset({"reshape", "squeeze", "bitcast_convert_type", "copy", "slice", "dynamic_slice", "split"})
 _SORTS: Final = ("sort", "top_k", "approx_top_k")
@@ -25,21 +25,21 @@ _OTHER_PASSES: Final = ("reduce", "argm", "cum", "fft", "pure_callback")
 
 
 class MemoryPass(NamedTuple):
-    """One launch on a device: its operations, and the bytes that it reads and writes."""
+    """The operations, and the bytes read and written, of one launch on a device."""
 
     operations: float
     nbytes: float
 
 
 class _TracedValue(NamedTuple):
-    """A value: the bytes of each stored array that computing it reads, and whether it is in memory itself."""
+    """The bytes read from each stored array to compute a value, and whether the value itself is stored."""
 
     reads: dict[object, float]
     is_stored: bool = False
 
 
 def count_passes(jaxpr: Any) -> Counter[MemoryPass]:
-    """Return how often a traced function makes each pass; a `while` loop counts once, a `cond` its longest branch."""
+    """Count each pass of a traced function; a `while` loop counts once, and a `cond` as the longest branch."""
     from jax.interpreters.partial_eval import dce_jaxpr
 
     live, _ = dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars))
@@ -59,7 +59,7 @@ class _PassCounter:
         self._operations = 0.0  # of the fused operations since the last pass
 
     def visit(self, jaxpr: Any, arguments: Sequence[_TracedValue]) -> list[_TracedValue]:
-        """Count the passes of a function, and return its results."""
+        """Count the passes of a function, and return the function's results."""
         known = {id(var): _stored_value(var) for var in jaxpr.constvars}
         known |= zip(map(id, jaxpr.invars), arguments, strict=True)
         for equation in jaxpr.eqns:

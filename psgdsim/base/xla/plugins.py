@@ -1,4 +1,4 @@
-"""Whether jax has a plugin for an accelerator, and whether it uses one."""
+"""Whether jax has an accelerator plugin, and whether an accelerator is in use."""
 
 from __future__ import annotations
 
@@ -16,5 +16,5 @@ def has_accelerator_plugin() -> bool:
 
 
 def default_platform() -> str:
-    """Return where jax computes: `cpu`, `gpu` or `tpu`. It starts jax's backends only if there is a choice."""
+    """Return where jax computes: `cpu`, `gpu` or `tpu`. Starts jax's backends only if there is a choice."""
     return str(jax.default_backend()) if has_accelerator_plugin() else "cpu"

@@ -1,7 +1,7 @@
-"""Matrix products in the full precision of their arguments, for codecs, optimizers and strategies.
+"""Matrix products in the full precision of the operands, for codecs, optimizers and strategies.
 
 By default, recent GPUs multiply float32 as TF32, which has three digits. That suits a model, but a decoded or averaged
-update would be rounded as if it had been sent in 16 bits. On a CPU, the precision changes nothing.
+update would be rounded as if sent in 16 bits. On a CPU, the precision changes nothing.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """`psgdsim codecs`: measure the size, error and speed of codecs on this machine.
 
-Read `bench` first: it builds and measures the codecs. This module prints its measurements.
+Read `bench` first, which builds and measures the codecs. This module prints the measurements.
 """
 
 from __future__ import annotations

@@ -108,7 +108,7 @@ def default_specs() -> list[str]:
 
 
 def read_codec(spec: str) -> Codec:
-    """Build a codec from its name, or its spec as written in a scenario, such as `{kind: qsgd, levels: 1}`.
+    """Build a codec from a name, or from a spec as written in a scenario, such as `{kind: qsgd, levels: 1}`.
 
     Raises:
         ScenarioError: there is no such codec.
@@ -126,7 +126,7 @@ def _read_spec(spec: str) -> PartSpec:
 
 
 def label_of(spec: str) -> str:
-    """Return a valid spec as a label; a bare name gets the defaults of its first parameters, which set its size.
+    """Return a valid spec's label; a bare name gets the first parameters' defaults, which set the wire size.
 
     Example:
         >>> label_of("top_k"), label_of("{kind: top_k, ratio: 0.1}")
@@ -141,7 +141,7 @@ def label_of(spec: str) -> str:
 
 
 def measure_all(specs: Mapping[str, Codec], dim: int) -> Iterator[CodecMeasurement]:
-    """Measure each codec, given by its label, on a vector of `dim` values."""
+    """Measure each codec, keyed by label, on a vector of `dim` values."""
     vector = np.random.default_rng(0).standard_normal(dim).astype(np.float32)
     copy_time = _best_time(vector.copy)
     for spec, codec in specs.items():

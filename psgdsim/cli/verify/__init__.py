@@ -1,7 +1,7 @@
 """`psgdsim verify`: check results on this machine against closed forms and published numbers.
 
 The module of each subject runs small experiments and yields comparisons, which this module prints as a table.
-Read `checks` first: it defines these comparisons.
+Read `checks` first, which defines the comparisons.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SUBJECTS = ("coded", "codecs", "execution", "network", "strategies")
 """The subjects that are verified by default."""
 
 PAPERS = "papers"
-"""The subject that reproduces published experiments; it needs their data, and takes about half an hour."""
+"""The subject that reproduces published experiments; needs the papers' data, and takes about half an hour."""
 
 NUM_SCHEDULES = 20
 NUM_UPDATES = 16_000
@@ -66,7 +66,7 @@ def verify(
 
 
 def _print_checks(checks: Iterable[VerifyResult]) -> Iterator[VerifyResult]:
-    """Print each check as it comes, and at the end the sources of the expected values."""
+    """Print each check on completion, and at the end the sources of the expected values."""
     checks = iter(checks)
     first = list(islice(checks, 1))  # wrong arguments are refused before the head is printed
     name_width = max(18, min(54, output.page().width - 52))

@@ -1,4 +1,4 @@
-"""Comparisons of a measured value with an expected one."""
+"""Comparisons of measured and expected values."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ CDC_PACKETS = {(4, 2): "12", (5, 2): "30", (5, 3): "20", (5, 4): "5"}
 
 
 def check_loads() -> Iterator[VerifyResult]:
-    """Simulate one step of every coded shuffle and compare its communication load with theory.
+    """Simulate one step of every coded shuffle and compare the communication load with theory.
 
     The load is the number of coded bytes per byte of requested values, as an exact fraction. A multicast counts once.
     """

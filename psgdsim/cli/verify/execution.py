@@ -21,7 +21,7 @@ from psgdsim.sim.simulation import Simulation
 from psgdsim.testing.training import run_scenario
 
 TOLERANCE: Final = 1e-5
-"""The largest allowed difference of a parameter, relative to the largest parameter of its array."""
+"""The largest allowed difference of a parameter, relative to the largest parameter in the same array."""
 
 LOSS_TOLERANCE: Final = 1e-4
 """The largest allowed relative difference of a loss."""
@@ -76,7 +76,7 @@ def small_scenario(**changes: Any) -> dict[str, Any]:
 
 
 def check_executions(name: str, experiment: Experiment) -> Iterator[VerifyResult]:
-    """Run an experiment with each faster engine that supports it, and compare the result with exact execution.
+    """Run an experiment with each applicable faster engine, and compare the result with exact execution.
 
     Args:
         name: the label of the checks.
@@ -93,7 +93,7 @@ def check_executions(name: str, experiment: Experiment) -> Iterator[VerifyResult
 
 
 def with_execution(experiment: Experiment, kind: str) -> Experiment:
-    """Return a copy of an experiment with another execution mode; both share their compiled kernels.
+    """Return a copy of an experiment with another execution mode; both share the compiled kernels.
 
     Args:
         experiment: the experiment.
@@ -103,7 +103,7 @@ def with_execution(experiment: Experiment, kind: str) -> Experiment:
 
 
 def run_vectorized(experiment: Experiment) -> Outcome | None:
-    """Run the vectorized engine, however few workers there are; return None if it does not apply.
+    """Run the vectorized engine, however few workers there are; return None if the engine does not apply.
 
     Args:
         experiment: the experiment to run.
@@ -159,8 +159,8 @@ def compare_outcomes(
         name: the label of the checks.
         exact: the outcome of exact execution.
         batched: the outcome of batched execution.
-        tolerance: the largest allowed difference of a parameter (see `TOLERANCE`); also applies to losses if it exceeds
-            `LOSS_TOLERANCE`.
+        tolerance: the largest allowed difference of a parameter (see `TOLERANCE`); also applies to losses if larger
+            than `LOSS_TOLERANCE`.
         rounding: the largest allowed difference of times, relative to the duration of the run. Batching messages
             changes the order in which times are summed.
     """
@@ -185,7 +185,7 @@ def _deviation(expected: Any, got: Any) -> float:
 
 
 def _losses(outcome: Outcome) -> list[float]:
-    """Return the losses of every rank's steps, followed by those of the evaluations."""
+    """Return the losses of every rank's steps, followed by the evaluation losses."""
     steps = [row["loss"] for report in outcome.reports for row in report.rows if "loss" in row]
     return steps + [row[name] for row in outcome.evals for name in ("train_loss", "test_loss")]
 

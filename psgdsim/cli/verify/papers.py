@@ -30,7 +30,7 @@ class PaperResults(NamedTuple):
         measure: returns that value for one run.
         judge: `(name, published, average over seeds, source) -> check`.
         source: where the values were published.
-        published: the value of each setting of the scenario's sweep, by its names.
+        published: the value of each setting of the scenario's sweep, keyed by the setting's labels.
         average: combines the values of the seeds.
         is_default: whether the scenario runs without `--only`.
     """
@@ -105,12 +105,12 @@ PAPERS: Final[dict[str, PaperResults]] = {
 
 
 def reproductions(only: Sequence[str], num_seeds: int | None, overrides: Sequence[str]) -> Iterator[VerifyResult]:
-    """Run each setting of the scenarios. A scenario that cannot run, as without its data, is a failed check.
+    """Run each setting of the scenarios. A scenario that cannot run, such as for lack of data, is a failed check.
 
     Args:
-        only: names of scenarios or of their settings, such as `fedavg_mnist/iid`; empty for the default ones.
-        num_seeds: the number of seeds; None for that of each scenario's sweep.
-        overrides: changes of every scenario, after those of the setting.
+        only: names of scenarios or of settings, such as `fedavg_mnist/iid`; empty for the default scenarios.
+        num_seeds: the number of seeds; None for the number in each scenario's sweep.
+        overrides: changes of every scenario, applied after the setting's overrides.
 
     Raises:
         ScenarioError: a name in `only` is unknown.
@@ -138,7 +138,7 @@ def _is_under(name: str, prefix: str) -> bool:
 
 
 def settings_of(sweep: Sweep) -> dict[str, list[str]]:
-    """Return the overrides of each setting of a sweep, by its names joined with slashes."""
+    """Return the overrides of each setting of a sweep, keyed by the setting's labels joined with slashes."""
     return {
         "/".join(value for key, value in setting.items() if is_label(key)): as_overrides(sweep, setting)
         for setting in combinations(sweep, {})

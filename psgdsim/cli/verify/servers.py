@@ -106,7 +106,7 @@ class OrderStatistic(NamedTuple):
 
 
 def four_sigma(variation: float, num: int) -> float:
-    """Return the tolerance of a mean of `num` samples: four standard errors, from their coefficient of variation."""
+    """Return the tolerance of a mean of `num` samples: four standard errors, from the coefficient of variation."""
     return 4 * variation / math.sqrt(num)
 
 
@@ -114,7 +114,7 @@ def four_sigma(variation: float, num: int) -> float:
 
 
 def times_and_staleness(num: int) -> Iterator[VerifyResult]:
-    """Run the server in all its modes: the longest run computes `num` gradients, the others an eighth of that."""
+    """Run the server in all sync modes: the longest run computes `num` gradients, the others an eighth of that."""
     yield from staleness_distribution(num)
     for law in (k_sync, k_batch_sync, asynchronous_times, staleness, backup):
         yield from law(num // 8)
@@ -130,7 +130,7 @@ def k_sync(num: int) -> Iterator[VerifyResult]:
 
 
 def k_batch_sync(num: int) -> Iterator[VerifyResult]:
-    """Check updates of K gradients from any workers; with Exp(1), their time is Erlang with shape K and rate N."""
+    """Check updates of K gradients from any workers; with Exp(1), update times are Erlang with shape K and rate N."""
     updates = num // 8
     for compute, k, expected, accuracy in (
         ("exponential", 4, 0.5, 0.0),
@@ -161,7 +161,7 @@ def asynchronous_times(num: int) -> Iterator[VerifyResult]:
 def staleness(num: int) -> Iterator[VerifyResult]:
     """Check the mean staleness, which follows from a conservation law and does not depend on the workers' speeds.
 
-    Each gradient spans tau + 1 updates, counting its own update (or its share of one). Summed over a worker's
+    Each gradient spans tau + 1 updates, counting its own update (or its share of an update). Summed over a worker's
     gradients, this is the model version that the worker read last. The error of the mean is therefore the total lag of
     the N workers behind the final version, divided by the number of gradients. Each worker lags by N versions on
     average, and by twice that at the end of a run. The tolerance doubles this again.

@@ -167,7 +167,7 @@ def gossip() -> Iterator[VerifyResult]:
 
 
 def _run_mixing(kind: str, n: int, steps: int) -> tuple[np.ndarray, list[float]]:
-    """Return the parameters of ranks that only mix, and the weights of their last step."""
+    """Return the parameters of ranks that only mix, and the push weights of the last step."""
     models, outcome = run_ranks({**tiny_scenario(kind, n), **APART, "trace": "steps", "max_steps": steps})
     return models, [report.rows[-1].get("push_weight", 1.0) for report in outcome.reports]
 

@@ -1,4 +1,4 @@
-"""Collective operations. They use only the node interface, so both modes send the same messages.
+"""Collective operations, built only on the node interface, so both modes send the same messages.
 
 A call first passes a decorator of `decorators`, which copies a user's arrays and flattens trees. The algorithm
 (`ring`, `tree`, `halving`, ...) then takes the driver's fast path if there is one, or else exchanges and adds the
@@ -7,9 +7,9 @@ parts with the group and the kernels of `base`. Read `base` first, and then `rin
 Each docstring gives the cost for N ranks, a message of m bytes, latency alpha and bandwidth B on a non-blocking
 network, excluding headers; lg is the base-2 logarithm. Every participating rank calls the same function with the same
 settings. Use `recursive_doubling_all_reduce` for short vectors, `ring_all_reduce` or `halving_doubling_all_reduce` for
-long ones, and `hierarchical_all_reduce` if some ranks are better connected than others.
+long vectors, and `hierarchical_all_reduce` if some ranks are better connected than others.
 
-All-reduces and `reduce` also take a tree, which they send as one vector for each dtype. Sums are values, which
+All-reduces and `reduce` also take a tree, which is sent as one vector for each dtype. Sums are values, which
 `Node.read` turns into numpy's arrays; 64-bit arrays are added and sent in 32 bits, as jax computes.
 """
 

@@ -17,7 +17,7 @@ from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.core.node import Kernel, Node
 
 Ranks = Sequence[int]
-"""The distinct ranks that participate in a collective; each of them passes the same list."""
+"""The distinct ranks that participate in a collective; each rank passes the same list."""
 
 
 def chunk_offsets(length: int, parts: int) -> list[int]:
@@ -79,7 +79,7 @@ VECTORS = Kernel(
 )
 """`(tree) -> [vector, ...]`: one vector per dtype in the tree."""
 TO_SUM = replace(VECTORS)
-"""`VECTORS` for a program that needs neither the vectors nor the tree's values again, but passes their sums to
+"""`VECTORS` for a program that needs neither the vectors nor the tree's values again, but passes the sums to
 `FROM_VECTORS`. Real mode may then add in place."""
 FROM_VECTORS = Kernel("unravel", lazy_jit(trees.from_vectors), on_host=_from_vectors, has_template=True)
 """`(vectors, like) -> tree`."""
@@ -98,7 +98,7 @@ class CollectiveGroup:
         place: this rank's index in `ranks`.
 
     Raises:
-        ProgramError: a rank is listed twice, or this one is not listed.
+        ProgramError: a rank is listed twice, or this rank is not listed.
     """
 
     def __init__(self, node: Node, ranks: Ranks | None = None) -> None:

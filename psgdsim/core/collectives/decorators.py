@@ -1,4 +1,4 @@
-"""Decorators that adapt a public collective to its caller: copies for users' programs, and trees for sums."""
+"""Decorators that adapt a public collective to the caller: copies for users' programs, and trees for sums."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ def payload_collective(operation: Operation) -> Operation:
 
 
 def vector_collective(operation: Operation) -> Operation:
-    """Decorate a collective that cuts or adds vectors; it copies the vector of a user's program once."""
+    """Decorate a collective that cuts or adds vectors; the vector of a user's program is copied once."""
     return _copy_user_arguments(operation, _freeze_and_narrow)
 
 
 def pytree_collective(operation: Operation) -> Operation:
-    """Decorate a sum of vectors like `vector_collective`, and let it sum trees too: as one vector for each dtype."""
+    """Decorate a sum of vectors like `vector_collective`, and also accept trees, as one vector per dtype."""
     return _accept_trees(operation, lambda value: len(getattr(value, "shape", ())) == 1)
 
 
 def unsplit_pytree_collective(operation: Operation) -> Operation:
-    """Like `pytree_collective`, for a sum that splits nothing, and so sends one array of any shape as it is."""
+    """Like `pytree_collective`, for a sum that splits nothing, and so sends one array of any shape unchanged."""
     return _accept_trees(operation, lambda value: hasattr(value, "shape"))
 
 
@@ -60,7 +60,7 @@ async def _sum_tree(operation: Callable[..., Any], node: Node, tree: PyTree, *, 
 
 
 def _freeze_and_narrow(tree: PyTree) -> PyTree:
-    """Return a frozen tree in the dtypes that kernels compute in, so that all messages have those in both modes."""
+    """Return a frozen tree in the kernels' compute dtypes, so that all messages use these dtypes in both modes."""
     return frozen_copy(jax.tree.map(_narrow_dtype, frozen_copy(tree)))
 
 

@@ -1,4 +1,4 @@
-"""Direct all-reduce: each part is sent straight to the rank that sums it, which sends the sum to all ranks."""
+"""Direct all-reduce: each part goes straight to one rank, which sends that part's sum to all ranks."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def all_to_all_list(node: Node, payloads: Any, *, tag: str) -> Any:
 
 
 async def all_gather_list(node: Node, payload: Any, *, tag: str) -> Any:
-    """Send a payload to each worker in a message of its own; return the list of the workers' payloads."""
+    """Send a payload to each worker in a separate message; return the list of the workers' payloads."""
     return await all_to_all_list(node, [payload] * node.world_size, tag=tag)
 
 

@@ -1,10 +1,10 @@
 """Collectives by recursive doubling and halving, which need few communication rounds.
 
-The algorithms work on 2^k ranks. With N = 2^k + e ranks, the first 2e ranks are folded: they form pairs, and one rank
-of each pair sends its vector to its partner beforehand and receives the result afterwards. This adds 2 (alpha + m/B) to
-the time and 2 e m to the total bytes (Rabenseifner, "Optimization of Collective Reduction Operations", ICCS 2004). It
-takes longer if messages share links, because unpaired ranks already send to ranks that are still receiving from their
-partner.
+The algorithms work on 2^k ranks. With N = 2^k + e ranks, the first 2e ranks are folded into pairs, and one rank
+of each pair sends its vector to the partner beforehand and receives the result afterwards. This adds 2 (alpha + m/B) to
+the time and 2 e m to the total bytes (Rabenseifner, "Optimization of Collective Reduction Operations", ICCS 2004).
+Folding takes longer if messages share links, because unpaired ranks already send to ranks that are still receiving from
+a partner.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ async def halving_doubling_all_reduce(node: Node, vector: Array, *, tag: str, ra
     """Sum a vector over all ranks by recursive halving, then doubling; every rank ends with the same bits.
 
     Time 2 lg N alpha + 2(N-1)/N m/B, 2(N-1)/N m bytes sent per rank, 2(N-1) m in total, for N = 2^k and any vector
-    length; other N add the cost of folding. It sends as few bytes as a ring, in fewer rounds.
+    length; other N add the cost of folding. The algorithm sends as few bytes as a ring, in fewer rounds.
     Source: Rabenseifner, "Optimization of Collective Reduction Operations", ICCS 2004.
 
     Args:
@@ -96,7 +96,7 @@ async def halving_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: 
         ranks: the participating ranks; all workers by default.
 
     Returns:
-        Chunk j of the sum, where j is this rank's index in `ranks`; it begins at element `j * d // N`.
+        Chunk j of the sum, where j is this rank's index in `ranks`; the chunk begins at element `j * d // N`.
     """
     group = CollectiveGroup(node, ranks)
     core = _PowerOfTwoCore(group)
@@ -111,14 +111,14 @@ async def halving_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: 
 
 
 class _PowerOfTwoCore:
-    """The 2^k ranks of a group that run the algorithm, for the largest possible k; the others are folded onto them.
+    """The largest core of 2^k ranks in a group, which runs the algorithm; the other ranks are folded in.
 
     Attributes:
         node: this rank.
         size: the number of ranks in the core.
         is_folded: whether this rank sends its vector to the next rank and waits for the result.
         has_partner: whether a folded rank sends its vector to this rank.
-        index: this rank's index in the core; for a folded rank, that of its partner.
+        index: this rank's index in the core; for a folded rank, the partner's index.
     """
 
     def __init__(self, group: CollectiveGroup) -> None:
@@ -155,7 +155,7 @@ class _PowerOfTwoCore:
         return vector
 
     async def unfold(self, result: Any, partner_result: Any, tag: str) -> Any:
-        """Unfold: give the partner its result and return this rank's own."""
+        """Unfold: send `partner_result` to the partner, and return this rank's result."""
         if self.is_folded:
             return await self._group.recv(self._group.place + 1, f"{tag} out")
         if self.has_partner:

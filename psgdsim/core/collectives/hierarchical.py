@@ -21,9 +21,9 @@ async def hierarchical_all_reduce(
     """Sum a vector within groups, then across groups, all parts in parallel; every rank ends with the same bits.
 
     Three ring collectives run in turn: a reduce-scatter in each group of q neighbours; an all-reduce of each part among
-    the G ranks that hold it, one per group; an all-gather in each group. Time 2(q-1)(alpha1 + m/(q B1)) + 2(G-1)(alpha2
-    + m/(qG B2)), with index 1 within groups and 2 between them; in total 2G(q-1) m bytes within groups and 2(G-1) m
-    between them.
+    the G ranks that hold the part, one per group; an all-gather in each group. Time 2(q-1)(alpha1 + m/(q B1)) +
+    2(G-1)(alpha2 + m/(qG B2)), with index 1 within groups and 2 between groups; in total 2G(q-1) m bytes within groups
+    and 2(G-1) m between them.
     Source: Mikami et al., "Massively Distributed SGD: ImageNet/ResNet-50 Training in a Flash", arXiv 1811.05233
     (2D-torus all-reduce).
 
@@ -59,7 +59,7 @@ async def leader_all_reduce(node: Node, vector: Array, *, tag: str, group_size: 
 
     Groups of q neighbours (the last may be smaller) use binomial trees, and the leaders use a ring. Time 2 lg q (alpha1
     + m/B1) + 2(G-1)(alpha2 + m/(G B2)) for q = 2^k and G groups, with index 1 within groups and 2 between them; in
-    total 2(N-G) m bytes within groups and 2(G-1) m between them.
+    total 2(N-G) m bytes within groups and 2(G-1) m between groups.
     Source: Jia et al., "Highly Scalable Deep Learning Training System with Mixed-Precision: Training ImageNet in Four
     Minutes", arXiv 1807.11205 (hierarchical all-reduce).
 

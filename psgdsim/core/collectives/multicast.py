@@ -16,12 +16,12 @@ async def all_gather(node: Node, payload: Payload, *, tag: str, senders: range |
     """Send each sender's payload to all ranks, by one multicast each.
 
     Time alpha + (N-1) m/B, plus m/B if a relay sends the copies. Each rank sends (N-1) m bytes if a multicast is sent
-    as unicasts, and m if the network copies it.
+    as unicasts, and m if the network copies the message.
     Source: Thakur, Rabenseifner and Gropp, IJHPCA 19(1), 2005 (all to all, sent at the same time).
 
     Args:
         node: this rank.
-        payload: this rank's payload; ignored if it is not a sender.
+        payload: this rank's payload; ignored if the rank is not a sender.
         tag: names the operation and the step.
         senders: the ranks that contribute, ascending; all workers by default.
 

@@ -17,7 +17,7 @@ async def pipelined_tree_all_reduce(
 ) -> Any:
     """Sum a vector over all ranks by pipelining segments along two trees; every rank ends with the same bits.
 
-    Each half of the vector is reduced and broadcast along its own binary tree. A rank with children in one tree has
+    Each half of the vector is reduced and broadcast along a separate binary tree. A rank with children in one tree has
     none in the other, so all links are used. Time about 2 (ceil(lg N) + q - 1)(alpha + m/(q B)) for q segments per
     half, which tends to 2 m/B; 2(N-1) m bytes in total, for any vector length.
     Source: Sanders, Speck and Träff, "Two-tree algorithms for full bandwidth broadcast, reduction and scan", Parallel
@@ -25,7 +25,7 @@ async def pipelined_tree_all_reduce(
 
     Note:
         The trees use in-order numbering, mirrored (even N) or rotated by one (odd N), instead of the paper's coloured
-        trees. A rank adds and sends one segment before it handles the next, and starts the broadcast only after it has
+        trees. A rank adds and sends one segment before handling the next, and starts the broadcast only after having
         sent all segments up.
 
     Args:
@@ -80,7 +80,7 @@ class TreeLinks(NamedTuple):
 
 
 def two_trees(place: int, size: int) -> tuple[TreeLinks, TreeLinks]:
-    """Return a place's neighbours in two binary trees; except for the roots, it has children in at most one of them.
+    """Return a place's neighbours in two binary trees; only a root can have children in both trees.
 
     Example:
         >>> two_trees(2, 6)

@@ -43,8 +43,8 @@ async def ring_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks |
 class RingInChunks:
     """A ring all-reduce that forwards each part chunk by chunk, as the chunks arrive.
 
-    The sums and bytes equal those of `ring_all_reduce`. A simulation models the pipelined time, 2(N-1)/N m/B + alpha,
-    which holds if a part takes longer than the latency alpha plus one chunk. Real mode sends whole parts.
+    The sums and bytes are the same as with `ring_all_reduce`. A simulation models the pipelined time, 2(N-1)/N m/B +
+    alpha, which holds if a part takes longer than the latency alpha plus one chunk. Real mode sends whole parts.
 
     Args:
         nbytes: the chunk size, summed over all channels [byte].
@@ -80,7 +80,7 @@ async def ring_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: Ran
         ranks: the participating ranks, in the order of the ring; all workers by default.
 
     Returns:
-        Chunk j of the sum, where j is this rank's index in `ranks`; it begins at element `j * d // N`.
+        Chunk j of the sum, where j is this rank's index in `ranks`; the chunk begins at element `j * d // N`.
     """
     group = CollectiveGroup(node, ranks)
     if shortcut := group.shortcut(CollectivePattern.RING_REDUCE_SCATTER, vector, tag):

@@ -18,7 +18,7 @@ from psgdsim.core.node import Node
 
 @unsplit_pytree_collective
 async def reduce(node: Node, vector: Array, *, tag: str, root: int | None = None, ranks: Ranks | None = None) -> Any:
-    """Sum a vector over all ranks at one of them, along a binomial tree.
+    """Sum a vector over all ranks at the root, along a binomial tree.
 
     Time lg N (alpha + m/B) for N = 2^k, at most that of the next 2^k for other N; m bytes sent per rank but the root,
     (N-1) m in total.
@@ -82,7 +82,7 @@ async def scatter_broadcast(
 ) -> Any:
     """Send the root's vector to all ranks: scatter it along a binomial tree, then gather around a ring.
 
-    Time (lg N + N-1) alpha + 2(N-1)/N m/B, (N-1) m + m/2 lg N bytes in total, for N = 2^k. Use it for long vectors,
+    Time (lg N + N-1) alpha + 2(N-1)/N m/B, (N-1) m + m/2 lg N bytes in total, for N = 2^k. Suits long vectors,
     which `broadcast` would send whole lg N times.
     Source: Thakur, Rabenseifner and Gropp, IJHPCA 19(1), 2005.
 
@@ -133,7 +133,7 @@ async def tree_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks |
 
 @payload_collective
 async def barrier(node: Node, *, tag: str, ranks: Ranks | None = None) -> None:
-    """Wait until all ranks have called it.
+    """Wait until all ranks have reached the barrier.
 
     Time ceil(lg N) alpha, plus the time to send ceil(lg N) empty frames per rank.
     Source: Hensgen, Finkel and Manber, "Two Algorithms for Barrier Synchronization", Int. J. Parallel Programming

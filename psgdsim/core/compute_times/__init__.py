@@ -1,11 +1,11 @@
 """Compute-time and straggler models, in virtual seconds.
 
-A model gives the time that one rank needs for a batch of `rows` samples (default: its batch in one step). Unless a
-model says otherwise, the time is proportional to the number of samples. The tests in `tests/oracle` check the mean and
-order statistics of each model.
+A model gives the time that one rank needs for a batch of `rows` samples (default: the rank's batch in one step). Unless
+a model says otherwise, the time is proportional to the number of samples. The tests in `tests/oracle` check the mean
+and order statistics of each model.
 
 A scenario's `compute` names a factory in `distributions`, `stragglers`, `replay` or `machine`, which returns a
-`ComputeTime`. Its `start` gives each rank a function that draws the duration of each computation. The models of
+`ComputeTime`. `ComputeTime.start` gives each rank a function that draws the duration of each computation. The models of
 `machine` are resolved to a constant before the run. Read `base` first.
 """
 

@@ -38,7 +38,7 @@ class ComputeTime:
     Args:
         start: `(rank, generator)` -> the function that draws that rank's times in sequence and holds any state between
             draws.
-        mean: the expected time of one batch [s]; infinite if the mean does not exist, NaN if it is not known in
+        mean: the expected time of one batch [s]; infinite if the mean does not exist, NaN if not known in
             advance.
         resolve: for a model that depends on the task or the machine: returns the constant time of one batch [s], which
             replaces the model before the run.
@@ -48,12 +48,12 @@ class ComputeTime:
         begin: for a model that changes at some point in time: maps the number of ranks to the time at which the first
             rank is affected [s], infinite if none ever is.
         flop_rate: for a model that divides the gradient's operations by a speed: that speed [FLOP/s].
-        tokens: the tokens in that batch, from which its operations follow; None to count them.
+        tokens: the tokens in that batch, from which the number of operations follows; None to count the operations.
         is_steady: whether a rank's time depends on nothing but the load.
-        context: the tokens in a sequence, from which the operations of attention follow; None to leave them out.
-        device: the device on which codecs take time; None if only `codec_rate` gives them any.
-        sample_many: `(generator, n)` -> the next n times of one batch [s], as `start` would draw them; only for times
-            that are proportional to the load and depend on nothing else.
+        context: the tokens in a sequence, from which the operations of attention follow; None to leave attention out.
+        device: the device on which codecs take time; None if codec times come only from `codec_rate`.
+        sample_many: `(generator, n)` -> the next n times of one batch [s], equal to the draws of `start`; only for
+            times that are proportional to the load and depend on nothing else.
     """
 
     start: Callable[[int, np.random.Generator], DurationSampler]
@@ -72,7 +72,7 @@ class ComputeTime:
 
     @property
     def is_measured(self) -> bool:
-        """Whether its time is found by running the model, rather than from a count of operations."""
+        """Whether the time is found by running the model, rather than from a count of operations."""
         return self.resolve is not None and self.flop_rate is None
 
     def as_constant(self, seconds: float, rows: int) -> dict[str, Any]:

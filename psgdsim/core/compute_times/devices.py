@@ -1,4 +1,4 @@
-"""Accelerators: their data sheets, and the figures that a run takes from them."""
+"""Data sheets of accelerators, and the figures that a run uses."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ DeviceName = Literal[
 
 
 class DataSheet(NamedTuple):
-    """A maker's figures for one device, and how much of its peak training reaches.
+    """A maker's figures for one device, and the share of the peak speed that training reaches.
 
     Attributes:
         peak: the speed for dense products of 16-bit matrices [FLOP/s].
         memory_bandwidth: the bandwidth of the device's memory [byte/s].
-        memory: its capacity [byte], in the largest variant.
-        link: its bandwidth to the other devices of a machine, per direction [byte/s].
+        memory: the memory capacity [byte], in the largest variant.
+        link: the bandwidth to the other devices of a machine, per direction [byte/s].
         utilisation: the usual share of the peak in training a transformer.
     """
 
@@ -49,7 +49,7 @@ DATA_SHEETS: Final[dict[DeviceName, DataSheet]] = {
 """docs/details/time.md has the sources."""
 
 FLOPS_PER_BYTE: Final = 100
-"""The assumed ratio of a bare `rate` to its memory bandwidth; about the median of the data sheets at 40 % of peak."""
+"""The assumed ratio of a bare `rate` to the memory bandwidth; about the median of the data sheets at 40 % of peak."""
 
 LAUNCH_TIME: Final = 10e-6
 """The assumed time in which PyTorch launches one kernel on a GPU [s]; on a TPU, XLA launches whole programs."""

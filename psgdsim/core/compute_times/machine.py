@@ -29,12 +29,13 @@ def flops(
 ) -> ComputeTime:
     """Divide the floating-point operations of the gradient by the speed of the machine.
 
-    XLA counts the operations before its optimisations, so they do not depend on the machine that counts. With `tokens`,
-    `context`, the model `sized` or `timed_as`, they are 6 per parameter and token. With `context`, attention adds
-    12 x layers x width x context per token. The run folder's scenario contains the resulting time as `constant`.
+    XLA counts the operations before optimising, so the count does not depend on the machine that counts. With `tokens`,
+    `context`, the model `sized` or `timed_as`, there are 6 operations per parameter and token. With `context`,
+    attention adds 12 x layers x width x context per token. The run folder's scenario contains the resulting time as
+    `constant`.
 
-    Unless the scenario has a `codec_rate`, each pass of a codec over the device's memory takes the time of its
-    operations, of its bytes or of its launch, whichever is longest.
+    Unless the scenario has a `codec_rate`, each pass of a codec over the device's memory takes the time of the
+    operations, the bytes or the launch, whichever is longest.
 
     Source: Kaplan et al., "Scaling Laws for Neural Language Models", arXiv 2001.08361, section 2.1; Chowdhery et al.,
     "PaLM", arXiv 2204.02311, appendix B.

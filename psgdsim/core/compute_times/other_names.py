@@ -1,4 +1,4 @@
-"""The names that several compute models share, and the advice on those that psgdsim lacks."""
+"""The names that several compute models share, and the advice on models that psgdsim lacks."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def require_single_time(entry: AliasInput) -> dict[str, Any]:
 
 
 def _parse_shorthand(value: Any) -> dict[str, Any] | None:
-    """Read a time as a constant one; a bare number then gets the advice on units."""
+    """Read a time as a `constant` model; a bare number then gets the advice on units."""
     is_time = type(value) in (int, float) or (isinstance(value, str) and value[:1].isdigit())
     return {"kind": "constant", "time": value} if is_time else None
 

@@ -53,8 +53,9 @@ def trace_file(
     """Multiply a constant time by factors recorded over time.
 
     The file is a table with the columns `t`, `worker` and `factor`: from time t [s] after the start of training,
-    computations of this worker (a rank) take `factor` times as long, until its next row. The rows of a worker are in
-    the order of time. Before its first row, the factor is 1. A computation keeps the factor that holds when it starts.
+    computations of this worker (a rank) take `factor` times as long, until the worker's next row. The rows of a worker
+    are in the order of time. Before a worker's first row, the factor is 1. A computation keeps the factor that holds
+    when it starts.
 
     Args:
         path: the file; relative to the working directory.
@@ -86,7 +87,7 @@ def trace_file(
 
 
 def read_factors(path: Path) -> dict[int, SlowdownTrace]:
-    """Return the factors by worker in a table of at most 64 MiB, as `trace_file` describes it.
+    """Return the factors by worker in a table of at most 64 MiB, in the format of `trace_file`.
 
     Raises:
         ScenarioError: the file cannot be read, is too large, or has a line that is not valid; the message says which.

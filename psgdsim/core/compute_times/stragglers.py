@@ -46,7 +46,7 @@ def fixed_slow_set(
         ranks: the slow ranks.
 
     Note:
-        `mean` is that of a rank that is not slow.
+        `mean` is the time of a rank that is not slow.
     """
     slow = frozenset(ranks)
 
@@ -61,7 +61,7 @@ def fixed_slow_set(
 def markov(fast: Duration, slow: Duration, to_slow: Share, to_fast: Share) -> ComputeTime:
     """Switch between a fast and a slow state, so that slow phases last for several computations (Gilbert, BSTJ 1960).
 
-    A rank starts in the slow state with probability `to_slow / (to_slow + to_fast)`, its long-run share of
+    A rank starts in the slow state with probability `to_slow / (to_slow + to_fast)`, that state's long-run share of
     computations. A slow phase lasts 1 / `to_fast` computations on average. Times are proportional to the load.
 
     Args:

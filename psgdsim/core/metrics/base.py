@@ -56,12 +56,12 @@ class ModelView:
 
     Attributes:
         model: the model's functions.
-        params: its parameters.
-        train_loss: its mean loss on the evaluated training samples.
+        params: the model's parameters.
+        train_loss: the mean loss on the evaluated training samples.
         replicas: the parameters of each worker, for a metric with `needs_replicas`; only one entry if all workers have
-            the same, and none if they are not known.
+            the same, and none if unknown.
         gradient: `() -> gradient` of the mean training loss over the evaluated samples, as a list of arrays.
-        min_loss: `() -> loss`, the result of `Facts.min_loss` for these samples.
+        min_loss: `() -> loss`, the result of `Facts.min_loss` for the evaluated samples.
     """
 
     model: Model
@@ -74,23 +74,23 @@ class ModelView:
 
 @dataclass(frozen=True)
 class Metric:
-    """A number that each evaluation reports; NaN means that it is undefined. Give either `score` or `of_model`.
+    """A number that each evaluation reports; NaN means undefined. Give either `score` or `of_model`.
 
     Args:
         score: `(outputs, targets) -> number`, of numpy arrays with one row per test sample. The outputs of a classifier
-            are its logits. With `evaluate.per_worker`, it is also called with the samples of each worker, where a
+            are logits. With `evaluate.per_worker`, `score` is also called with the samples of each worker, where a
             `ValueError` counts as undefined.
-        goal: `max` if larger values are better, `min` if smaller ones are.
-        per_sample: `(outputs, targets) -> array` with one row per sample. It is applied to each batch, and `score` gets
-            its results instead of the outputs, which for a language model may not fit into memory.
+        goal: `max` if larger values are better, `min` if smaller values are.
+        per_sample: `(outputs, targets) -> array` with one row per sample. Applied to each batch; `score` gets
+            the results instead of the outputs, which for a language model may not fit into memory.
         of_model: `(ModelView) -> number`, for a metric that does not use the test samples.
-        name: its column; by default the name under which it is registered.
+        name: the metric's column; by default the registered name.
         needs_classes: whether the outputs must be logits, `(*targets.shape, classes)`, or one score per sample.
         needs_replicas: whether `of_model` reads `ModelView.replicas`, which must be collected from the workers.
-        check: `(model)`; raises a `ValueError` if the metric does not apply to it.
-        for_data: `(dataset) -> Metric`, for a metric that depends on the data, such as on its `class_names`. The result
+        check: `(model)`; raises a `ValueError` if the metric does not apply to the model.
+        for_data: `(dataset) -> Metric`, for a metric that depends on the data, such as on `class_names`. The result
             replaces this metric.
-        positive: the class that it scores against the rest, which the run reports.
+        positive: the class that is scored against the rest, which the run reports.
 
     Example:
         >>> import numpy as np
@@ -151,7 +151,7 @@ class MetricCriterion(NamedTuple):
         return value if self.goal == "max" else -value
 
     def best(self, rows: Iterable[Mapping[str, Any]]) -> float | None:
-        """Return the best value in the rows, or None if they have none."""
+        """Return the best value in the rows, or None if no row has a value."""
         return max((row.get(self.metric) for row in rows), key=self.merit, default=None)
 
 

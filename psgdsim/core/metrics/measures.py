@@ -47,13 +47,13 @@ class MetricSet:
     """The values that an evaluation reports besides loss and accuracy.
 
     Args:
-        metrics: the metrics by their columns.
+        metrics: the metrics by column name.
         of_workers: the columns that are also computed for each worker; empty without `evaluate.per_worker`.
-        test_shards: the ids of each worker's test samples, for these columns.
-        needs_replicas: whether workers have different models, and an evaluation needs all of them.
-        of_loss: the columns of the further values of a model's `UserLoss`, each with its goal.
+        test_shards: the ids of each worker's test samples, for the columns in `of_workers`.
+        needs_replicas: whether workers have different models, and an evaluation needs every worker's model.
+        of_loss: the goal of each further value of a model's `UserLoss`, by column name.
         is_private: whether the strategy declares a privacy budget.
-        accountant: its accountant, which gives the column `epsilon`.
+        accountant: the privacy accountant, which gives the column `epsilon`.
     """
 
     metrics: Mapping[str, Metric] = field(default_factory=dict)
@@ -66,7 +66,7 @@ class MetricSet:
 
     @property
     def goals(self) -> dict[str, Goal]:
-        """The additional columns of an evaluation, each with its goal."""
+        """The goal of each additional column of an evaluation."""
         goals = {**self.of_loss, **{name: metric.goal for name, metric in self.metrics.items()}}
         if self.is_private:
             goals[EPSILON_COLUMN] = "min"
@@ -74,7 +74,7 @@ class MetricSet:
         return goals | {name + suffix: all_goals[name] for name in self.of_workers for suffix in STATISTIC_SUFFIXES}
 
     def after(self, step: int, rows: Sequence[EvaluationRow]) -> list[EvaluationRow]:
-        """Return the rows of an evaluation with the columns that depend only on its step."""
+        """Return the rows of an evaluation with the columns that depend only on the step."""
         return [
             row | ({} if self.accountant is None else {EPSILON_COLUMN: self.accountant.epsilon(step)}) for row in rows
         ]
@@ -116,7 +116,7 @@ class MetricSet:
             return float(score(found.columns[name], found.targets))
 
     def score_workers(self, shares: Sequence[SamplePredictions | None]) -> EvaluationRow:
-        """Return the statistics over the workers, and their values; a worker without predictions has none."""
+        """Return the statistics over workers and each worker's values; a worker without predictions has no value."""
         table = {name: [self._score_worker(name, share) for share in shares] for name in self.of_workers}
         row: EvaluationRow = {}
         for name, values in table.items():

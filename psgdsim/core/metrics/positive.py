@@ -1,4 +1,4 @@
-"""The positive class of a binary metric: the one that the scenario names, or else a guess."""
+"""The positive class of a binary metric, as named by the scenario or else guessed."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset
 
 ClassName = str | bool | int | float
-"""A class as YAML reads its name."""
+"""A class name as parsed from YAML."""
 
 _AFFIRMATIVE: Final = frozenset({1.0, "yes", "positive", "pos", "+"})
 
 
 class PositiveClass(NamedTuple):
-    """A class, and why it was guessed to be the positive one; `reason` is empty if the scenario chose it."""
+    """The positive class, with the reason for the guess; `reason` is empty if the scenario chose the class."""
 
     number: int
     name: str

@@ -18,7 +18,7 @@ from psgdsim.models.base import Model, split_state
 
 
 def _logits(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
-    """Return one logit per class; a single score per sample is that of class 1 against class 0."""
+    """Return one logit per class; a single score per sample is the logit of class 1 against class 0."""
     if outputs.size > targets.size:
         return outputs
     scores = outputs.reshape(targets.shape)
@@ -47,8 +47,8 @@ def f1(
 ) -> Metric:
     """Report the F1 score on the test samples: the harmonic mean of precision and recall.
 
-    It equals scikit-learn's `f1_score`, but is undefined instead of 0 if the positive class neither occurs nor is
-    predicted.
+    The score equals scikit-learn's `f1_score`, but is undefined instead of 0 if the positive class neither occurs nor
+    is predicted.
 
     Source: van Rijsbergen, "Information Retrieval", 1979, chapter 7.
 
@@ -97,8 +97,9 @@ def _f1_metric(average: str, positive: int | None) -> Metric:
 def auc(positive: ClassName | None = None) -> Metric:
     """Report the area under the ROC curve on the test samples.
 
-    With more than two classes, it is the mean over the classes that occur, each against the rest by its softmax
-    probability, as scikit-learn's `roc_auc_score(multi_class="ovr")`. It is undefined for samples of a single class.
+    With more than two classes, the area is the mean over the classes that occur, each against the rest by its softmax
+    probability, as scikit-learn's `roc_auc_score(multi_class="ovr")`. The area is undefined for samples of a single
+    class.
 
     Source: Hanley and McNeil, "The Meaning and Use of the Area under a Receiver Operating Characteristic (ROC) Curve",
     Radiology 143, 1982.
@@ -136,7 +137,7 @@ def _roc_area(scores: np.ndarray, is_positive: np.ndarray) -> float:
 def top_k_accuracy(k: Count = 5) -> Metric:
     """Report the fraction of test samples, or tokens, whose class is among the k with the largest logits.
 
-    Its column is `top_5_accuracy` for k = 5. Ties go to the lowest class, so that k = 1 gives the test accuracy.
+    The column is `top_5_accuracy` for k = 5. Ties go to the lowest class, so that k = 1 gives the test accuracy.
 
     Source: Russakovsky et al., "ImageNet Large Scale Visual Recognition Challenge", IJCV 2015, arXiv 1409.0575.
 
@@ -159,7 +160,8 @@ def top_k_accuracy(k: Count = 5) -> Metric:
 def gradient_norm() -> Metric:
     """Report the Euclidean norm of the gradient of the training loss over all evaluated training samples.
 
-    It costs a backward pass over these samples. Dropout, batch normalisation and augmentation act as in training.
+    The metric costs a backward pass over these samples. Dropout, batch normalisation and augmentation act as in
+    training.
     """
 
     def norm(view: ModelView) -> float:
@@ -173,7 +175,8 @@ def gradient_norm() -> Metric:
 def replica_distance() -> Metric:
     """Report the consensus distance: the root mean square of the distances of the workers' models from their mean.
 
-    It is 0 for strategies that report one shared model, such as `all_reduce`, `local_sgd` and those with a server.
+    The distance is 0 for strategies that report one shared model, such as `all_reduce`, `local_sgd` and strategies with
+    a server.
 
     Source: Kong et al., "Consensus Control for Decentralized Deep Learning", ICML 2021, arXiv 2102.04828, section 3.
     """

@@ -18,9 +18,9 @@ STATISTIC_SUFFIXES: Final = ("_mean", "_worst_tenth")
 
 
 def partition_test_samples(dataset: Dataset, shards: Sequence[np.ndarray], seed: int) -> list[np.ndarray]:
-    """Return the ids of each worker's test samples, given those of its training samples.
+    """Return the ids of each worker's test samples, given the ids of each worker's training samples.
 
-    A worker gets the same fraction of the test samples of each group, or else class, as it has of the training
+    A worker gets the same fraction of the test samples of each group, or else class, as of the training
     samples. Repeating the partition on the test samples would draw other classes for each worker.
     """
     if isinstance(dataset, StreamDataset):  # each worker has test data of its own
@@ -40,7 +40,7 @@ def partition_test_samples(dataset: Dataset, shards: Sequence[np.ndarray], seed:
 
 
 def _group_by_key(keys: np.ndarray, values: np.ndarray) -> list[tuple[int, np.ndarray]]:
-    """Return each key with its values, in their order."""
+    """Group values by key, keeping the order within each group."""
     order = np.argsort(keys, kind="stable")
     distinct, starts = np.unique(keys[order], return_index=True)
     return list(zip(distinct.tolist(), np.split(values[order], starts[1:]), strict=True))
@@ -60,7 +60,7 @@ def _strata(dataset: Dataset) -> tuple[np.ndarray, np.ndarray]:
 
 
 def worker_statistics(name: str, goal: Goal, values: Sequence[float | None]) -> dict[str, float | None]:
-    """Return the mean of a metric over the workers that have a value, and over the worst tenth of them, rounded up.
+    """Return the mean of a metric over the workers that have a value, and over the worst tenth, rounded up.
 
     Source: Li et al., "Fair Resource Allocation in Federated Learning", ICLR 2020, arXiv 1905.10497, table 1.
 

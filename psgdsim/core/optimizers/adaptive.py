@@ -100,7 +100,7 @@ def adamw(
 
 
 def _decay_mask(no_decay: str | Sequence[str], params: Params) -> Any:
-    """Return for each array whether it has weight decay."""
+    """Return a mask of the arrays that have weight decay."""
     if no_decay == "vectors":
         return jax.tree.map(lambda leaf: leaf.ndim > 1, params)
     names = [name for name, _ in trees.named_leaves(params)]
@@ -155,7 +155,8 @@ def adafactor(
 ) -> Optimizer:
     """Keep only the row and column means of squared gradients: Adafactor, for little memory.
 
-    An array's step is clipped to a root mean square of 1, and multiplied by that of the array, at least 0.001.
+    An array's step is clipped to a root mean square of 1, and multiplied by the array's root mean square, at least
+    0.001.
 
     Source: Shazeer and Stern, "Adafactor", ICML 2018, arXiv 1804.04235.
 

@@ -53,10 +53,10 @@ class Arrays:
     groups: Sequence[Group] = ()
 
     def decay(self, weight_decay: float, mask: Callable[[Params], Any] | None = None) -> optax.GradientTransformation:
-        """Return the transformation that adds each array, times its weight decay, to its update.
+        """Return the transformation that adds `weight decay * array` to each array's update.
 
         Args:
-            weight_decay: the weight decay of the arrays for which no group sets one.
+            weight_decay: the default, for arrays whose groups set no weight decay.
             mask: `(params) -> booleans`, false for arrays without that weight decay.
         """
         if not self.sets("weight_decay"):
@@ -76,7 +76,7 @@ class Arrays:
         return any(getattr(group, setting) is not None for group in self.groups)
 
     def value(self, setting: Setting, name: str, leaf: Array, default: float) -> float:
-        """Return an array's setting: that of its first group that has one, or the default."""
+        """Return an array's setting from the first matching group that has a value, or else the default."""
         values = (getattr(group, setting) for group in self.groups if group.has(name, leaf))
         return next((value for value in values if value is not None), default)
 
@@ -105,12 +105,12 @@ class PerArray:
 
     Args:
         make: `(Arrays) -> transformation`, at learning rate 1.
-        descent: the settings of that transformation, if it is SGD and nothing else.
+        descent: the settings of that transformation, for pure SGD only.
     """
 
     make: Callable[[Arrays], optax.GradientTransformation]
     descent: SgdSettings | None = None
 
     def __call__(self) -> optax.GradientTransformation:
-        """Return the transformation for arrays with their outputs last, and without groups."""
+        """Return the transformation for arrays with the output axis last, and without groups."""
         return self.make(Arrays())

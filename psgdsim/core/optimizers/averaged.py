@@ -70,7 +70,7 @@ class _AveragingState(NamedTuple):
 
 
 def _averaging_transform(b1: float, warmup_steps: int) -> optax.GradientTransformation:
-    """Return the transformation from gradients to steps of y; optax's stores z, so it needs the learning rate."""
+    """Return the transformation from gradients to steps of y; optax's stores z and so needs the learning rate."""
 
     def init(params: Params) -> _AveragingState:
         return _AveragingState(

@@ -2,7 +2,7 @@
 
 An optimizer turns a gradient into a direction. Only the task applies the learning rate: `params + learning_rate *
 factor(step) * direction`. `transform()` is therefore optax's optimizer at learning rate 1, sign included, and jobs that
-differ only in their learning rate share it.
+differ only in the learning rate share the transformation.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ class LearningRateSchedule:
     Args:
         factor: a jittable function from the step (1-based, a scalar array or number) to the factor on the learning
             rate.
-        per_array: a jittable `(step, direction) -> direction` that scales each array further, if their rates follow
-            different curves.
+        per_array: a jittable `(step, direction) -> direction` that scales each array further, if the arrays' learning
+            rates follow different curves.
     """
 
     factor: Callable[[jax.Array | int], jax.Array | float]
@@ -40,19 +40,20 @@ class LearningRateSchedule:
 
 @dataclass(frozen=True)
 class Optimizer:
-    """An optax transformation with its learning rate and schedule.
+    """An optax transformation with a learning rate and schedule.
 
     Args:
         learning_rate: the learning rate, before the schedule's factor.
-        transform: creates the optax transformation for learning rate 1; its updates are multiplied by the learning rate
+        transform: creates the optax transformation for learning rate 1; the updates are multiplied by the learning rate
             and added to the parameters. Only a `PerArray` can follow the weight decay of `groups`.
         schedule: the learning-rate schedule, or None for a constant learning rate.
-        is_structured: whether it uses the shapes or norms of arrays, and so needs them whole.
+        is_structured: whether the optimizer uses the shapes or norms of arrays, and so needs whole arrays.
         to_average: `(opt_state) -> direction` from the parameters to the average of iterates that is evaluated instead
-            of them, at learning rate 1; None if there is none.
+            of the parameters, at learning rate 1; None without averaging.
         groups: set by psgdsim, from the key that every optimizer has.
-        is_plain_sgd: whether it steps against the gradient and keeps no moments, as `Needs.sgd` requires.
-        is_like_adam: whether its learning rate also suits Adam; `plan` then keeps it for methods that step by signs.
+        is_plain_sgd: whether the optimizer steps against the gradient and keeps no moments, as `Needs.sgd` requires.
+        is_like_adam: whether the learning rate also suits Adam; `plan` then keeps that learning rate for methods that
+            step by signs.
         clip_norm: set by psgdsim if a model's own optimizer makes the steps; else `transform` clips.
     """
 
@@ -68,7 +69,7 @@ class Optimizer:
 
     @property
     def descent(self) -> SgdSettings | None:
-        """The settings if the optimizer is SGD alone, so that PyTorch can make its steps."""
+        """The settings if the optimizer is SGD alone, so that PyTorch can make the steps."""
         return None if self.groups else getattr(self.transform, "descent", None)
 
     def for_layout(self, layout: Layout) -> optax.GradientTransformation:

@@ -80,7 +80,8 @@ def linear_decay(
 ) -> LearningRateSchedule:
     """Reduce the learning rate along a straight line, after a linear warm-up; constant afterwards.
 
-    It begins and ends as `cosine` does. Without a warm-up, this is PyTorch's `LinearLR` with a `start_factor` of 1.
+    The schedule begins and ends as `cosine` does. Without a warm-up, this is PyTorch's `LinearLR` with a `start_factor`
+    of 1.
 
     Args:
         total_steps: length of the schedule, warm-up included; usually the number of steps of the run.

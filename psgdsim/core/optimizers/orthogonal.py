@@ -48,14 +48,14 @@ def muon(
     """Step along the orthogonalised momentum of each matrix: Muon; inside `diloco`, this is MuLoCo.
 
     Newton-Schulz iterations bring the singular values of the momentum near 1; the result is multiplied by
-    sqrt(max(1, outputs / inputs)). The model says which axis of an array has its outputs; all others count as inputs.
-    Vectors and embeddings are trained by AdamW with b1 = 0.9, b2 = 0.95 and eps = 1e-10.
+    sqrt(max(1, outputs / inputs)). The model says which axis of an array is the output axis; all other axes count as
+    inputs. Vectors and embeddings are trained by AdamW with b1 = 0.9, b2 = 0.95 and eps = 1e-10.
 
     Source: Jordan et al., "Muon: An optimizer for hidden layers in neural networks", 2024.
 
     Note:
-        The authors iterate in bfloat16, psgdsim in float32. They also leave the first and the last layer to AdamW: name
-        them in `adam_for`.
+        The authors iterate in bfloat16, psgdsim in float32. The authors also leave the first and the last layer to
+        AdamW: name both layers in `adam_for`.
 
     Args:
         learning_rate: step size of matrices.

@@ -1,4 +1,4 @@
-"""The names that PyTorch and transformers have for optimizers and schedules, where they belong to no single one."""
+"""Aliases from PyTorch and transformers that belong to no single optimizer or schedule."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def _translate_nesterov(entry: AliasInput) -> dict[str, Any]:
 
 
 SGD_ALIASES: Final[dict[str, AliasTarget]] = {"momentum": _translate_momentum, "nesterov": _translate_nesterov}
-"""The arguments of `torch.optim.SGD` that make it another optimizer here."""
+"""The arguments of `torch.optim.SGD` that select another optimizer here."""
 
 OPTIMIZER_ALIASES: Final = FamilyAliases(
     {

@@ -1,4 +1,4 @@
-"""Optimizers that step along the gradient, its decaying sum, or the sign of that."""
+"""Optimizers that step along the gradient, a decaying sum of gradients, or the sign of that sum."""
 
 from __future__ import annotations
 
@@ -81,8 +81,8 @@ def signum(
 ) -> Optimizer:
     """Step by the sign of a decaying sum of gradients: m <- momentum * m + g; w <- w - learning_rate * sign(m).
 
-    With `momentum: 0` this is signSGD. With the codec `sign`, which averages the signs of all workers, it is a majority
-    vote. The sign of 0, a tie, is 0.
+    With `momentum: 0` this is signSGD. With the codec `sign`, which averages the signs of all workers, the step is a
+    majority vote. The sign of 0, a tie, is 0.
 
     Source: Bernstein et al., ICML 2018, arXiv 1802.04434; majority vote: ICLR 2019, arXiv 1810.05291.
 

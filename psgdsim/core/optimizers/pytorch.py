@@ -31,14 +31,15 @@ def translate_optimizer(
     """Return the psgdsim optimizer that makes the same steps as a PyTorch optimizer.
 
     Note:
-        PyTorch skips a parameter that the loss does not use. Here its gradient is 0, so decay and momentum apply.
+        PyTorch skips a parameter that the loss does not use. Here such a parameter's gradient is 0, so decay and
+        momentum apply.
 
     Args:
         optimizer: a `torch.optim.Optimizer` that has made no step.
-        scheduler: its `LRScheduler`, which steps after each step of the optimizer, or None. The result keeps it, and
-            advances it as far as a run gets; the caller must not use either object again.
-        names: the key of each of the model's parameters, by its `id`. Those that the optimizer lacks do not change.
-        clip_norm: gradients with a larger norm are first scaled down to it.
+        scheduler: the `LRScheduler`, which steps after each step of the optimizer, or None. The result keeps and
+            advances the scheduler as far as a run gets; the caller must not use either object again.
+        names: the key of each of the model's parameters, by `id`. Parameters that the optimizer lacks do not change.
+        clip_norm: gradients with a larger norm are first scaled down to this norm.
 
     Raises:
         ValueError: the class, an option or the scheduler has no exact translation.
@@ -105,7 +106,7 @@ TRANSLATORS: Final[dict[str, Callable[[ParamGroup], Optimizer]]] = {
     "Adagrad": _adagrad,
     "Adadelta": _adadelta,
 }
-"""The classes of `torch.optim` that have a translation. Its Adafactor and Muon make other steps than psgdsim's."""
+"""The translatable classes of `torch.optim`. PyTorch's Adafactor and Muon step differently from psgdsim's."""
 
 
 def _float_options(group: ParamGroup, *keys: str) -> dict[str, Any]:
@@ -135,7 +136,7 @@ def _translate_group(optimizer: Any, group: ParamGroup) -> Optimizer:
 
 
 def _group_indices(groups: Sequence[ParamGroup], names: Mapping[int, str]) -> dict[str, int]:
-    """Return the index of each parameter's group, by its key."""
+    """Return the index of each parameter's group, by parameter key."""
     group_of = dict.fromkeys(names.values(), FROZEN_GROUP)
     for index, group in enumerate(groups):
         for parameter in group["params"]:
@@ -164,7 +165,7 @@ def _per_group_transform(
 
 
 class _LearningRateTable:
-    """The learning rates that a scheduler gives to each group, tabulated as far as they are asked for.
+    """The learning rates that a scheduler gives to each group, tabulated on demand.
 
     No length is known in advance: a run may end by time, be extended, or count a worker's local steps.
     """
@@ -227,7 +228,7 @@ def _check_scheduler(scheduler: Any, optimizer: Any) -> None:
 
 
 def _schedule_from_table(table: _LearningRateTable, rate: float, group_of: Mapping[str, int]) -> LearningRateSchedule:
-    """Return the schedule of the largest learning rate; `per_array` scales each group down to its own."""
+    """Return the schedule of the largest learning rate; `per_array` scales down to each group's learning rate."""
 
     def rates_at(step: jax.Array | int) -> Any:
         result = jax.ShapeDtypeStruct((table.num_groups,), np.float32)  # type: ignore[no-untyped-call]

@@ -1,4 +1,4 @@
-"""Groups of neighbouring ranks that can only train together, such as those that divide one model."""
+"""Groups of neighbouring ranks that can only train together, such as ranks that divide one model."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class RankGroups(NamedTuple):
         return Counter(map(self.group_of, ranks))
 
     def num_missing(self, ranks: Iterable[int], least: int) -> int:
-        """Return the fewest ranks that must join these, so that whole groups have at least `least` ranks."""
+        """Return the fewest ranks that must join `ranks`, so that whole groups have at least `least` ranks."""
         num_groups = -(-least // self.size)
         fullest = self.counts(ranks).most_common(num_groups)
         return num_groups * self.size - sum(num for _, num in fullest)

@@ -1,4 +1,4 @@
-"""The views of a run, and the time that changing them has cost."""
+"""The views of a run, and the time spent on view changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim.core.views.protocol import View
 
 MAX_STEP_TIMES: Final = 50_000
-"""The median time per step is that of the latest commits, at most this many."""
+"""The median time per step is taken over the latest commits, at most this many."""
 
 
 @dataclass
@@ -21,12 +21,12 @@ class ViewChange:
 
     Attributes:
         time: when training continued in the view [s].
-        step: the step after which it begins.
-        members: its workers.
-        is_repeat: whether its first step had been tried before.
+        step: the step after which the view begins.
+        members: the view's workers.
+        is_repeat: whether the view's first step had been tried before.
         detect_s: the time that all remaining members had spent on that attempt, including the wait for a timeout [s].
         recover_s: the time from then until training continued: pauses and copies of the state [s].
-        lost: the members of the view before that were taken out, even if they are back in this one.
+        lost: the members of the previous view that were removed, even if back in this view.
     """
 
     time: float
@@ -39,7 +39,7 @@ class ViewChange:
 
 
 class MissedSteps(NamedTuple):
-    """The steps that the lost workers `ranks` have missed together: those after `before`, up to `last`."""
+    """The steps that the lost workers `ranks` have missed together: after `before`, up to `last`."""
 
     before: int
     last: int
@@ -49,7 +49,7 @@ class MissedSteps(NamedTuple):
 
 @dataclass
 class _CommittedSpan:
-    """The committed steps of one view: those after `before`, up to `last`."""
+    """The committed steps of one view: after `before`, up to `last`."""
 
     before: int
     last: int
@@ -86,7 +86,7 @@ class ViewHistory:
         Args:
             size: the most workers.
             step: the step of the checkpoint.
-            changes: the views until then, as far as they are known.
+            changes: the views until then, as far as known.
             members: the workers in the checkpoint, which stand in for unknown views.
         """
         history = cls(size, 0)
@@ -106,7 +106,7 @@ class ViewHistory:
         self._stopped_at = now if self._stopped_at is None else self._stopped_at
 
     def begin(self, view: View, requests: Sequence[tuple[float | None, float]], now: float) -> None:
-        """Record a new view, given each remaining member's time in a failed step and the time of its request [s]."""
+        """Record a new view, given each remaining member's time in a failed step and request time [s]."""
         stopped = now if self._stopped_at is None else self._stopped_at
         # Members that have asked may still wait for the timeout of a second silent one.
         detect = min((wasted or 0.0) + max(0.0, stopped - asked) for wasted, asked in requests)
@@ -134,7 +134,7 @@ class ViewHistory:
         self._step, self._committed_at = step, now
 
     def rewind(self, step: int, now: float) -> None:
-        """Record that all members are lost, and with them the steps after a checkpoint."""
+        """Record that all members are lost, along with the steps after a checkpoint."""
         begun = (span for span in self._spans if span.before < step)
         self._spans = [_CommittedSpan(span.before, min(span.last, step), span.members) for span in begun]
         lost = self._lost_members()
@@ -181,9 +181,10 @@ class ViewHistory:
         return sum((span.last - span.before) * sum(rows[rank] for rank in span.members) for span in self._spans)
 
     def efficiency(self, rows: Sequence[int]) -> float | None:
-        """Return the committed samples per second, over those of the run without faults; None if unknown.
+        """Return the committed samples per second, relative to the run without faults; None if unknown.
 
-        Unless that run was simulated, its time per step is taken to be the median between two commits of one view.
+        Unless that run was simulated, the fault-free time per step is taken to be the median between two commits of one
+        view.
         """
         step_time = self.step_seconds or (median(self._step_times) if self._step_times else 0.0)
         seconds = (self.end or self._committed_at) - (
@@ -192,7 +193,7 @@ class ViewHistory:
         return self.samples(rows) / sum(rows) * step_time / seconds if step_time and seconds > 0 else None
 
     def absences(self, end: float) -> Iterator[tuple[float, float, list[int]]]:
-        """Yield the start [s], end [s] and missing ranks of each view that lacks some, given the run's end [s]."""
+        """Yield the start [s], end [s] and missing ranks of each incomplete view, given the run's end [s]."""
         ends = [*(change.time for change in self.changes[1:]), end]
         for change, stop in zip(self.changes, ends, strict=False):
             if missing := sorted(set(range(self._size)).difference(change.members)):

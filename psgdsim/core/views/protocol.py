@@ -1,4 +1,4 @@
-"""The requests that a worker sends to the coordinator, and the views that it gets."""
+"""The requests that a worker sends to the coordinator, and the views sent in reply."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ RequestKind = Literal["regroup", "commit", "watch", "watch_group"]
 FAILED: Final = "failed"
 COMMITTED: Final = "committed"
 CHANGING: Final = "changing"
-"""The answers to `commit`: the step must be repeated; it counts; or it counts, and a new view follows."""
+"""The answers to `commit`: the step must be repeated, counts, or counts and is followed by a new view."""
 
 _TAG_NBYTES: Final = 32
 
 
 class View(NamedTuple):
-    """The workers that train together; all of them get the same view.
+    """The workers that train together; all members get the same view.
 
     Attributes:
         number: counts the views of a run from 1; 0 in a run whose members never change.
-        members: their ranks, ascending.
+        members: the workers' ranks, ascending.
         step: the step after which the view begins.
         copies: `(donor, receiver)` for each member that lacks the state of that step.
     """
@@ -45,7 +45,7 @@ class MembershipRequest(NamedTuple):
     Attributes:
         kind: `regroup` leaves the current view, and is answered with the next `View`, or None if the run is over.
             `commit` votes for a step, and is answered with `FAILED`, `COMMITTED` or `CHANGING`. `watch` is answered
-            with None once the view is revoked, and `watch_group` once the worker must leave it or has left it.
+            with None once the view is revoked, and `watch_group` once the worker must leave or has left the view.
         view: the number of the worker's view.
         step: the step to commit, or the last step whose state the worker has.
         wasted: the time spent on a step that must be repeated [s], or None.
@@ -60,7 +60,7 @@ class MembershipRequest(NamedTuple):
 
     @property
     def is_watch(self) -> bool:
-        """Whether it runs beside the program, so that its time is no wait of the rank."""
+        """Whether the request runs beside the program, and so does not count as the rank's waiting time."""
         return self.kind in ("watch", "watch_group")
 
 

@@ -1,4 +1,4 @@
-"""The coordinator's bookkeeping: it records requests and losses, and carries out the decisions of `rules.decide`."""
+"""The coordinator's bookkeeping: records requests and losses, and carries out the decisions of `rules.decide`."""
 
 from __future__ import annotations
 
@@ -79,13 +79,13 @@ class Quorum:
             self._remove_members(group)
 
     def record_loss(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
-        """Record that a worker was lost, and its state with it.
+        """Record that a worker was lost, along with its state.
 
         Args:
             rank: the worker.
             cause: the reason, for an error.
-            returns: whether another process may take its place.
-            at_step: the step from which that process takes part, so that the others wait for it.
+            returns: whether another process may replace the worker.
+            at_step: the step from which that process takes part, so that the other workers wait at that step.
         """
         state = self.state
         self._last_loss = f"rank {rank}", cause
@@ -223,6 +223,6 @@ class Quorum:
         self._answer(self._watching, None)
 
     def _answer(self, requests: dict[int, MembershipRequest], value: Any) -> None:
-        """Answer requests in the order of the ranks, and forget them."""
+        """Answer and clear the requests, in rank order."""
         self._answers += [QuorumAnswer(rank, requests[rank], value) for rank in sorted(requests)]
         requests.clear()

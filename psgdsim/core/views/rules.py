@@ -13,7 +13,7 @@ from psgdsim.core.views.protocol import MembershipRequest, View
 
 MAX_LISTED: Final = 16
 MAX_SPANS: Final = 6
-"""A message lists up to `MAX_LISTED` ranks one by one; of more, it has the first spans of neighbours."""
+"""A message lists up to `MAX_LISTED` ranks one by one; beyond that, only the first spans of neighbours."""
 
 
 class Elasticity(NamedTuple):
@@ -40,17 +40,18 @@ class QuorumState:
         timeout: the longest pause [s].
         view: the latest view.
         members: the view's members whose group has lost no rank.
-        is_revoked: whether the view has ended, so that no further step counts in it.
+        is_revoked: whether the view has ended, so that no further step of the view counts.
         committed: the last step that all members voted for.
         votes: the members' votes for the current step.
         waiting: the workers that have asked for a new view.
         former: the workers that have ever been members.
         gone: the lost workers that cannot return.
-        from_step: for some workers, the first step in which they may take part.
-        from_time: for some workers, the time from which they may take part [s].
-        awaited: the workers that the others wait for once their first step is due.
+        from_step: the first step in which each listed worker may take part.
+        from_time: the time from which each listed worker may take part [s].
+        awaited: the workers that the others wait for once the awaited worker's first step is due.
         paused_since: when the current pause began [s], or None.
-        stranded: the view's ranks whose group is broken, until they ask for a new view; they may still end a step.
+        stranded: the view's ranks whose group is broken and that have not yet asked for a new view; such ranks may
+            still end a step.
         down: the lost workers that have not asked for a view since.
     """
 
@@ -199,7 +200,7 @@ def _assign_donors(state: QuorumState, holders: set[int], others: set[int], step
 
 
 def _applicants(state: QuorumState, step: int, now: float) -> set[int]:
-    """Return the workers that wait to be admitted after a step, and may be once their group is whole."""
+    """Return the workers that await admission after a step, and are eligible once their group is whole."""
     return {rank for rank in state.waiting if rank not in state.members and state.may_join(rank, step, now)}
 
 
@@ -216,7 +217,7 @@ def _required_workers(state: QuorumState, step: int, now: float) -> set[int]:
 
 
 def _choose_eviction(state: QuorumState, holders: set[int]) -> EvictMember | None:
-    """Choose a member to evict while some cannot reach each other; repeated, this leaves the larger side of a cut."""
+    """Choose a member to evict while any two cannot reach each other; repeats leave the larger side of a cut."""
     # The ranks of broken groups count too, or they would return with their lost connections.
     ranks = state.members.union(rank for rank in state.view.members if _has_left_view(state, rank))
     accused = {(rank, peer) for rank in ranks for peer in ranks.intersection(state.waiting[rank].lost)}
@@ -266,7 +267,7 @@ def _num_lacking(state: QuorumState, step: int, now: float) -> int:
 
 
 def describe_ranks(ranks: Collection[int]) -> str:
-    """Return ranks as they are named in messages."""
+    """Format ranks for a message."""
     noun = "ranks" if len(ranks) > 1 else "rank"
     return f"{noun} {format_rank_list(ranks)}"
 

@@ -1,8 +1,8 @@
 """The wire format: payloads are serialised to frames, identically in both modes.
 
 A frame consists of a 64-byte header (`frame`), a spec that describes the payload's tree, and the raw little-endian
-buffers of its leaves in C order (`layout`). A frame's size depends only on the tree structure, its strings, shapes and
-dtypes, so `nbytes` can compute it without any array values. To send, `pack` takes spec and buffers from `encode` and
+buffers of the leaves in C order (`layout`). A frame's size depends only on the tree structure, strings, shapes and
+dtypes, so `nbytes` needs no array values. To send, `pack` takes spec and buffers from `encode` and
 adds the header. To receive, `parse_header` and `unpack` check the frame, and `decode` rebuilds the payload. Read
 `frame` first.
 """

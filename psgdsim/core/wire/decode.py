@@ -29,7 +29,7 @@ from psgdsim.core.wire.layout import (
 
 
 def decode(spec: memoryview, body: memoryview) -> Any:
-    """Return the payload; its arrays are numpy views of `body`.
+    """Return the payload, whose arrays are numpy views of `body`.
 
     Raises:
         ProtocolError: the spec and body do not form a valid payload.

@@ -60,10 +60,11 @@ def tensor_nbytes(payload: Payload) -> int:
 
 
 def encode(payload: Payload) -> tuple[bytes, list[Buffer]]:
-    """Return a payload's spec and its buffers; the buffers of C-contiguous arrays are views.
+    """Return a payload's spec and buffers; the buffers of C-contiguous arrays are views.
 
     Raises:
-        CodecError: the payload contains a value that frames do not support; the message names its path and type.
+        CodecError: the payload contains a value that frames do not support; the message names the value's path and
+            type.
     """
     spec = bytearray()
     body = list(_encode_tree(payload, "payload", 0, spec))
@@ -108,7 +109,7 @@ def _children(tree: PyTree, path: str, depth: int) -> list[tuple[str, bytes, Any
 
 
 def _measure_tree(tree: PyTree, path: str, depth: int) -> tuple[int, int, int]:
-    """Return the length of a tree's spec, of its body, and of the arrays in its body [byte]."""
+    """Return the length of a tree's spec, of the body, and of the arrays in the body [byte]."""
     kind = type(tree)
     if kind in _CONTAINERS:
         spec, body, tensors = 1 + LENGTH.size, 0, 0
@@ -125,7 +126,7 @@ def _measure_tree(tree: PyTree, path: str, depth: int) -> tuple[int, int, int]:
 
 
 def _encode_tree(tree: PyTree, path: str, depth: int, spec: bytearray) -> Iterator[Buffer]:
-    """Append a tree's spec and yield its buffers."""
+    """Append a tree's spec and yield the tree's buffers."""
     kind = type(tree)
     if kind in _CONTAINERS:
         spec.append(_CONTAINERS[kind])

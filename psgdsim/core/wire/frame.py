@@ -25,13 +25,13 @@ MESSAGE: Final = 1
 """Kind of a frame that carries a program's message."""
 
 GROUP: Final = 2
-"""Kind of a frame that announces a multicast group to the relay; its payload is the list of receivers."""
+"""Kind of a frame that announces a multicast group to the relay; the payload is the list of receivers."""
 
 HEARTBEAT: Final = 3
 """Kind of a heartbeat frame."""
 
 MAX_FULL_CRC_NBYTES: Final = 8 * ROW_NBYTES
-"""Longer contents are checksummed via `sum_of_rows`, because a crc32 of every byte takes as long as sending them."""
+"""Longer contents are checksummed via `sum_of_rows`, because a crc32 of every byte takes as long as sending."""
 
 _KINDS = frozenset({MESSAGE, GROUP, HEARTBEAT})
 _HEADER_STRUCT = struct.Struct(f"<4sBBBBIIIQI{MAX_TAG_BYTES}s")
@@ -49,7 +49,7 @@ class FrameHeader:
         spec_nbytes: length of the spec [byte].
         body_nbytes: length of the buffers [byte].
         checksum: crc32 of the header without this field and of the rest of the frame. If the rest is longer than
-            `MAX_FULL_CRC_NBYTES`, its `sum_of_rows` is used instead.
+            `MAX_FULL_CRC_NBYTES`, the `sum_of_rows` of the rest is used instead.
         tag: the message's tag.
     """
 
@@ -64,7 +64,7 @@ class FrameHeader:
 
     @property
     def rest_nbytes(self) -> int:
-        """The size of the frame without its header [byte]."""
+        """The size of the frame without the header [byte]."""
         return self.spec_nbytes + self.body_nbytes
 
     @property
@@ -78,7 +78,7 @@ class FrameHeader:
         return _HEADER_STRUCT.pack(*start, self.spec_nbytes, self.body_nbytes, checksum, self.tag.encode())
 
     def compute_checksum(self, *parts: Buffer) -> int:
-        """Return the crc32 of this header, with its checksum field set to zero, and of the rest of the frame."""
+        """Return the crc32 of this header, with the checksum field set to zero, and of the rest of the frame."""
         checksum = zlib.crc32(self.pack(0))
         for part in parts if self.rest_nbytes <= MAX_FULL_CRC_NBYTES else [sum_of_rows(parts)]:
             checksum = zlib.crc32(part, checksum)
@@ -89,7 +89,7 @@ def sum_of_rows(parts: Iterable[Buffer]) -> bytes:
     """Concatenate buffers, split them into zero-padded rows of `ROW_NBYTES` bytes, and return the sum of the rows.
 
     Rows are added as vectors of 64-bit integers, with wrap-around. Any change within a single row alters the sum, and
-    so do changes in several rows unless they cancel.
+    so do changes in several rows that do not cancel out.
 
     Example:
         >>> list(sum_of_rows([bytes([3] * ROW_NBYTES), bytes([1, 2])])[:3])
@@ -183,10 +183,10 @@ def _parse_tag(field: bytes) -> str:
 
 
 def unpack(header: FrameHeader, rest: Buffer) -> Any:
-    """Read the payload from what follows a frame's header: spec and buffers.
+    """Read the payload from the spec and buffers that follow a frame's header.
 
     Returns:
-        The payload; its arrays are read-only numpy views of `rest`.
+        The payload, whose arrays are read-only numpy views of `rest`.
 
     Raises:
         ProtocolError: truncated, damaged or malformed.

@@ -6,7 +6,7 @@ The spec identifies each node of the tree by one byte (`TypeMarker`), followed b
 - an array's or a tensor's dtype code u8, number of dimensions u8 and dimensions u64;
 - a string's length, u32, and its UTF-8 bytes.
 
-Arrays, bools (1 byte), ints and floats (8 bytes each) have their values in the body. The spec is padded with zeros to a
+Arrays, bools (1 byte), ints and floats (8 bytes each) are stored in the body. The spec is padded with zeros to a
 multiple of 8 bytes, so that numpy and jax can use the first array without a copy.
 """
 
@@ -21,7 +21,7 @@ from psgdsim.base.lazy import np
 Buffer = bytes | bytearray | memoryview
 
 VERSION: Final = 2
-"""The version of the frame format; it must change whenever the bytes of a payload do."""
+"""The version of the frame format, which must change whenever the bytes of a payload do."""
 
 HEADER_NBYTES: Final = 64
 
@@ -72,7 +72,7 @@ class TypeMarker:
 
 @lru_cache(maxsize=256)
 def dtype_code(dtype: Any) -> int | None:
-    """Return a dtype's code, or None if frames do not carry it."""
+    """Return a dtype's code, or None if frames do not support the dtype."""
     name = getattr(dtype, "name", str(dtype))
     return DTYPES.index(name) if name in DTYPES else None
 

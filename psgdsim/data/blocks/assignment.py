@@ -25,7 +25,7 @@ MAX_BLOCKS: Final = 100_000
 """The maximum number of blocks in an assignment."""
 
 MAX_HOLDINGS: Final = 2_000_000
-"""The maximum number of pairs of a block and a rank that holds it."""
+"""The maximum number of (block, rank) pairs in an assignment."""
 
 
 @dataclass(frozen=True)
@@ -97,7 +97,7 @@ class AssignmentPart(MatrixPart):
         """Return the assignment for a number of workers.
 
         Raises:
-            ValueError: it is impossible, or its matrix does not put each block on `redundancy` workers.
+            ValueError: the assignment is impossible, or the matrix does not put each block on `redundancy` workers.
         """
         _check_redundancy(world_size, redundancy)
         if isinstance(assignment := self.call(world_size=world_size, redundancy=redundancy), Assignment):
@@ -195,7 +195,7 @@ def assign(name: str | AssignmentPart, world_size: int, redundancy: Redundancy) 
     """Return the assignment of that name.
 
     Raises:
-        ValueError: no assignment has that name, or it is impossible; the message says what to change.
+        ValueError: no assignment has that name, or the assignment is impossible; the message says what to change.
     """
     part = assignments.get(name) if isinstance(name, str) else name
     if part is None:

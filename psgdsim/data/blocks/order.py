@@ -11,7 +11,7 @@ from psgdsim.base.arrays.per_rank import PerRank
 from psgdsim.base.lazy import np
 
 IDS_PER_DRAW = 256
-"""A draw is one pass, or as many passes as fit in this many ids: seeding a stream costs more than shuffling them."""
+"""A draw is one pass, or as many passes as fit in this many ids: seeding costs more than shuffling."""
 
 CACHED_DRAWS = 2
 """Draws kept per block: a step at the border of two draws needs both."""
@@ -21,9 +21,9 @@ class SampleOrder:
     """The endless stream of sample ids of every block, cut into steps.
 
     Every pass over a block's shard is a fresh permutation. Passes follow one another without a gap, so no sample is
-    dropped and a step may span several passes. Draw d of a block is seeded by `(seed, "order", block, d)`; it is one
-    pass over a long shard, or several over a shard of at most `IDS_PER_DRAW` / 2 samples. Only the arguments determine
-    a step's ids: every rank gets the same ones, in either mode and in any order of calls.
+    dropped and a step may span several passes. Draw d of a block is seeded by `(seed, "order", block, d)` and covers
+    one pass over a long shard, or several over a shard of at most `IDS_PER_DRAW` / 2 samples. Only the arguments
+    determine a step's ids: every rank gets the same ids, in either mode and in any order of calls.
 
     Args:
         shards: the sample ids of each block.
@@ -56,12 +56,12 @@ class SampleOrder:
 
     @property
     def num_shards(self) -> int:
-        """The number of blocks, with those of workers that an elastic run has lost."""
+        """The number of blocks, including the blocks of workers lost in an elastic run."""
         return len(self._rows)
 
     @functools.cached_property
     def num_samples(self) -> int | None:
-        """The number of samples in one pass over all blocks, if it is known."""
+        """The number of samples in one pass over all blocks, if known."""
         return sum(map(len, self._shards))
 
     @property
@@ -80,7 +80,7 @@ class SampleOrder:
 
         Args:
             step: the step; the first is 1.
-            block: the block, from 0; or a `PerRank` with that of each rank, for a `PerRank` of ids.
+            block: the block, from 0; or a `PerRank` with each rank's block, for a `PerRank` of ids.
 
         Raises:
             ValueError: there is no such step or block.
@@ -151,12 +151,12 @@ class SampleOrder:
         return self._num_passes[block] * len(self._shards[block])
 
     def _generate_draw(self, block: int, number: int) -> np.ndarray:
-        """Return one draw of a block: consecutive passes over its shard."""
+        """Return one draw: consecutive passes over a block's shard."""
         passes = self._shards[block][None].repeat(self._num_passes[block], axis=0)
         return rng.stream(self._seed, "order", block, number).permuted(passes, axis=1).ravel()
 
     def _cached_draw(self, block: int, number: int) -> np.ndarray:
-        """Return one draw of a block, and keep it."""
+        """Return and cache one draw of a block."""
         cache = self._draws[block]
         if number not in cache:
             if len(cache) >= CACHED_DRAWS:

@@ -15,7 +15,7 @@ from psgdsim.data.base import Partition, register_partition
 from psgdsim.data.blocks.order import split_rows
 
 NUM_PSEUDO_CLASSES: Final = 10
-"""The number of pseudo-classes for data without classes: ranges of its targets, or segments of a text."""
+"""The number of pseudo-classes for data without classes: ranges of target values, or segments of a text."""
 
 
 @register_partition("iid")
@@ -91,7 +91,7 @@ def per_worker() -> Partition:
 def label_shards(shards_per_block: Annotated[int, Field(ge=1, le=1_000_000)] = 2) -> Partition:
     """Sort the samples by class, cut them into equal shards, and give each block a few shards at random.
 
-    A block contains about `shards_per_block` classes. Samples of one class are shuffled before they are cut.
+    A block contains about `shards_per_block` classes. Samples of one class are shuffled before sharding.
 
     Source: McMahan et al., "Communication-Efficient Learning of Deep Networks from Decentralized Data", AISTATS 2017,
     arXiv 1602.05629, section 3 (200 shards, 2 for each of 100 clients).
@@ -117,16 +117,17 @@ def dirichlet(alpha: Annotated[float, Field(ge=1e-6, le=1e6)]) -> Partition:
     """Draw the class distribution of each block from a Dirichlet distribution around that of the data.
 
     Blocks have equal sizes. For each block, q is drawn from Dirichlet(alpha p), with p the class distribution of the
-    data; its samples are drawn class by class from q, without replacement. When a class is used up, q is renormalised
-    over the remaining classes.
+    data; the block's samples are drawn class by class from q, without replacement. When a class is used up, q is
+    renormalised over the remaining classes.
 
     Source: Hsu, Qi and Brown, "Measuring the Effects of Non-Identical Data Distribution for Federated Visual
     Classification", arXiv 1909.06335, "Synthetic Non-Identical Client Data".
 
     Note:
         All samples are used, so the last blocks get the remainder. If rounding leaves q at 0 for all remaining classes,
-        q is drawn again over them, which is the same distribution. Many papers mean `dirichlet_per_class` instead: on
-        ten equally frequent classes, their alpha of 0.5 corresponds to `alpha: 5` here.
+        q is drawn again over the remaining classes, which is the same distribution. Many papers mean
+        `dirichlet_per_class` instead: on ten equally frequent classes, an alpha of 0.5 in those papers corresponds to
+        `alpha: 5` here.
 
     Args:
         alpha: concentration; near 0 a block has a single class, for large values the distribution of the data.
@@ -198,8 +199,8 @@ def power_law(
 ) -> Partition:
     """Divide the samples into many small blocks and a few large ones, as in the experiments of FedProx.
 
-    Block b has the classes b, b + 1, ... modulo their number. It gets `min_samples` of each, and a log-normal share of
-    the rest.
+    Block b has the classes b, b + 1, ... modulo the number of classes. The block gets `min_samples` of each class, and
+    a log-normal share of the rest.
 
     Source: Li et al., "Federated Optimization in Heterogeneous Networks", MLSys 2020, arXiv 1812.06127; for MNIST,
     `classes_per_block: 2` and `min_samples: 5`.
@@ -241,8 +242,8 @@ def power_law(
 def repeated(distinct: Count, inner: Partition | None = None) -> Partition:
     """Divide the samples among the first blocks only; the other blocks are copies of them.
 
-    Block b has the samples of block b modulo `distinct`. Experiments with byzantine workers use it to give all samples
-    to the honest workers, which then are the first ranks.
+    Block b has the samples of block b modulo `distinct`. Experiments with byzantine workers use this partition to give
+    all samples to the honest workers, which then are the first ranks.
 
     Args:
         distinct: number of different blocks; if there are fewer blocks, all differ.

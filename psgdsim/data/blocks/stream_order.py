@@ -1,7 +1,7 @@
 """Sample ids for streams of batches, which have no numbered samples.
 
-An id names a worker, a position in its stream and a place in that batch. So programs pass ids around as for any data,
-and whichever process gets them can find the batch.
+An id names a worker, a position in the worker's stream and a place in that batch. So programs pass ids around as for
+any data, and any process that receives the ids can find the batch.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from psgdsim.data.base import Dataset
 from psgdsim.data.blocks.order import SampleOrder
 
 FIRST_TRAIN_ID: Final = 2**27
-"""The first id of a training batch; those below it belong to the batches of evaluations."""
+"""The first id of a training batch; lower ids belong to evaluation batches."""
 
 WHOLE_SHARD_ID: Final = 2**31 - 1
 """The id that fills a worker's shard, which has a length but cannot be read."""
 
 
 class StreamLength(NamedTuple):
-    """One pass over a stream: its number of batches, the size of the last one, and its number of samples."""
+    """One pass over a stream: the number of batches, the size of the last batch, and the number of samples."""
 
     batches: int
     last_batch_size: int
@@ -33,10 +33,10 @@ class StreamLength(NamedTuple):
 
 
 class StreamOrder(SampleOrder):
-    """The batches of each worker's stream, in their order; block i is the stream of worker i.
+    """The batches of each worker's stream, in order; block i is the stream of worker i.
 
     Args:
-        lengths: the length of each stream, or None for each if they are not known.
+        lengths: the length of each stream, or None for each if the lengths are unknown.
         batch_size: the samples per batch.
         accumulation: the batches per step.
 
@@ -54,7 +54,7 @@ class StreamOrder(SampleOrder):
 
     @functools.cached_property
     def num_samples(self) -> int | None:
-        """The number of samples in one pass over all streams, if it is known."""
+        """The number of samples in one pass over all streams, if known."""
         return None if None in self.lengths else sum(length.samples for length in self.lengths if length)
 
     def shard(self, block: int) -> np.ndarray:
@@ -73,14 +73,14 @@ class StreamOrder(SampleOrder):
         return self._step_ids(np.arange(step, step + num), np.full(num, block))
 
     def batch(self, worker: int, position: int) -> np.ndarray:
-        """Return the ids of the batch at a position, from 0; one for each sample, if its size is known."""
+        """Return the ids of the batch at a position, from 0; one id per sample, if the batch size is known."""
         return self._full_batch_ids(np.array(position), np.array(worker))[: self._batch_size_at(worker, position)]
 
     def locate(self, ids: np.ndarray) -> tuple[int, int]:
         """Return the worker and the position of a training batch.
 
         Raises:
-            DatasetError: the ids are not those of one whole batch.
+            DatasetError: the ids do not form one whole batch.
         """
         if ids[0] == WHOLE_SHARD_ID:
             raise DatasetError("data: the strategy takes all samples of a worker at once: expected a map-style Dataset")
@@ -128,7 +128,7 @@ class StreamDataset(Dataset):
 
     @property
     def epoch_samples(self) -> int:
-        """The samples of an epoch; for streams without a length, those that an evaluation uses."""
+        """The number of samples per epoch; for streams without a length, the number used in an evaluation."""
         if self.order.num_samples is None:
             return max(len(self.train_inputs), sum(self.order.rows))
         return sum(length.batches for length in self.order.lengths if length) * self.order.batch_size

@@ -1,4 +1,4 @@
-"""Conversations, and prompts with their completions: samples of which only the answers are learnt."""
+"""Conversations and prompt-completion pairs: samples of which only the answers are learnt."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def chat(
 ) -> DatasetPart:
     """Read conversations, or prompts with completions, from any file or folder that `table` reads.
 
-    The targets are the tokens of the assistant's turns, each with what the chat template writes to end it; all other
+    The targets are the tokens of the assistant's turns, including the chat template's end-of-turn text; all other
     targets, and the padding, are -1. Losses and accuracies are means over these tokens. Messages have `role` and
-    `content`, or ShareGPT's `from` and `value`; one with `train: false`, `loss: false` or `weight: 0` is not learnt,
-    nor is one in a `prompt` column. Columns named `system`, `history` and `tools` are used, too.
+    `content`, or ShareGPT's `from` and `value`; a message with `train: false`, `loss: false` or `weight: 0` is not
+    learnt, nor is a message in a `prompt` column. Columns named `system`, `history` and `tools` are used, too.
 
     Args:
         path: the file, or a folder of them; those named `test`, or else `validation`, are for testing.
@@ -91,7 +91,7 @@ def chat(
 
 
 def _split_train_test(chats: TokenizedChats, path: str, test_share: float) -> tuple[np.ndarray, np.ndarray]:
-    """Return the samples to train on, and those to test with; the samples of a row stay together."""
+    """Return the training samples and the test samples; the samples of a row stay together."""
     rows, test_files = chats.store.rows, chats.source.files.get("test")
     if test_files:
         order, num_train = np.arange(len(rows)), chats.num_train
@@ -118,7 +118,7 @@ def _build_dataset(chats: TokenizedChats, train: np.ndarray, test: np.ndarray, *
 
 
 def _with_groups(data: Dataset, chats: TokenizedChats, train: np.ndarray, test: np.ndarray) -> Dataset:
-    """Give the data its groups, numbered by their first sample."""
+    """Add groups to the data, numbered in order of first appearance."""
     groups = chats.store.groups[np.concatenate([train, test])]
     in_order = np.argsort(np.unique(groups, return_index=True)[1])
     chats.source.groups = [chats.source.groups[group] for group in in_order]

@@ -1,4 +1,4 @@
-"""Other forms of a conversation, for chat templates that lack tools or a system message, or are strict about them."""
+"""Alternative forms of a conversation, for chat templates that lack or restrict tools or system messages."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def has_tool_calls(conversation: Conversation) -> bool:
 
 
 def with_calls_as_text(conversation: Conversation) -> Conversation:
-    """Return a conversation with the tool calls as JSON in the content of their messages."""
+    """Return a conversation with the tool calls written as JSON in the message content."""
 
     def as_text(message: ChatMessage) -> ChatMessage:
         functions = (call.get("function", call) if isinstance(call, dict) else call for call in _tool_calls(message))
@@ -58,7 +58,7 @@ def called_function_names(message: ChatMessage) -> list[str]:
 
 
 def with_call_name_suffix(message: ChatMessage, suffix: str) -> ChatMessage | None:
-    """Return a message whose last call has a suffix to its name; None if it has no call with a name."""
+    """Return a message with a suffix added to the last tool call's name; None if no call has a name."""
     if not called_function_names(message):
         return None
     changed = copy.deepcopy(message)

@@ -1,4 +1,4 @@
-"""Read and tokenize the files of data `chat`, a batch at a time, or take their samples from the cache."""
+"""Read and tokenize the files of data `chat`, a batch at a time, or load the samples from the cache."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class TokenizedChats(NamedTuple):
 
     Attributes:
         store: all samples; the test split comes last.
-        source: the record of the files; its groups are those of the store.
+        source: the record of the files, with the same groups as the store.
         num_train: the rows before a test split.
         num_tokens: one more than the largest token.
         stops: the tokens that end an answer.
@@ -131,7 +131,7 @@ class _ChatReader:
         return TokenizedChats(store, source, self._num_train, encoder.size, encoder.stops)
 
     def _read_samples(self, files: Sequence[TableFile]) -> Iterator[tuple[ChatSample, int, int]]:
-        """Yield the samples that have something to learn, each with the numbers of its row and its group."""
+        """Yield the samples that have tokens to learn, each with a row number and a group number."""
         for rows in chunk_rows(row for file in files for row in self._read_rows(file)):
             samples = iter(self._encoder.tokenize([draft for row in rows for draft in row.drafts]))
             for row in rows:

@@ -69,7 +69,7 @@ class ChatDiagnostics:
             )
 
     def _format_example(self, sample: ChatSample) -> str:
-        """Return a sample's text in one line, with what is learnt between « and »."""
+        """Return a sample's text in one line, with the learnt parts between « and »."""
         pairs = zip(sample.is_learnt.tolist(), sample.tokens.tolist(), strict=True)
         texts = []
         for is_learnt, segment in itertools.groupby(pairs, key=lambda pair: pair[0]):

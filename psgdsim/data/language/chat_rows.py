@@ -1,4 +1,4 @@
-"""The rows of a table as conversations: which columns hold them, and what their cells mean."""
+"""Convert table rows to conversations: find the columns and interpret the cells."""
 
 from __future__ import annotations
 
@@ -198,7 +198,7 @@ def _build_conversation(record: Record, columns: Columns, *, has_lists: bool) ->
 
 
 def _completion_turns(record: Record, columns: Columns, *, may_be_serialized: bool) -> list[ChatMessage] | None:
-    """Return the messages in the column of the answers; None if it has a text, which may well be JSON."""
+    """Return the messages in the answer column; None if the cell is text, which may well be JSON."""
     cell = record[str(columns.completion)]
     if columns.prompt:
         return parse_messages(cell) if are_messages(cell) and (may_be_serialized or not isinstance(cell, str)) else None

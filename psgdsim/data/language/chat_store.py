@@ -1,4 +1,4 @@
-"""The samples of data `chat` as one vector in a file, where a step finds any of them at once."""
+"""The samples of data `chat` as one vector in a file, with random access to each sample."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _NUM_INDEX_FIELDS: Final = 4
 
 
 def pack_samples(samples: Iterable[tuple[ChatSample, int, int]]) -> tuple[np.ndarray, int]:
-    """Pack `(sample, row, group)` triples; return the vector of a `ChatSampleStore` and its number of samples."""
+    """Pack `(sample, row, group)` triples; return the vector of a `ChatSampleStore` and the sample count."""
     with tempfile.TemporaryFile() as file, tempfile.TemporaryFile() as index_file:
         for sample, row, group in samples:
             file.write((2 * sample.tokens + sample.is_learnt).data)
@@ -34,9 +34,9 @@ class ChatSampleStore:
     """Samples without padding.
 
     Args:
-        vector: twice each token, plus 1 if it is learnt; then each sample's `sizes`, `num_learnt`, `rows`, `groups`.
+        vector: twice each token, plus 1 for a learnt token; then each sample's `sizes`, `num_learnt`, `rows`, `groups`.
         num_samples: the number of samples.
-        is_text_to_text: whether a sample's prompt is for an encoder, and its answer for a decoder.
+        is_text_to_text: whether a sample's prompt is for an encoder, and the answer for a decoder.
     """
 
     vector: np.ndarray
@@ -101,7 +101,7 @@ class ChatSampleStore:
         return self._read_padded(self._starts[ids] + self.sizes[ids] - sizes, sizes, width)
 
     def _read_padded(self, starts: np.ndarray, sizes: np.ndarray, width: int) -> np.ndarray:
-        """Return slices of the vector as padded rows; a right shift leaves the padding as it is."""
+        """Return slices of the vector as padded rows; a right shift leaves the padding unchanged."""
         padded = np.full((len(starts), width), PADDING, np.int32)
         for row, start, size in zip(padded, starts.tolist(), sizes.tolist(), strict=True):
             row[:size] = self.vector[start : start + size]

@@ -1,4 +1,4 @@
-"""A conversation as a tokenizer's chat template writes it, and where in that text its answers are."""
+"""Render a conversation with a tokenizer's chat template, and locate the answers in the text."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from psgdsim.data.language.messages import ChatMessage, Conversation
 from psgdsim.data.source import DataProvenance
 
 Span = tuple[int, int]
-"""The first character of a part of a text, and the one after its last."""
+"""The start and the exclusive end of a range of characters in a text."""
 
 _PLACEHOLDER: Final = "\ue000"
-"""Stands in for a message, to show where a template puts it; a character for private use."""
+"""A private-use character that replaces a message, to locate the message in the rendered text."""
 
 _GENERATION_TAG: Final = re.compile(r"\{%-?\s*generation\s*-?%\}")
 _PROBE_QUESTION: Final = {"role": "user", "content": "?"}
 _PROBE_ANSWER: Final = {"role": "assistant", "content": _PLACEHOLDER}
 _NUM_MATCHED_CHARS: Final = 16
-"""The characters at either end of a message that show that a template has written it."""
+"""The number of characters matched at either end of a message to confirm that the message was rendered."""
 
 
 class ChatTemplate:
@@ -59,10 +59,10 @@ class ChatTemplate:
         self.num_dropped.clear()
 
     def render_with_spans(self, conversation: Conversation, limit: int) -> tuple[str, list[Span]]:
-        """Return the text of a conversation, and the parts to learn, at least in its first `limit` characters.
+        """Return the text of a conversation, and the spans to learn, at least in the first `limit` characters.
 
         Raises:
-            ValueError: the template refuses it.
+            ValueError: the template rejects the conversation.
         """
         conversation, text, marks = self._render_accepted_form(conversation)
         self._count_dropped(conversation, text)
@@ -80,7 +80,7 @@ class ChatTemplate:
         return text, spans
 
     def _render_accepted_form(self, conversation: Conversation) -> tuple[Conversation, str, list[Span]]:
-        """Return the first form of a conversation that the template takes, its text, and its `generation` marks."""
+        """Return the first form of a conversation that the template accepts, with text and `generation` marks."""
         errors = []
         for form, changes in chat_forms.candidate_forms(conversation, self.text):
             try:
@@ -104,7 +104,7 @@ class ChatTemplate:
     # --- the turn of an answer --------------------------------------------------------------------------------
 
     def _find_turn(self, conversation: Conversation, index: int, text: str) -> Span:
-        """Return where an answer begins in the text of a conversation, and where its turn ends."""
+        """Return the span from the start of an answer to the end of the turn in a conversation's text."""
         messages = conversation.messages
         write = functools.partial(self._render_text, conversation.tools)
         start = self._end_of_prompt(write, messages[:index], text)
@@ -129,7 +129,7 @@ class ChatTemplate:
         return end + max([self._whole_token_overlap(text[end:], closing), *special])
 
     def _end_of_calls(self, conversation: Conversation, index: int, text: str) -> int | None:
-        """Return the end of a turn with tool calls; a template may write the tools' outputs as a part of it."""
+        """Return the end of a turn with tool calls; a template may include the tool outputs in that turn."""
         marked = chat_forms.with_call_name_suffix(conversation.messages[index], _PLACEHOLDER)
         if marked is None:
             return None
@@ -166,7 +166,7 @@ class ChatTemplate:
     # --- the end of a turn ------------------------------------------------------------------------------------
 
     def _close_turn(self, text: str, start: int, end: int, message: ChatMessage) -> tuple[str, int]:
-        """Return the text and the end of a turn, such that its last token tells generation to stop."""
+        """Return the text and the end of a turn, such that the turn ends with a stop token."""
         eos = self._tokenizer.eos_token or ""
         if not self._lacks_end_token:
             before, separator, after = text[start:end].rpartition(eos or _PLACEHOLDER)
@@ -183,7 +183,7 @@ class ChatTemplate:
         return text + added, len(text + added)
 
     def _leading_token(self, text: str) -> str:
-        """Return the special token with which a text begins, with the blanks before it; or nothing."""
+        """Return the special token that begins a text, including leading whitespace, or an empty string."""
         num_blanks = len(text) - len(text.lstrip())
         return next(
             (text[:num_blanks] + token for token in self._special_tokens if text.startswith(token, num_blanks)), ""

@@ -1,4 +1,4 @@
-"""The tokens of conversations, and which of them belong to their answers."""
+"""Tokenize conversations, and mark the answer tokens."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ MAX_MESSAGES: Final = 2000
 
 
 class ChatSample(NamedTuple):
-    """The tokens of a sample, which of them are learnt, and whether `length` has cut it.
+    """A sample's tokens, the mask of learnt tokens, and whether the sample was truncated to `length`.
 
-    For text to text, the tokens of the answer follow those of the prompt.
+    For text to text, the answer tokens follow the prompt tokens.
     """
 
     tokens: np.ndarray
@@ -46,14 +46,14 @@ class TextSegment(NamedTuple):
 
 
 class SampleDraft(NamedTuple):
-    """A sample before it is tokenized, and whether answers were left out of it for its length."""
+    """A sample before tokenization, and whether answers were dropped to meet the length limit."""
 
     parts: list[TextSegment]
     is_cut: bool = False
 
 
 class ChatEncoder:
-    """Turns conversations into samples; the arguments are those of `chat`.
+    """Turns conversations into samples; see `chat` for the arguments.
 
     Attributes:
         size: one more than the largest token.
@@ -95,7 +95,7 @@ class ChatEncoder:
 
     @property
     def unknown_token(self) -> int | None:
-        """The token for text that the tokenizer lacks; None if there is none, or it has other uses too."""
+        """The token for out-of-vocabulary text; None if there is none, or if the token has other uses too."""
         tokenizer = self._tokenizer
         if tokenizer is None:
             return None
@@ -126,7 +126,7 @@ class ChatEncoder:
         """Return one sample, or for text to text one per answer.
 
         Raises:
-            ValueError: it is too long, or the template refuses it.
+            ValueError: the conversation is too long, or is rejected by the template.
         """
         if conversation.tools and (self.template is None or "tools" not in self.template.text):
             self._source.guess("the column tools is left out, because no chat template has a place for it")
@@ -226,7 +226,7 @@ class ChatEncoder:
         ]
 
     def _tokenize_side(self, key: str, texts: list[str]) -> list[tuple[list[int], bool]]:
-        """Return the tokens of each text for an encoder or a decoder, and whether they are cut."""
+        """Return the tokens of each text for an encoder or a decoder, and whether the text was truncated."""
         if self._tokenizer is None:
             return [([*text.encode()[: self._length - 1], 0], len(text.encode()) >= self._length) for text in texts]
         encodings = self._tokenizer(**{key: texts}, truncation=True, max_length=self._length).encodings if texts else []
@@ -240,7 +240,7 @@ class _ByteEncoding(NamedTuple):
 
 
 def _loss_mask(part: TextSegment, encoding: Any, num_tokens: int) -> np.ndarray:
-    """Return for each token of a part whether it is learnt."""
+    """Return the mask of the learnt tokens in a segment."""
     if isinstance(part.is_learnt, bool):
         return np.full(num_tokens, part.is_learnt)
     is_learnt, offsets = np.zeros(num_tokens, bool), encoding.offsets
@@ -253,7 +253,7 @@ def _loss_mask(part: TextSegment, encoding: Any, num_tokens: int) -> np.ndarray:
 
 
 def _is_learnt_beyond(part: TextSegment, limit: int) -> bool:
-    """Return whether a part that is longer than a limit has something to learn beyond it."""
+    """Return whether a segment longer than `limit` has text to learn beyond the limit."""
     return part.is_learnt if isinstance(part.is_learnt, bool) else any(end > limit for _, end in part.is_learnt)
 
 

@@ -26,14 +26,14 @@ _LOSS_KEYS: Final = ("train", "training", "loss", "weight", "loss_weight")
 """The keys with which OpenAI, Axolotl, ms-swift and LLaMA-Factory say that a turn is not to be learnt."""
 
 HANDLED_KEYS: Final = frozenset({"role", "content", "tool_calls", "tool_call_id", *_LOSS_KEYS})
-"""The keys of a message that need no chat template to have their effect."""
+"""The message keys that take effect without a chat template."""
 
 
 class Conversation(NamedTuple):
     """One sample.
 
     Attributes:
-        messages: each with a `role` and a text as its `content`.
+        messages: each with a `role` and a text as `content`.
         answers: the indices of the messages to learn.
         tools: the descriptions of the functions that the assistant may call.
         is_pair: whether the file has two plain texts, without roles.
@@ -73,7 +73,7 @@ def are_messages(cell: Any) -> bool:
 
 
 def is_learnt(message: ChatMessage) -> bool:
-    """Return whether a message is an answer, and none of its keys excludes it."""
+    """Return whether a message is an answer that no message key excludes from the loss."""
     is_empty = not message["content"].strip() and "tool_calls" not in message
     is_off = any(
         str(message[key]).strip().lower() in ("0", "0.0", "false", "no") for key in message.keys() & _LOSS_KEYS
@@ -87,7 +87,7 @@ def has_weight(message: ChatMessage) -> bool:
 
 
 def parse_messages(cell: Any) -> list[ChatMessage] | None:
-    """Return the messages in a cell; None if it holds something else.
+    """Return the messages in a cell; None for any other content.
 
     Raises:
         ValueError: a message has an unknown role, or no text.

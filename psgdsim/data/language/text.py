@@ -64,7 +64,7 @@ def text(
     """Cut a text into rows of tokens, for models that predict the next one, such as `transformer`.
 
     Tokens are the 256 byte values of the UTF-8 text, or the output of a tokenizer. Row i has the tokens i c to i c + c
-    - 1 with c = `context`; its targets are the same tokens shifted by one. Files and folders named `test`, or else
+    - 1 with c = `context`; the targets are the same tokens shifted by one. Files and folders named `test`, or else
     `validation`, are the test split; without any, the last rows are. Partitions treat the files as classes, or ten
     segments of a single text.
 
@@ -141,7 +141,7 @@ def _tokenize_texts(texts: _Texts, vocabulary: Vocabulary, end: int | None) -> t
 def _encode_documents(
     documents: Iterable[Iterable[str]], vocabulary: Vocabulary, end: int | None, *, is_first: bool
 ) -> Iterator[np.ndarray]:
-    """Yield the tokens of documents, with the token `end` after each, or else a line break between them."""
+    """Yield the tokens of documents, each followed by the token `end`, or else separated by line breaks."""
     cleaned = ((piece.replace("\r\n", "\n") for piece in pieces) for pieces in documents)
     if end is None:
         lines = (itertools.chain(["\n"] if i or not is_first else [], pieces) for i, pieces in enumerate(cleaned))
@@ -177,7 +177,7 @@ def _texts_from_column(
 
 
 def _cell_text(cell: Any, place: str, source: DataProvenance) -> str:
-    """Return a cell as a text; of messages and of other lists, the texts in them."""
+    """Return a cell as text; for messages and other lists, join the contained texts."""
     try:
         messages = parse_messages(cell)
         if messages is None and not isinstance(cell, list | dict):

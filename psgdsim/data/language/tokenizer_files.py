@@ -22,14 +22,14 @@ _HUB_NAME: Final = re.compile(r"(\w[\w.-]*/)?\w[\w.-]*(?<!\.json)")
 
 
 def load_tokenizer(name: str, source: DataProvenance) -> Any:
-    """Return a `tokenizers.Tokenizer` that neither pads nor truncates, and has no random numbers.
+    """Return a `tokenizers.Tokenizer` without padding, truncation or randomness.
 
     Args:
         name: a `tokenizer.json`, a model's folder, or a model's name on the hub.
         source: records the guesses.
 
     Raises:
-        ValueError: it cannot be read, or a library is missing.
+        ValueError: the tokenizer cannot be read, or a library is missing.
     """
     try:
         import tokenizers  # noqa: F401
@@ -50,14 +50,14 @@ def load_tokenizer(name: str, source: DataProvenance) -> Any:
 
 
 def load_chat_tokenizer(name: str | None, plain: Any) -> tuple[Any, bool]:
-    """Return a tokenizer of `transformers`, and whether the configuration beside it is that of an encoder-decoder.
+    """Return a `transformers` tokenizer, and whether the accompanying configuration is for an encoder-decoder.
 
     Args:
         name: as in `load_tokenizer`; None for bytes, which have no tokenizer.
         plain: the result of `load_tokenizer`.
 
     Raises:
-        ValueError: it cannot be read, or a library is missing.
+        ValueError: the tokenizer cannot be read, or a library is missing.
     """
     if name is None:
         return None, False

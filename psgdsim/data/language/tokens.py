@@ -26,19 +26,19 @@ CHARS_PER_TOKEN: Final = 32
 """A generous mean length of tokens; about 4 is usual [character]."""
 
 PADDING: Final = -1
-"""Fills a row after the end of its text; a model puts in its own padding token."""
+"""Fills a row after the end of the text; replaced by the model's padding token."""
 
 END_OF_TEXT: Final = ("<|endoftext|>", "<|end_of_text|>", "</s>", "<eos>", "[SEP]")
 """The end-of-text tokens of GPT-2, Llama 3, Llama 2 and T5, Gemma, and BERT."""
 
 
 def max_characters(length: int) -> int:
-    """Return where a text is cut before it is tokenized, if only its first tokens are needed."""
+    """Return how many characters of a text to tokenize, if only the first `length` tokens are needed."""
     return CHARS_PER_TOKEN * (length + CHARS_PER_TOKEN)
 
 
 class Vocabulary:
-    """The tokens of a text: its bytes, or those of a tokenizer.
+    """The tokens that encode a text: either bytes or a tokenizer's tokens.
 
     Args:
         name: as in `load_tokenizer`; None for bytes.

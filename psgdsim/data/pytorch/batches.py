@@ -12,7 +12,7 @@ from psgdsim.base.lazy import np
 _ATOMIC_TYPES: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 _OBJECT_NBYTES: Final = 128
-"""About the memory of a tensor or a container without its contents."""
+"""The approximate memory overhead of a tensor or a container."""
 
 
 def copy_batch(batch: Any) -> Any:
@@ -34,7 +34,7 @@ def copy_batch(batch: Any) -> Any:
 
 
 def guess_size(batch: Any) -> int | None:
-    """Return the length of the first axis of a batch's first tensor; None if it has none."""
+    """Return the length of the first axis of a batch's first tensor; None if the batch has no tensor."""
     if isinstance(num := getattr(batch, "num_graphs", None), int):
         return num
     if getattr(batch, "ndim", 0):
@@ -46,7 +46,7 @@ def guess_size(batch: Any) -> int | None:
 
 
 def guess_nbytes(batch: Any, depth: int = 6) -> int:
-    """Return about the memory that a batch takes; a long list is judged by its first item."""
+    """Estimate the memory of a batch; the size of a long list is extrapolated from the first item."""
     if isinstance(nbytes := getattr(batch, "nbytes", None), int | np.integer):
         return _OBJECT_NBYTES + int(nbytes)
     if type(batch) in _ATOMIC_TYPES or not depth:

@@ -1,8 +1,8 @@
-"""Read a stream at any position, in any process, although it can only be iterated from its beginning.
+"""Random access, in any process, to a stream that can only be iterated from the beginning.
 
-A batch depends only on the seed and its position, so nothing of a stream is saved or sent: a process that is behind
-reads on to the position. A process keeps its iterators, the cursors, and takes the nearest one that has not passed the
-position. A program that reads each batch k times thus needs k cursors, and the time stays linear.
+A batch depends only on the seed and the position, so no stream state is saved or sent: a process that is behind
+reads ahead to the position. A process keeps open iterators, called cursors, and uses the nearest cursor that has not
+passed the position. A program that reads each batch k times thus needs k cursors, and the time stays linear.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ CACHED_NBYTES: Final = 2**26
 """The memory for recent items, over all streams of a data set in one process."""
 
 MAX_CURSORS: Final = 64
-"""The most cursors of a stream in training, besides one for each worker that shares it; evaluations keep one."""
+"""The limit on a stream's training cursors, plus one per sharing worker; evaluations keep one cursor."""
 
 
 class StreamEntry(NamedTuple):
-    """An item of a feed, and the number of its pass."""
+    """An item of a feed, with the pass number."""
 
     item: Any
     epoch: int
 
 
 class _StreamCursor(NamedTuple):
-    """An iterator, the position of its next entry, and the global generators as it has left them."""
+    """An iterator, the position of the next entry, and the global generators' state after the last read."""
 
     position: int
     entries: Iterator[StreamEntry]
@@ -49,14 +49,14 @@ class StreamEntryCache:
         self._nbytes = 0
 
     def get(self, key: tuple[str, int]) -> StreamEntry | None:
-        """Return an entry, if it is still there."""
+        """Return an entry, if still cached."""
         if key not in self._entries:
             return None
         self._entries.move_to_end(key)
         return self._entries[key][0]
 
     def add(self, key: tuple[str, int], entry: StreamEntry) -> None:
-        """Keep a new entry, however large it is."""
+        """Cache a new entry, regardless of size."""
         nbytes = guess_nbytes(entry)
         while self._entries and self._nbytes + nbytes > CACHED_NBYTES:
             self._nbytes -= self._entries.popitem(last=False)[1][1]
@@ -68,11 +68,11 @@ class SeekableStream:
     """A feed whose passes follow one another without end.
 
     Args:
-        name: the stream's name in messages; also a part of its seeds.
+        name: the stream's name in messages; also a part of the stream's seeds.
         feed: the source of the items.
         num_items: the declared number of items per pass, if there is one.
         seed: the scenario's seed.
-        cache: the cache of its data set.
+        cache: the data set's cache.
     """
 
     def __init__(self, name: str, feed: BatchFeed, num_items: int | None, seed: int, cache: StreamEntryCache) -> None:
@@ -85,7 +85,7 @@ class SeekableStream:
         self._cursors: dict[tuple[int, bool], list[_StreamCursor]] = {}
 
     def batch(self, position: int, share: int, *, is_evaluation: bool) -> Any:
-        """Return a batch that the caller may change; the global generators stay as they are."""
+        """Return a batch that the caller may change; the global generators are left unchanged."""
         return self._make_batch(self.entry(position, is_evaluation=is_evaluation), position, share)
 
     def reread_first_batch(self) -> Any:

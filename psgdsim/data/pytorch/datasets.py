@@ -26,15 +26,15 @@ def from_torch(
 ) -> DatasetPart:
     """Return PyTorch's `Dataset`s, or streams of batches, as a data set.
 
-    A sample is read when a step needs it. Its random transforms are seeded from the scenario's seed, the step and the
-    batch, so they differ between epochs and agree between modes; an evaluation always sees the same draw.
+    Samples are read on demand. Random transforms are seeded from the scenario's seed, the step and the
+    batch, and so differ between epochs and agree between modes; an evaluation always sees the same draw.
 
     A PyTorch model with `loss=` gets each batch as from a `DataLoader`. Any other model needs `(input, target)` pairs,
     and gets `uint8` images scaled to [0, 1]; a jax model gets tensors `(channels, height, width)` with channels last.
 
-    Streams need a PyTorch model. They may be endless, and a finite one begins again. Each worker gets the batches that
-    a plain loop over its stream gets, with global generators of its own. A stream is opened again for
-    evaluations, in other processes and on resuming, so it must give the same batches each time.
+    Streams need a PyTorch model. A stream may be endless, and a finite stream restarts. Each worker gets the batches
+    that a plain loop over the worker's stream gets, with separate global generators per worker. A stream is opened
+    again for evaluations, in other processes and on resuming, and so must give the same batches each time.
 
     Args:
         train: a `Dataset`, or a list with one per worker, or a function that returns either when the data is loaded.

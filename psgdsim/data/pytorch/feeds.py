@@ -18,11 +18,11 @@ Collate = Callable[[list[Any]], Any]
 
 
 class BatchFeed(ABC):
-    """A source of batches that can be read from its beginning any number of times.
+    """A source of batches that can be read from the beginning any number of times.
 
     Attributes:
         num_shares: the number of workers that get a batch of each item.
-        batch_size: the size of its batches, if it declares one.
+        batch_size: the declared batch size, if any.
     """
 
     num_shares: int = 1
@@ -46,7 +46,7 @@ class BatchFeed(ABC):
 
 
 class DataLoaderFeed(BatchFeed):
-    """A `DataLoader` over a map-style `Dataset`. Its items are indices, so skipping a batch reads no sample."""
+    """A `DataLoader` over a map-style `Dataset`; items are indices, so skipping a batch reads no sample."""
 
     def __init__(self, loader: Any) -> None:
         self._loader = loader
@@ -55,14 +55,14 @@ class DataLoaderFeed(BatchFeed):
 
     @staticmethod
     def supports(obj: Any) -> bool:
-        """Whether an object is a `DataLoader` that reads its batches by their indices."""
+        """Whether an object is a `DataLoader` that reads batches by sample index."""
         from torch.utils.data import DataLoader
 
         is_loader = isinstance(obj, DataLoader) and type(obj).__iter__ is DataLoader.__iter__
         return is_loader and obj.batch_sampler is not None and not is_iterable_dataset(obj.dataset)
 
     def passes(self) -> Iterator[Iterable[Any]]:
-        """Yield a `DataLoader` of indices, which draws from a copy of the generator what the user's would draw."""
+        """Yield a `DataLoader` of the indices that the user's loader would draw, using a copied generator."""
         from torch.utils.data import DataLoader
 
         loader = self._loader
@@ -91,7 +91,7 @@ class DataLoaderFeed(BatchFeed):
 
 
 class _IndexDataset:
-    """A data set whose samples are their indices."""
+    """A data set whose sample i is the index i."""
 
     def __getitem__(self, index: Any) -> Any:
         return index

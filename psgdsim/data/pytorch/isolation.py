@@ -13,9 +13,9 @@ _RNG_CLASS_NAMES: Final = frozenset({"Generator", "RandomState", "Random"})
 
 
 def copy_pipeline(obj: Any, copies: dict[int, Any] | None = None) -> Any:
-    """Return a copy of a stream with its own stages, counters and random generators, but the same data.
+    """Return a copy of a stream with separate stages, counters and random generators, but the same data.
 
-    A stage of a pipeline may keep its position in itself. A deep copy would duplicate the data.
+    A stage of a pipeline may store the read position. A deep copy would duplicate the data.
     """
     copies = {} if copies is None else copies
     if id(obj) in copies:
@@ -35,7 +35,7 @@ def copy_pipeline(obj: Any, copies: dict[int, Any] | None = None) -> Any:
 
 
 def _is_pipeline_stage(obj: Any) -> bool:
-    """Whether an object produces samples, as opposed to holding them or being a running iterator."""
+    """Whether an object produces samples, as opposed to being a container or a running iterator."""
     is_plain = hasattr(obj, "__dict__") and not getattr(obj, "__slots__", ())
     if not is_plain or hasattr(obj, "__del__"):  # a copy would close the original's files
         return False

@@ -10,7 +10,7 @@ Collation = Literal["pairs", "stacked", "custom"]
 
 
 def is_dataset(item: Any) -> bool:
-    """Whether an item of a list is a data set by its type."""
+    """Whether a list item has the type of a data set."""
     import torch
 
     if isinstance(item, torch.utils.data.Dataset | torch.utils.data.DataLoader):
@@ -30,7 +30,7 @@ def holds_datasets(items: Sequence[Any], num_workers: int | None, collation: Col
     """Return whether the items of a list that passes `may_hold_datasets` are data sets.
 
     A conversation or a tagged sentence has the same form as a list of samples. So the items count as data sets only if
-    there is one for each worker, or if they could not be collated as samples.
+    there is one item per worker, or if the items could not be collated as samples.
     """
     if len(items) == num_workers or any(map(is_dataset, items)):
         return True
@@ -45,7 +45,7 @@ def _is_non_empty(item: Any) -> bool:
 
 
 def _may_be_samples(item: Any) -> bool:
-    """Whether a list's ends are alike, unlike those of `[input, target]`; a tuple of arrays is one sample."""
+    """Whether a list's first and last items are alike (not `[input, target]`); an array tuple is one sample."""
     if type(item) not in (list, tuple):
         return False
     if not item:

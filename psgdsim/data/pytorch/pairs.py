@@ -84,7 +84,7 @@ class _PairReader:
         return self._convert_inputs(indices.tolist(), [x for x, _ in pairs])
 
     def targets(self, indices: np.ndarray) -> Any:
-        """Return the targets of these inputs."""
+        """Return the targets of the samples at `indices`."""
         new = indices[~self._is_cached[indices]].tolist()
         self._cache_targets(new, self._samples.map_seeded(new, lambda sample: _require_pair(sample)[1]))
         return self._target_cache[indices]
@@ -164,7 +164,7 @@ def _to_array(value: Any) -> np.ndarray:
 
 
 def _listed_targets(dataset: Any) -> Any:
-    """Return the targets as torchvision's data sets, `TensorDataset` and `SubsetSize` keep them, or None."""
+    """Return the targets stored by torchvision's data sets, `TensorDataset` or `Subset`, or None."""
     if hasattr(dataset, "indices") and hasattr(dataset, "dataset"):
         inner = _listed_targets(dataset.dataset)
         return None if inner is None else inner[np.asarray(dataset.indices, int)]

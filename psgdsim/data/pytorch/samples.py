@@ -18,7 +18,7 @@ from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 
 LABEL_KEYS: Final = ("label", "labels", "target", "y")
-"""The keys under which a sample that is a dict is expected to have its class."""
+"""The keys that may hold the class label in a dict sample."""
 
 
 class SampleFormatError(ValueError):
@@ -53,8 +53,8 @@ class TorchSamples:
     """The samples of all `Dataset`s, indexed as one concatenation with the training data first.
 
     Attributes:
-        datasets: the `Dataset`s, by their names in messages.
-        num_before_holdout: the number of samples that were given for training, including those that are held out.
+        datasets: the `Dataset`s, by the names used in messages.
+        num_before_holdout: the number of samples that were given for training, including held-out samples.
     """
 
     def __init__(
@@ -104,7 +104,7 @@ class TorchSamples:
         return f"{self._named_datasets[owner][0]}: sample {index - self._starts[owner]}"
 
     def read(self, ids: Sequence[int]) -> list[Any]:
-        """Return samples as a `DataLoader` fetches them; their transforms draw from the global generators."""
+        """Fetch samples as a `DataLoader` does; transforms draw from the global generators."""
         samples: list[Any] = []
         for owner, group in itertools.groupby(ids, self._dataset_index):
             (name, dataset), start = self._named_datasets[owner], self._starts[owner]
@@ -140,7 +140,7 @@ class TorchSamples:
             return [column[rows] for column in dataset.tensors]
 
     def map_seeded(self, ids: Sequence[int], function: Callable[[Any], Any]) -> list[Any]:
-        """Apply `function` to each sample, read with a fixed seed so that its transforms repeat."""
+        """Apply `function` to each sample, read with a fixed seed so that transforms are reproducible."""
         results = []
         with seeded(0):
             for index in ids:
@@ -240,7 +240,7 @@ def dataset_length(name: str, dataset: Any) -> int:
 
 
 def _hold_out(split: SampleSplit, share: float) -> tuple[SampleSplit, SampleSplit]:
-    """Divide samples into training and test ones; each worker holds out that share of its own."""
+    """Split samples into a training and a test set, holding out `share` of each worker's samples."""
     owners = np.zeros(len(split.indices), int) if split.owners is None else split.owners
     train, test = [], []
     for ids in np.split(np.arange(len(owners)), np.cumsum(np.bincount(owners))[:-1]):

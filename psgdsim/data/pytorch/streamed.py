@@ -217,7 +217,7 @@ class _StreamDatasetBuilder:
     # --- evaluation -------------------------------------------------------------------------------------------
 
     def _first_batches(self, shares: Sequence[_StreamShare]) -> list[_EvaluationBatch]:
-        """Return the batches of the first pass, from each worker in turn, until they have enough samples."""
+        """Return the batches of the first pass, from each worker in turn, until there are enough samples."""
         batches, num = [], 0
         workers = [worker for worker, share in enumerate(shares) if share.stream.num_items != 0]
         for position in itertools.count():

@@ -2,7 +2,7 @@
 
 For a built-in data set, `files` searches known folders and verifies checksums, and `download` fetches missing files.
 For the user's data, `files` lists a folder, `published_splits` sorts the files into training and held-out splits,
-`table_files` picks the tables among them, and `cache` keeps the parsed result.
+`table_files` picks the files that are tables, and `cache` keeps the parsed result.
 
 Read `files` first.
 """

@@ -1,4 +1,4 @@
-"""Keep large tables in their parsed form, by the fingerprint of their files and of the request."""
+"""Cache large parsed tables, keyed by the fingerprint of the files and of the request."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MIN_NBYTES: Final = 2**22
 """Files that are smaller than this together are parsed anew each time."""
 
 MAX_TABLES_NBYTES: Final = 8 * 2**30
-"""The size of all cached tables; those that were used longest ago are removed first [byte]."""
+"""The maximum total size of cached tables; the least recently used are evicted first [byte]."""
 
 MAX_RESULTS_NBYTES: Final = 16 * 2**20
 """The size of all cached checksums and statistics; the oldest are removed first [byte]."""
@@ -32,11 +32,11 @@ MIN_AGE: Final = 3.0
 
 
 def entry_path(files: Iterable[Path], request: object, *, min_nbytes: int | None = None) -> Path | None:
-    """Return where a table is or would be cached; None if it is small, or there is no cache.
+    """Return where a table is or would be cached; None for a small table, or if there is no cache.
 
     Args:
         files: all files that may be read.
-        request: everything else that affects the result; its `repr` is hashed.
+        request: everything else that affects the result; hashed by `repr`.
         min_nbytes: the size below which files are small; None for `MIN_NBYTES` [byte].
     """
     folder, files = compile_cache_root(), list(files)
@@ -51,7 +51,7 @@ def _hash_key(key: object) -> str:
 
 
 def _fingerprint(file: Path) -> Any:
-    """Return the checksums of a file, without reading it again if the file system shows that it is unchanged."""
+    """Return the checksums of a file, without rereading if the file system shows no change."""
     stat = file.stat()
     # Any write sets `st_ctime`, even one that restores `st_mtime`; but on Windows it is the time of creation.
     if not HAS_CHANGE_TIME or time.time() - max(stat.st_ctime, stat.st_mtime) < MIN_AGE:
@@ -61,7 +61,7 @@ def _fingerprint(file: Path) -> Any:
 
 
 def _checksums(file: Path) -> list[int]:
-    """Return a CRC-32 of each block of a file; SHA-256 may take as long as parsing it."""
+    """Return a CRC-32 of each block of a file; SHA-256 may take as long as parsing the file."""
     with file.open("rb") as stream:
         return [*map(zlib.crc32, iter(lambda: stream.read(2**20), b"")), stream.tell()]
 
@@ -89,7 +89,7 @@ def load(entry: Path) -> tuple[np.ndarray, dict[str, Any]] | None:
 
 
 def save(entry: Path, matrix: np.ndarray, metadata: Mapping[str, Any]) -> None:
-    """Store a table as a line of JSON and its rows, unless there is no room."""
+    """Store a table as a line of JSON followed by the rows, unless there is no room."""
     if not 0 < matrix.nbytes <= MAX_TABLES_NBYTES:
         return
     line = json.dumps([matrix.shape, matrix.dtype.str, metadata]).encode()
@@ -101,7 +101,7 @@ def save(entry: Path, matrix: np.ndarray, metadata: Mapping[str, Any]) -> None:
 
 
 def get_or_compute(key: object, compute: Callable[[], Any]) -> Any:
-    """Return a small result in JSON's types from the cache, by the `repr` of a key, or else compute and store it."""
+    """Return a small JSON-compatible result cached under `repr(key)`; compute and store on a cache miss."""
     if (folder := compile_cache_root()) is None:
         return compute()
     path = folder / "table_notes" / f"{_hash_key(key)}.json"
@@ -116,7 +116,7 @@ def get_or_compute(key: object, compute: Callable[[], Any]) -> Any:
 
 
 def _evict_oldest(new_file: Path, nbytes: int) -> None:
-    """Remove the oldest files of the same kind as a new one, until the rest fit in `nbytes`."""
+    """Remove the oldest files of the same kind as `new_file`, until the rest fit in `nbytes`."""
     entries = new_file.parent.glob("[0-9a-f]" * 64 + new_file.suffix)
     for entry in sorted(entries, key=lambda file: -file.stat().st_mtime):
         nbytes -= entry.stat().st_size

@@ -1,4 +1,4 @@
-"""Download a data set's files, only where a scenario asks for it."""
+"""Download a data set's files, only at a scenario's request."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ TIMEOUT: Final = 60
 
 
 def load_or_download(dataset: str, file: DataFile, folders: list[Path], advice: str, *, download: bool) -> bytes:
-    """Return the content of a file as `load_file` does; with `download`, a missing one is fetched into the cache.
+    """Return the content of a file as `load_file` does; with `download`, a missing file is fetched into the cache.
 
     Raises:
         DatasetError: the file is not there and cannot, or may not, be downloaded.

@@ -1,4 +1,4 @@
-"""Find and read data files: bounded, and checked by the sha256 of their uncompressed content."""
+"""Find and read data files, with a size limit and a sha256 check of the uncompressed content."""
 
 from __future__ import annotations
 
@@ -29,9 +29,10 @@ class DataFile:
     """One file of a data set.
 
     Args:
-        name: its name, uncompressed; a copy called `name.gz` is as good. A name with `.gz` means the compressed bytes.
-        nbytes: the length of its uncompressed content [byte].
-        sha256: the checksum of its uncompressed content, in hexadecimal.
+        name: the name of the uncompressed file; a copy called `name.gz` is also accepted. A name with `.gz` means the
+            compressed bytes.
+        nbytes: the length of the uncompressed content [byte].
+        sha256: the checksum of the uncompressed content, in hexadecimal.
     """
 
     name: str
@@ -42,7 +43,7 @@ class DataFile:
         """Return the uncompressed content of a copy of this file; reading stops beyond `nbytes`.
 
         Raises:
-            DatasetError: it cannot be read, or is not this file.
+            DatasetError: the copy cannot be read, or has the wrong checksum.
         """
         content = read_bounded(path, self.nbytes, is_raw=self.name.endswith(".gz"))
         digest = hashlib.sha256(content).hexdigest()
@@ -55,10 +56,10 @@ class DataFile:
 
 
 def read_bounded(path: Path, limit: int, *, is_raw: bool = False) -> bytes:
-    """Return a file's content of at most `limit` bytes, uncompressed if its name ends in `.gz`, unless `is_raw`.
+    """Return a file's content of at most `limit` bytes, uncompressed if the name ends in `.gz`, unless `is_raw`.
 
     Raises:
-        DatasetError: it cannot be read or uncompressed, or is longer.
+        DatasetError: the file cannot be read or uncompressed, or exceeds the limit.
     """
     try:
         with gzip.open(path) if path.suffix == ".gz" and not is_raw else path.open("rb") as file:
@@ -76,12 +77,12 @@ def is_visible(name: str) -> bool:
 
 
 def is_documentation(file: Path) -> bool:
-    """Whether a file describes a data set, or is a tool's cache, instead of holding its samples."""
+    """Whether a file holds a data set's documentation or a tool's cache, rather than samples."""
     return bool(_DOCUMENTATION.fullmatch(file.name.lower()))
 
 
 def list_data_files(folder: Path, source: DataProvenance) -> list[Path]:
-    """Return the user's files in and below a folder, sorted, without compressed copies; record what is left out."""
+    """Return the user's files in and below a folder, sorted, without compressed copies; record skipped files."""
     entries, files = _walk_folder(folder), []
     names = set(map(str, entries))
     for file in entries:
@@ -113,7 +114,7 @@ def _walk_folder(folder: Path) -> list[Path]:
 def search_folders(dataset: str, *system: str) -> list[Path]:
     """Return where the files of a data set are looked for, in order.
 
-    These are `$PSGDSIM_DATA_DIR/DATASET` (with underscores or dashes), `$PSGDSIM_DATA_DIR` itself,
+    The folders are `$PSGDSIM_DATA_DIR/DATASET` (with underscores or dashes), `$PSGDSIM_DATA_DIR` itself,
     `psgdsim/DATASET` in the user's cache (`$XDG_CACHE_HOME`, by default `~/.cache`), and the system's
     folders.
     """
@@ -133,12 +134,12 @@ def cache_folder(dataset: str) -> Path | None:
 
 
 def load_file(file: DataFile, folders: list[Path], advice: str) -> bytes:
-    """Return the uncompressed content of a file, from the first folder that has the right one.
+    """Return the uncompressed content of a file, from the first folder that has a valid copy.
 
-    Data sets share file names, so a folder may hold another set's file of that name; it is passed over.
+    Data sets share file names, so a folder may hold another set's file of that name; such a file is skipped.
 
     Raises:
-        DatasetError: no folder has the file, or none has the right one; the message names every place.
+        DatasetError: no folder has the file, or no copy is valid; the message names every place.
     """
     problems = []
     for path in _existing_copies(file.name, folders):

@@ -8,7 +8,7 @@ from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
 
 UNSIGNED_BYTE = 0x08
-"""The only element type read here; it is the only one that image data sets use."""
+"""The only element type read here; image data sets use no other type."""
 
 
 def parse_idx(content: bytes, source: str) -> np.ndarray:

@@ -29,7 +29,7 @@ _SPLIT_SUFFIXES: Final = {"t": "test", "te": "test", "tr": "train"}
 
 
 def splits_in_name(name: str) -> list[str]:
-    """Return `train`, `test` or `val` for each whole word of a name that means one of them.
+    """Return `train`, `test` or `val` for each whole word of a name that denotes a split.
 
     Example:
         >>> [splits_in_name(name) for name in ("wiki.valid.raw", "a9a.t.bz2", "XTrain", "latest.csv")]
@@ -48,7 +48,7 @@ def parse_split_name(name: str) -> str | None:
 
 
 def strip_split_name(name: str) -> str:
-    """Return a name without the split in it: `x` for `x_train`."""
+    """Remove the split from a name: `x` for `x_train`."""
     return re.sub(_SPLIT_NAMES, "", name, count=1, flags=re.IGNORECASE).strip("_-. ")
 
 
@@ -69,7 +69,7 @@ def infer_splits(names: Sequence[str]) -> list[str | None]:
 
 @dataclass
 class FileSplits(Generic[T]):
-    """Files or parts of files, by their purpose.
+    """Files or parts of files, grouped by purpose.
 
     Args:
         train: the files to train on.
@@ -120,7 +120,7 @@ class FileSplits(Generic[T]):
 
 
 def group_by_split(items: Sequence[T], splits: Sequence[str | None], source: DataProvenance) -> FileSplits[T]:
-    """Group items by their splits; without a held-out split, all items are for training."""
+    """Group items by split; without a held-out split, all items are for training."""
     train, test, val, unnamed = (
         [item for item, split in zip(items, splits, strict=True) if split == wanted]
         for wanted in ("train", "test", "val", None)
@@ -138,12 +138,12 @@ def group_by_split(items: Sequence[T], splits: Sequence[str | None], source: Dat
 
 
 def files_by_split(files: Sequence[Path], folder: Path, source: DataProvenance) -> FileSplits[Path]:
-    """Group the files in or below a folder by the splits that their paths name."""
+    """Group the files in or below a folder by the split named in each path."""
     return group_by_split(files, infer_splits([file.relative_to(folder).as_posix() for file in files]), source)
 
 
 def warn_of_test_file(file: Path, source: DataProvenance) -> None:
-    """Warn if a file that is split at random has its published test file beside it."""
+    """Warn if a file is split at random although the published test file is in the same folder."""
     plain = COMPRESSION_SUFFIX.sub("", file.name)
     names = (f"{plain}.t{file.name[len(plain) :]}", file.name.replace("train", "test"))
     if name := next((name for name in names if name != file.name and file.with_name(name).exists()), None):

@@ -42,7 +42,7 @@ _NON_TABLE_FILE: Final = re.compile(r".*\.(png|jpe?g|gif|svg|pdf|html?|py|sh|r|i
 
 @dataclass(frozen=True)
 class TableFile:
-    """A table file, or selected sheets or arrays of it; see `Options.parts`."""
+    """A table file, or selected sheets or arrays of a file; see `TableReadOptions.parts`."""
 
     path: Path
     parts: Mapping[str, str] = field(default_factory=dict)
@@ -79,7 +79,7 @@ def _find_splits(path: Path, source: DataProvenance) -> FileSplits[TableFile]:
 
 
 def leaf_files(folder: Path, source: DataProvenance) -> list[Path]:
-    """Return `leaf.split_files`, and record what else the folder has, without listing FEMNIST's raw images."""
+    """Return `leaf.split_files`, and record the folder's other entries without listing FEMNIST's raw images."""
     files = leaf.split_files(folder)
     if files:
         others = {entry for parent in {folder, *(file.parent for file in files)} for entry in parent.iterdir()}
@@ -112,7 +112,7 @@ def _is_libsvm(file: Path) -> bool:
 
 
 def _keep_best_format(files: Sequence[Path], source: DataProvenance) -> list[Path]:
-    """Return the files of one split in the best of their formats: the others are usually copies or metadata."""
+    """Return a split's files in the best available format; other formats are usually copies or metadata."""
     best = min(map(_format_priority, files))
     used = [file for file in files if _format_priority(file) == best]
     others = [file for file in files if _format_priority(file) != best]

@@ -1,4 +1,4 @@
-"""Report a table's missing and infinite cells, which are replaced before the model sees them."""
+"""Report a table's missing and infinite cells, which are replaced before reaching the model."""
 
 from __future__ import annotations
 

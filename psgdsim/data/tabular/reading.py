@@ -1,4 +1,4 @@
-"""Read the files of a table into one matrix: choose its target, its group and the split to test with."""
+"""Read the files of a table into one matrix: choose the target column, group column and test split."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ TIME_NAMES: Final = re.compile(r"t|time|timestamp|date|datetime|year|unix(_?time
 
 _TARGET_NAMES: Final = re.compile(r"labels?|target|class|y", re.IGNORECASE)
 _HIDDEN_LABELS: Final = frozenset({"-1", "-1.0"})
-"""The label of every test sample in data sets that do not publish them."""
+"""The label of every test sample in data sets that do not publish test labels."""
 
 
 @dataclass(frozen=True)
 class Request:
-    """The arguments of `table` that decide what is read."""
+    """The arguments of `table` that determine which data is read."""
 
     path: str
     test_path: str | None
@@ -53,7 +53,7 @@ class Request:
 
 
 class EncodedTable(NamedTuple):
-    """The columns that are needed, with their rows as `store_rows` returns them; the held-out rows come last."""
+    """The needed columns, and the matrix of rows from `store_rows`; the held-out rows come last."""
 
     path: str
     matrix: np.ndarray
@@ -70,7 +70,7 @@ class EncodedTable(NamedTuple):
         return self.matrix[:, self.columns.index(column)].copy()
 
     def statistics(self, compute: Callable[..., Sequence[np.ndarray]], rows: np.ndarray) -> Sequence[np.ndarray]:
-        """Return `compute(matrix, rows)`, arrays of float64; they are cached if the table is."""
+        """Return `compute(matrix, rows)`, arrays of float64; the result is cached if the table is cached."""
         if self.cache_entry is None:
             return compute(self.matrix, rows)
         key = self.cache_entry.name, compute.__qualname__, np.__version__, hashlib.sha256(rows.tobytes()).hexdigest()
@@ -86,7 +86,7 @@ def read_table(request: Request) -> EncodedTable:
     """Return the table that a scenario asks for.
 
     Raises:
-        DatasetError: it cannot be read.
+        DatasetError: the table cannot be read.
     """
     try:
         entry = _cache_entry(request)

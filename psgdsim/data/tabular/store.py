@@ -30,13 +30,13 @@ class ColumnEncoder:
         kind: the type of the values; if None, the first piece with values decides.
         max_texts: the maximum number of distinct texts.
         is_literal: whether `NA`, `?` and `-` are names, too.
-        is_left_out: whether it only tells the order of the rows, so that cells may be unreadable.
+        is_left_out: whether the column is used only to order the rows, so that cells may be unreadable.
 
     Attributes:
         codes: the code of each text seen so far.
-        num_blank: the number of rows before `kind` was decided. They are coded as texts, because `none` may be a
+        num_blank: the number of rows before `kind` was decided. These rows are coded as texts, because `none` may be a
             category.
-        is_dash_missing: whether `-` is a missing value unless it turns out to stand beside `+`.
+        is_dash_missing: whether `-` is a missing value unless the column turns out to contain `+` too.
         date_order: see `detect_order`.
     """
 
@@ -90,7 +90,7 @@ class ColumnEncoder:
         return np.array([self.codes.get(text, np.nan) for text in texts], float)
 
     def finish(self, values: np.ndarray) -> None:
-        """Correct the column's numbers in place, now that all its cells are known."""
+        """Correct the column's numbers in place, now that all cells are known."""
         if self.kind != "text" and self.codes:
             values[: self.num_blank] = math.nan
         elif self.is_dash_missing and "-" in self.codes and "+" not in self.codes:
@@ -119,11 +119,11 @@ def store_rows(
     target: ColumnEncoder,
     source: DataProvenance,
 ) -> tuple[np.ndarray, list[int]]:
-    """Return the rows that may have a target, as `ColumnEncoder.encode` makes them, and where each split ends.
+    """Return the rows that may have a target, encoded by `ColumnEncoder.encode`, and where each split ends.
 
     Args:
         path: the table's path, for messages.
-        splits: the pieces of each split, with the names of their files.
+        splits: the pieces of each split, each with a file name.
         columns: the columns of the matrix, which is mapped from a temporary file.
         target: the target column, one of `columns`.
         source: counts the rows without a target.

@@ -62,9 +62,10 @@ def table(
 ) -> DatasetPart:
     """Read a table: CSV as spreadsheets write it, Excel, JSON, LIBSVM, LEAF, Parquet, Arrow, or numpy's `.npz`.
 
-    Numbers are scaled to mean 0 and variance 1 over the rows to train on; a missing one is the mean. A column of texts
-    becomes one input for each different text, 1 where a row has it. Rows without a target are left out. Dates such
-    as 2024-01-31 are numbers. Files, folders, arrays and sheets named `test`, or else `validation`, are for testing.
+    Numbers are scaled to mean 0 and variance 1 over the rows to train on; a missing number becomes the mean. A column
+    of texts becomes one input for each different text, 1 where a row has that text. Rows without a target are left out.
+    Dates such as 2024-01-31 are numbers. Files, folders, arrays and sheets named `test`, or else `validation`, are for
+    testing.
 
     Args:
         path: the file, or a folder of them; relative to the working directory.
@@ -146,7 +147,7 @@ def _check_text(text: str | None, tokenizer: str | None, window: int | None, tak
 
 
 def _split_train_test(order: np.ndarray, is_held_out: np.ndarray, test_share: float) -> list[np.ndarray]:
-    """Return the rows to train on, and those to test with: the data's test split, or else the last ones."""
+    """Return the training rows and the test rows, which are the data's test split or else the last rows."""
     if is_held_out.any():
         return [order[~is_held_out[order]], order[is_held_out[order]]]
     return np.split(order, [len(order) - round(test_share * len(order))])
@@ -171,7 +172,7 @@ def _feature_columns(encoded: EncodedTable, *, has_window: bool) -> list[ColumnE
 
 
 def _record_columns(encoded: EncodedTable, features: Sequence[ColumnEncoder], num_rows: int) -> None:
-    """Record the inputs and the target, with the guesses about them."""
+    """Record the input and target columns, and the related guesses."""
     source, target = encoded.source, encoded.target
     source.inputs = [column.name for column in features]
     source.target = target.name if source.classes else f"{target.name}, a number"
@@ -202,7 +203,7 @@ def _record_columns(encoded: EncodedTable, features: Sequence[ColumnEncoder], nu
 
 
 def _warn_of_ids(encoded: EncodedTable, column: ColumnEncoder, num_rows: int) -> None:
-    """Warn of a column that identifies rows instead of describing them."""
+    """Warn of a column that is a row identifier rather than a feature."""
     source, target = encoded.source, encoded.target
     num = len(source.classes if column is target else column.codes)
     advice = "check target and predict" if column is target else "name it in leave_out"
@@ -226,7 +227,7 @@ def _find_spelling_variants(column: ColumnEncoder) -> str | None:
 
 
 def _sort_by_time(encoded: EncodedTable, rows: np.ndarray, *, may_sort: bool) -> np.ndarray:
-    """Return rows from early to late where a column of times shows that the file has them otherwise."""
+    """Return rows in chronological order if a time column shows that the file is ordered differently."""
     is_held_out = rows >= encoded.num_train
     series = 2 * _row_groups(encoded)[rows] + is_held_out
     by_series = np.argsort(series, kind="stable")
@@ -303,7 +304,7 @@ def _encode_targets(values: np.ndarray, encoded: EncodedTable, predict: str | No
 def _regression_targets(
     values: np.ndarray, train: np.ndarray, encoded: EncodedTable, *, is_scaled: bool
 ) -> tuple[np.ndarray, ColumnScale | None]:
-    """Return numbers as float32; scaled first, for rounding would lose their differences beside a large offset."""
+    """Return targets as float32; scaled first, as rounding would lose differences beside a large offset."""
     mean, std = _moments(values[:, None], train)
     if is_scaled:
         scale = ColumnScale((encoded.target.name,), tuple(mean.tolist()), tuple(std.tolist()))
@@ -320,7 +321,7 @@ def _regression_targets(
 def _make_token_reader(
     encoded: EncodedTable, column: ColumnEncoder, name: str | None, length: int
 ) -> Callable[[np.ndarray], np.ndarray]:
-    """Return a function from row indices to the tokens of their texts; an empty cell is an empty text."""
+    """Return a function from row indices to tokenized texts; an empty cell is an empty text."""
     try:
         tokens = Vocabulary(name, encoded.source).encode_rows([*column.codes, ""], length)
     except ValueError as error:
@@ -333,7 +334,7 @@ def _make_token_reader(
 def _make_feature_reader(
     encoded: EncodedTable, features: Sequence[ColumnEncoder], train: np.ndarray, *, is_scaled: bool
 ) -> tuple[Callable[[np.ndarray], np.ndarray], ColumnScale | None]:
-    """Return a function from row indices to the model's float32 inputs, and their scale."""
+    """Return a function from row indices to the model's float32 inputs, and the input scale."""
     matrix, places = encoded.matrix, {column.name: i for i, column in enumerate(encoded.columns)}
     inputs = [(places[column.name], code) for column in features for code in _feature_codes(column)]
     if not inputs:
@@ -357,7 +358,7 @@ def _feature_names(column: ColumnEncoder) -> list[str]:
 
 
 def _feature_codes(column: ColumnEncoder) -> list[int]:
-    """Return for each input of a column the code of its text; -1 for a number."""
+    """Return the category code of each input derived from a column; -1 for a number."""
     return [code for _, code in sorted(column.codes.items())] if column.kind == "text" else [-1]
 
 
@@ -385,7 +386,7 @@ def _moments(matrix: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray, np.ndarr
 
 
 def _centred_sums(matrix: np.ndarray, rows: np.ndarray, centre: np.ndarray) -> np.ndarray:
-    """Return for each column the number of known values, the sum of their offsets from a centre, and of the squares."""
+    """Return per column the count of known values, and the sums of offsets and squared offsets from `centre`."""
     sums = np.zeros((3, len(centre)))
     for chunk in row_chunks(len(rows), centre.nbytes):
         offsets = matrix[rows[chunk]]

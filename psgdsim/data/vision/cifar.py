@@ -36,8 +36,8 @@ def cifar10(
     """Load 60,000 colour images of 32 x 32 pixels: CIFAR-10.
 
     10 classes; 50,000 samples for training and 10,000 for testing. `cifar-10-binary.tar.gz` is searched in
-    `$PSGDSIM_DATA_DIR` and its folder `cifar10`, and in `psgdsim/cifar10` of the user's cache folder. Its sha256 is
-    checked. The usual augmentation is `crop: 4, flip: true`.
+    `$PSGDSIM_DATA_DIR` and its folder `cifar10`, and in `psgdsim/cifar10` of the user's cache folder. The archive's
+    sha256 is checked. The usual augmentation is `crop: 4, flip: true`.
 
     Source: Krizhevsky, "Learning Multiple Layers of Features from Tiny Images", 2009.
 

@@ -52,7 +52,7 @@ _TABLE_SUFFIXES: Final = (".arrow", ".parquet")
 
 CIFAR_SHAPE: Final = (3, 32, 32)
 CIFAR_NBYTES: Final = {3072 + num_labels: num_labels for num_labels in (1, 2)}
-"""Bytes of an image with its labels, in CIFAR-10 and CIFAR-100 -> how many of them are labels; the last counts."""
+"""Bytes per labelled image in CIFAR-10 and CIFAR-100 -> number of label bytes; the last label is used."""
 
 _SPLIT_NAME: Final = re.compile(r".*(?P<train>train)|.*(?P<test>test|t10k)|.*(?P<val>val(?!ue))")
 _LABEL_ARRAY_NAME: Final = re.compile(r"label|target|^y|(_|train|test|val)y\b")
@@ -105,7 +105,7 @@ def images(
 ) -> DatasetPart:
     """Read images and their classes.
 
-    A folder of images has a subfolder per class, or `train` and `test` folders that contain those. A `.npz` file has
+    A folder of images has a subfolder per class, or `train` and `test` folders with such subfolders. A `.npz` file has
     arrays named `x_train`, `y_train`, `x_test` and `y_test`, or `images` and `labels`. A folder may also hold files in
     MNIST's format (`train-images-idx3-ubyte` and so on), the binary files of CIFAR-10 and CIFAR-100
     (`data_batch_1.bin`), arrays such as `x_train.npy`, or a data set saved by Hugging Face's `datasets`. In LEAF's JSON
@@ -330,7 +330,7 @@ def _class_labels(labels: np.ndarray) -> np.ndarray:
 
 
 def _channels_last(images: np.ndarray) -> np.ndarray:
-    """Return images with their channels on the last axis, as jax expects."""
+    """Return images in channels-last layout, as jax expects."""
     is_first = images.ndim == 4 and images.shape[1] in (1, 3) and images.shape[-1] not in (1, 3)
     return np.moveaxis(images, 1, -1) if is_first else images
 
@@ -382,7 +382,7 @@ def _read_cifar_file(file: Path, name: str) -> Iterator[tuple[str, np.ndarray]]:
 
 
 def _read_image_folders(path: Path, files: Sequence[Path], request: _ImageRequest) -> _ImageSplits:
-    """Return image files in a folder for each class, with folders for the splits above or inside those."""
+    """Return images stored in one folder per class, with split folders above or inside the class folders."""
     root, folders = _skip_wrapper_folders(path, files)
     with_classes = [name for name, paths in folders.items() if any(file.parent != root / name for file in paths)]
     parts = {
@@ -441,7 +441,7 @@ def _read_class_folders(root: Path, files: Sequence[Path], request: _ImageReques
 
 
 def _select_table_files(files: Sequence[Path]) -> list[Path]:
-    """Return the files of Arrow, or else of Parquet, unless they only describe image files beside them."""
+    """Return the Arrow files, or else the Parquet files, except metadata tables that accompany image files."""
     if any(file.suffix.lower() in IMAGE_SUFFIXES for file in files):
         files = [file for file in files if not file.name.startswith("metadata.")]
     tables = (
@@ -474,7 +474,7 @@ def _read_image_table(files: Sequence[Path], request: _ImageRequest, *, is_held_
 def _decode_lazily(
     locate: Callable[[int], tuple[Any, Any]], labels: list[Any], names: list[str], request: _ImageRequest
 ) -> LabelledImages:
-    """Return images that are decoded when they are needed; `locate` gives the name and the file of each."""
+    """Return images that are decoded on demand; `locate` gives the name and the file of each image."""
     size, mode, _ = request
     shape = _read_image(*locate(0), size, mode).shape
 

@@ -1,4 +1,4 @@
-"""Square grey images in LEAF's JSON files, such as those of FEMNIST."""
+"""Square grey images in LEAF's JSON files, as in FEMNIST."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ FEMNIST_CLASSES: Final = 62
 
 
 def read_images(files: Sequence[Path]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return the images in `files`, their labels and the names of their users.
+    """Return the images, labels and user names in `files`.
 
     Raises:
-        ValueError: a file holds no square images of one size with class labels; the message begins with its path.
+        ValueError: a file holds no square images of one size with class labels; the message begins with the file's
+            path.
     """
     parsed = [(pixels, metadata) for pixels, metadata in map(_read_cached, files) if len(pixels)]
     if len(shapes := {pixels.shape[1:] for pixels, _ in parsed}) != 1:
@@ -38,7 +39,7 @@ def read_images(files: Sequence[Path]) -> tuple[np.ndarray, np.ndarray, np.ndarr
 
 
 def is_femnist(classes: np.ndarray) -> bool:
-    """Whether labels look like those of a sample of FEMNIST, which may lack some; MNIST has only ten."""
+    """Whether labels suggest a subset of FEMNIST, which may lack classes; MNIST has only ten classes."""
     is_numbered = classes.dtype.kind == "i" and classes.min() >= 0
     return bool(is_numbered and 10 <= classes.max() < FEMNIST_CLASSES)
 
@@ -81,7 +82,7 @@ def _parse_file(file: Path) -> tuple[np.ndarray, dict[str, Any]]:
 
 
 def _convert_user_images(data: dict[str, Any]) -> dict[str, Any]:
-    """Convert a user's images as soon as they are parsed, because a pixel in a list takes 32 bytes."""
+    """Convert a user's images right after parsing, because a pixel in a list takes 32 bytes."""
     try:
         pixels = np.array(data["x"], np.float32)
         side = math.isqrt(pixels[0].size)

@@ -62,7 +62,7 @@ def mnist(
     """Load 70,000 handwritten digits of 28 x 28 pixels from idx files.
 
     10 classes. The four files, gzipped or not, are searched in `$PSGDSIM_DATA_DIR` and its folder `mnist`, and in
-    `psgdsim/mnist` of the user's cache folder. The sha256 of their uncompressed content is checked.
+    `psgdsim/mnist` of the user's cache folder. The sha256 of each file's uncompressed content is checked.
 
     Source: LeCun, Bottou, Bengio and Haffner, "Gradient-Based Learning Applied to Document Recognition", Proc. IEEE
     1998.
@@ -101,7 +101,7 @@ def fashion_mnist(
 
     10 classes. The four files, gzipped or not, are searched in `$PSGDSIM_DATA_DIR` and its folder `fashion_mnist` (or
     `fashion-mnist`), in `psgdsim/fashion_mnist` of the user's cache folder, and where Debian's package
-    dataset-fashion-mnist installs them. The sha256 of their uncompressed content is checked.
+    dataset-fashion-mnist installs the files. The sha256 of each file's uncompressed content is checked.
 
     Source: Xiao, Rasul and Vollgraf, "Fashion-MNIST", arXiv 1708.07747.
 

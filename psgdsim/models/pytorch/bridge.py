@@ -50,7 +50,7 @@ class JaxTorchBridge:
         return self._forward_fns[key is not None](trained, state | {".inputs": inputs, ".seed": _seed_or_zero(key)})  # type: ignore[no-any-return]
 
     def token_scores(self, params: Params, inputs: Array, targets: Array) -> tuple[Any, Any]:
-        """Return the loss of each target in an evaluation, and whether it is predicted."""
+        """Return the evaluation loss of each target, and whether the prediction is correct."""
         shapes = dict.fromkeys((".losses", ".hits"), abstract_array(targets.shape))
         batch = {".inputs": inputs, ".targets": targets, ".seed": _seed_or_zero(None)}
         results = _call_host(self._host, "token scores", shapes, params | batch)
@@ -102,7 +102,7 @@ def _make_loss_fn(host: HostExecutor, like: Arrays, state: Arrays) -> Any:
 
 
 def _call_host(host: HostExecutor, function: str, shapes: Arrays, inputs: Arrays) -> Any:
-    """Call a function of the host from a jax program; ranks that are computed together call it side by side."""
+    """Call a host function from a jax program; ranks that are computed together make parallel calls."""
     is_reachable = host.device.startswith("cuda") or plugins.default_platform() == "cpu"
     return (_call_in_place if is_reachable else _call_with_copies)(host, function, shapes, inputs)
 

@@ -1,4 +1,4 @@
-"""Build a PyTorch model for its data: create its network, check it, and give the model its functions."""
+"""Build a PyTorch model for the data: create and check the network, and attach the model's functions."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from psgdsim.models.pytorch.user_optimizer import MakeOptimizer, create_optimize
 from psgdsim.models.tuning import format_names
 
 NUM_TIME_CONSTANTS: Final = 10
-"""Recomputing a running mean takes this many of its time constants."""
+"""The number of time constants over which a running mean is recomputed."""
 
 
 def unprepared(prepare: Callable[[Model, ModelContext], Model], predict: Predict, state: StateMode) -> Model:
@@ -60,7 +60,7 @@ def prepare_model(
     fit: Callable[[Model, TorchNetwork], Model] = lambda model, _: model,
     optimizer: MakeOptimizer | None = None,
 ) -> Model:
-    """Create a model's network, and return the model with its functions; `fit` may choose another loss for it.
+    """Create a model's network and return the completed model; `fit` may choose another loss.
 
     The user's `optimizer` makes the local steps if the strategy allows that, and is otherwise left to be translated.
 
@@ -108,7 +108,7 @@ def _build_model(
 def _with_user_training(
     model: Model, network: TorchNetwork, host: HostExecutor, optimizer: MakeOptimizer | None
 ) -> Model:
-    """Return the model with the user's code for its steps."""
+    """Return the model with the user's training code attached."""
 
     def make_optimizer(learning_rate: float) -> tuple[Any, Any, dict[int, str]]:
         assert optimizer is not None
@@ -161,13 +161,13 @@ def _make_executor(network: TorchNetwork) -> HostExecutor:
 
 
 def _stands_in_for_accelerator(network: TorchNetwork) -> bool:
-    """Whether the network is on the CPU only because this process does not train it."""
+    """Whether the network is on the CPU only because this process does no training."""
     requested = network.requested_device
     return is_only_checking() and requested is not None and not str(requested).startswith("cpu")
 
 
 def _is_repeatable(network: TorchNetwork) -> bool:
-    """Whether the module, its loss and its data keep nothing between calls that a result depends on."""
+    """Whether the module, the loss and the data keep no state between calls that affects a result."""
     problem = network.problem
 
     network.set_mode(is_training=False)  # a loss may depend on whether the mode has just been set
@@ -208,14 +208,14 @@ def _with_functions(model: Model, network: TorchNetwork, host: HostExecutor) -> 
 
 
 def _reads_samples(model: Model, network: TorchNetwork) -> bool:
-    """Return whether PyTorch can get a training batch from its ids; a file that is streamed is read by this process."""
+    """Return whether PyTorch can load a training batch by sample ids; this process reads streamed files."""
     problem = network.problem
     are_arrays = all(isinstance(rows, np.ndarray) for rows in problem.train_rows)
     return model.setup.augment is None and (are_arrays or problem.reader is not None)
 
 
 def _shares_gpu_with_jax(network: TorchNetwork) -> bool:
-    """Return whether jax's callbacks keep the arrays on the GPU; a plain call would copy them through the host."""
+    """Return whether jax's callbacks keep the arrays on the GPU; a plain call would copy via the host."""
     return bool(network.device.type == "cuda" and plugins.default_platform() == "gpu")
 
 

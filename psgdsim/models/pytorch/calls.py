@@ -1,7 +1,7 @@
 """The functions that jax and the evaluation call on a network, as `HostCall`s on plain buffers.
 
-Parameters and state have their own names among a call's arrays. All other names begin with a dot, as no parameter's
-does.
+A call's parameter and state arrays are keyed by parameter name. All other keys begin with a dot, which no parameter
+name does.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from psgdsim.models.pytorch.rounds import ROUND, decode_round_context, run_round
 from psgdsim.models.pytorch.tensors import Tensors, tensor_view, to_input_tensor, torch
 
 EVAL_ROWS_PER_CALL: Final = 64
-"""About the number of samples per call in an evaluation; it bounds the memory for activations."""
+"""The approximate number of samples per evaluation call, which bounds the activation memory."""
 
 SPLIT_SCORES: Final = "split scores"
 """The function that calls the user's `evaluate`."""
@@ -84,7 +84,7 @@ def _outputs(network: TorchNetwork, tensors: Tensors, *, is_training: bool) -> T
 
 
 def _pull_back(network: TorchNetwork, tensors: Tensors, *, is_training: bool) -> Tensors:
-    """Return the gradient of a function of the outputs, given its gradient in them; repeats the forward pass."""
+    """Backpropagate the gradient of the outputs to the trained parameters; repeats the forward pass."""
     total: Tensors = dict.fromkeys(network.trained, torch.zeros(()))
     rows = len(tensors[".inputs"]) if is_training else EVAL_ROWS_PER_CALL
     with torch.enable_grad():

@@ -1,4 +1,4 @@
-"""Build a PyTorch model on the CPU in a process that only checks it, whatever device the user's code names."""
+"""Build a PyTorch model on the CPU in a check-only process, whatever device the user's code names."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def redirect_to_cpu() -> AbstractContextManager[Any]:
 
 
 def _redirect_device(device: Any) -> Any:
-    """Return the CPU for an argument that names an accelerator, and any other argument as it is."""
+    """Return the CPU for an argument that names an accelerator, and any other argument unchanged."""
     if type(device) is int:
         return "cpu"
     if isinstance(device, str | torch.device) and torch.device(device).type not in ("cpu", "meta"):

@@ -1,4 +1,4 @@
-"""Where and how PyTorch computes: its device, its threads, its random numbers. None of it depends on jax's device."""
+"""PyTorch's device, threads and random numbers, all independent of jax's device."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from psgdsim.models.pytorch.tensors import torch
 
 
 def num_threads() -> int:
-    """Return PyTorch's number of threads. It changes the rounding, so it does not follow a process's share of cores."""
+    """Return PyTorch's thread count, which affects rounding and so ignores the process's share of cores."""
     requested = os.environ.get("OMP_NUM_THREADS", "")
     return max(1, int(requested)) if requested.isdecimal() else 1
 
 
 def accelerator() -> Any:
-    """Return the accelerator that PyTorch can use; None if it has none, or if the model is only checked."""
+    """Return the accelerator that PyTorch can use; None if there is none, or if the model is only checked."""
     if is_only_checking():  # even the question starts the GPU's driver
         return None
     return torch.accelerator.current_accelerator() if torch.accelerator.is_available() else None
@@ -49,7 +49,7 @@ def choose_device(requested: Any, module: Any) -> Any:
 
 
 def _default_device() -> Any:
-    """Return the accelerator, but the CPU on a Mac: MPS lacks float64 and some operations, and jax does not use it."""
+    """Return the accelerator, but the CPU on a Mac: MPS lacks float64 and some ops, and is unused by jax."""
     device = accelerator()
     return torch.device("cpu") if device is None or device.type == "mps" else device
 
@@ -71,7 +71,7 @@ def device_name(device: Any) -> str:
 
 
 def move_to_device(batch: Any, device: Any) -> Any:
-    """Return a batch with its tensors, and all else that has a method `to`, on a device."""
+    """Return a batch with all tensors, and other objects with a `to` method, moved to a device."""
     if callable(getattr(batch, "to", None)):
         return batch.to(device)
     if isinstance(batch, Mapping):

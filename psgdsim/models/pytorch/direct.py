@@ -1,7 +1,7 @@
 """Gradients and steps of SGD as plain calls, for arguments that jax does not trace.
 
-They have the results of the programs in `bridge`, which take longer: jax cannot keep a program with a callback on
-disk, copies each array twice more, and has to make a call for every step.
+The calls give the same results as the programs in `bridge`, which take longer: jax cannot keep a program with a
+callback on disk, copies each array twice more, and has to make a call for every step.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ GRADIENT: Final = "gradient of samples"
 STEPS: Final = "steps"
 
 _MOMENTUM_PREFIX: Final = ".momentum "
-"""The prefix of a parameter's name for its momentum."""
+"""The prefix that turns a parameter name into the key of the momentum buffer."""
 
 
 # --- where PyTorch computes ---------------------------------------------------------------------------------------
@@ -68,7 +68,7 @@ def run_sgd_steps(network: TorchNetwork, tensors: Tensors) -> Tensors:
 
 
 def _apply_sgd_update(parameters: Tensors, grads: Tensors, momenta: Tensors, rate: float, descent: SgdSettings) -> None:
-    """Make optax's step; each product is rounded together with its sum, as XLA does it."""
+    """Apply optax's SGD step; each multiply-add is rounded once, as in XLA."""
     for name, parameter in parameters.items():
         grad = torch.zeros_like(parameter) if grads[name] is None else grads[name].to_dense()
         if descent.weight_decay:
@@ -87,7 +87,7 @@ def _allocate_separately(like: Params) -> dict[str, Any]:
 
 
 def _allocate_contiguously(like: Params) -> dict[str, Any]:
-    """Return room for a gradient in the order of jax's leaves, so that a sum need not copy it into a vector."""
+    """Allocate a gradient contiguously in jax's leaf order, so that a sum needs no copy into a vector."""
     if len({array.dtype for array in like.values()}) > 1:  # some would be misaligned
         return _allocate_separately(like)
     names = sorted(like)

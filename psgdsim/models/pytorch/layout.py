@@ -1,4 +1,4 @@
-"""Read the layout of a PyTorch module's parameters from the types of its layers."""
+"""Infer the layout of a PyTorch module's parameters from the layer types."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _output_axis(layer: Any) -> int | None:
 
 
 def _direct_parameters(layer: Any) -> list[Tensor]:
-    """Return a layer's own parameters, also those that a parametrization, such as weight normalisation, has moved."""
+    """Return a layer's direct parameters, even if moved by a parametrization such as weight normalisation."""
     holders = [layer, *getattr(layer, "parametrizations", {}).values()]
     return [param for holder in holders for param in holder.parameters(recurse=False)]
 

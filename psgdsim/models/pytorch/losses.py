@@ -1,4 +1,4 @@
-"""psgdsim's own losses in PyTorch, for modules that come without one."""
+"""The built-in losses in PyTorch, for modules without a user-defined loss."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def binary_loss(outputs: Array, targets: Array) -> Any:
 
 
 def has_right_sign(outputs: Array, targets: Array) -> Any:
-    """Return for each sample whether its logit predicts its target."""
+    """Return for each sample whether the logit's sign matches the target."""
     return (outputs[:, 0] > 0) == (targets.reshape(-1) == 1)
 
 

@@ -24,7 +24,8 @@ DOUBLE_SHIFT_WARNING: Final = Diagnostic(
 def masked_logits(network: TorchNetwork, inputs: Tensor, mask: Tensor, *, is_training: bool) -> Tensor:
     """Return the logits where `mask` is true, `(tokens, vocabulary)`.
 
-    The output layer of a model of `transformers` gets only these tokens: logits take most of a small model's memory.
+    The output layer of a model of `transformers` gets only the selected tokens: logits take most of a small model's
+    memory.
     """
     head = network.module.get_output_embeddings() if hasattr(network.module, "get_output_embeddings") else None
     mask, selected = mask.to(network.device), []
@@ -48,7 +49,7 @@ def masked_logits(network: TorchNetwork, inputs: Tensor, mask: Tensor, *, is_tra
 
 @contextlib.contextmanager
 def warn_of_double_shift(network: TorchNetwork) -> Iterator[None]:
-    """Warn if a block gives psgdsim's next tokens to a causal model of `transformers`, which would shift them again."""
+    """Warn if a block passes already shifted labels to a causal `transformers` model, which shifts again."""
     inputs, targets = network.problem.inputs, network.problem.targets
 
     def check_labels(_module: Any, _arguments: Any, keywords: dict[str, Any]) -> None:
@@ -72,7 +73,7 @@ def scale_gradient(loss: Tensor, weight: float) -> Tensor:
 
 
 def token_scores(network: TorchNetwork, tensors: Tensors) -> Tensors:
-    """Return the loss of each target, and whether it has the largest logit; 0 for those that do not count."""
+    """Return each target's loss, and whether the target has the largest logit; 0 for ignored targets."""
     targets = tensors[".targets"].to(network.device).long()
     mask = targets >= 0
     with torch.no_grad():

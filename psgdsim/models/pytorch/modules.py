@@ -40,32 +40,34 @@ def from_torch(
     count: CountFn | None = None,
     device: Any = None,
 ) -> Model:
-    """Wrap a `torch.nn.Module` as a model; PyTorch computes its loss and gradient, or a worker's whole round.
+    """Wrap a `torch.nn.Module` as a model; PyTorch computes the loss and gradient, or a worker's whole round.
 
-    Parameters with `requires_grad=False` are frozen. Buffers and frozen parameters that change in training are its
-    state. Its initial weights and its dropout follow the scenario's seed.
+    Parameters with `requires_grad=False` are frozen. Buffers and frozen parameters that change in training are the
+    model state. Initial weights and dropout follow the scenario's seed.
 
     Args:
         make: creates the module: `() -> module`, `(num_outputs) -> module`, or `(input_shape, num_outputs) -> module`,
-            where `input_shape` is that of one sample as the module receives it. `lambda: net` leaves `net` as it is.
-        predict: as in `from_flax`; it chooses the loss if there is no `loss`. The module then receives a batch, images
+            where `input_shape` is the shape of one sample as passed to the module. `lambda: net` leaves `net`
+            unchanged.
+        predict: as in `from_flax`; selects the loss if there is no `loss`. The module then receives a batch, images
             as `(samples, channels, height, width)` and integers as int64, and returns a tensor or an object with
-            `logits`. With a `loss`, `token` adds its perplexity to the summary.
+            `logits`. With a `loss`, `token` adds the perplexity to the summary.
         state: as in `Model`. A list of names, such as `["teacher.*"]`, is `shared`, and adds buffers and frozen
-            parameters that change too rarely for psgdsim to find them.
-        loss: `(module, batch) -> loss`, any PyTorch code. The batch is what a `DataLoader` gives, on the module's
-            device. It may return a dict with `loss` and further numbers; an evaluation reports the mean of each over
-            the batches, as `train_NAME` and `test_NAME`.
+            parameters that change too rarely for psgdsim to detect.
+        loss: `(module, batch) -> loss`, any PyTorch code. The batch is as from a `DataLoader`, on the module's
+            device. The function may return a dict with `loss` and further numbers; an evaluation reports the mean of
+            each over the batches, as `train_NAME` and `test_NAME`.
         train: `(module, batches, worker)`, a worker's whole round in any PyTorch code, for strategies with local steps.
-            It trains the module in place, and may return a dict of numbers for `steps.csv`. Time is charged for each
-            batch that it takes. See `Batches` and `Worker`.
+            The function trains the module in place, and may return a dict of numbers for `steps.csv`. Time is charged
+            for each batch consumed. See `Batches` and `Worker`.
         evaluate: `(module, batches) -> dict`, the scores of a whole split, in place of the means of `loss`.
         optimizer: `(module) -> optimizer`, or a tuple of optimizers and schedulers, in place of the scenario's
-            `optimizer`. A second argument without a default gets that one's learning rate. Its `clip_norm` applies.
-        goals: `min` or `max` for such names, if the guess from a name is wrong.
-        count: `(batch) -> number` of the terms that `loss` is a mean over, such as tokens, if samples differ in that.
-            All terms then have the same weight, for any number of workers and micro-batches.
-        device: PyTorch's device, such as `cpu` or `cuda:1`; None for the best that it has, except `mps`.
+            `optimizer`. A second argument without a default gets the scenario's learning rate. The scenario's
+            `clip_norm` applies.
+        goals: `min` or `max` by metric name, if the guess from a name is wrong.
+        count: `(batch) -> number` of the terms that `loss` is a mean over, such as tokens, if that number varies
+            between samples. All terms then have the same weight, for any number of workers and micro-batches.
+        device: PyTorch's device, such as `cpu` or `cuda:1`; None for the best available device, except `mps`.
     """
     if hasattr(make, "state_dict") and not isinstance(make, type):
         raise ValueError("from_torch: expected a function that creates a module, such as lambda: Net(); got a module")
@@ -156,7 +158,7 @@ def _check_loss(loss: Any, goals: Mapping[str, str], evaluate: Any) -> None:
 def _network_with_image_axes(
     make: Callable[..., Any], problem: ModelContext, device: Any, changing: Sequence[str]
 ) -> TorchNetwork:
-    """Return the network of a module that gets numpy's images as they are, unless it needs their channels moved."""
+    """Return the network of a module; numpy images keep their axes unless the module needs channels moved."""
 
     def network_of(problem: ModelContext) -> TorchNetwork:
         module, warnings = _create_module(make, problem)
@@ -184,7 +186,7 @@ def _network_with_image_axes(
 
 
 def _create_module(make: Callable[..., Any], problem: ModelContext) -> tuple[Any, list[str]]:
-    """Return a new or copied module; if it cannot be copied, the original with a warning."""
+    """Return a new or copied module; if copying is impossible, the original with a warning."""
     shape, num = problem.inputs.shape[1:], num_required_args(make)
     shape = (*(shape[2:] or (1,)), *shape[:2]) if problem.has_images else shape
     if num > 2 or (problem.has_batches and num > bool(problem.num_outputs)):
@@ -205,7 +207,7 @@ def _create_module(make: Callable[..., Any], problem: ModelContext) -> tuple[Any
 
 
 def _has_closures(module: Any) -> bool:
-    """Whether a module has a function that refers to a layer; in a copy, it would still call the original."""
+    """Whether a module has a closure over a layer; in a copy, the closure would call the original layer."""
     functions = (each for layer in module.modules() for each in vars(layer).values() if isinstance(each, FunctionType))
     return any(
         isinstance(value, torch.nn.Module) for function in functions for value in closure_values(function).values()
@@ -220,7 +222,7 @@ def _copy_sharing_weights(module: Any) -> Any:
 
 
 def _choose_loss(model: Model, network: TorchNetwork) -> Model:
-    """Return the model with the loss that a module's outputs call for, and warn if its samples affect each other."""
+    """Return the model with the loss that fits the module's outputs; warn if samples affect each other."""
     problem = network.problem
     if model.facts.is_language and _mixes_samples(network):
         network.warnings.append(

@@ -15,12 +15,12 @@ def count_multiplications(module: Any, trained: Mapping[str, Any], forward: Call
     """Return the multiplications of each trained parameter in one batch, in the order of registration.
 
     A weight counts once per output position, in every call of its layer. If that layer is never called, as the output
-    projection of `MultiheadAttention`, the nearest layer around it stands in.
+    projection of `MultiheadAttention`, the nearest enclosing layer is used.
 
     Args:
         module: the module.
-        trained: its trained parameters by name.
-        forward: runs the module on one batch, and leaves its state as it is.
+        trained: the trained parameters by name.
+        forward: runs the module on one batch without changing the state.
     """
     calls, work = _trace_layer_shapes(module, forward), Counter[int]()
 

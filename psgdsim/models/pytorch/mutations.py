@@ -10,17 +10,17 @@ from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
 MAX_COPIED_NBYTES: Final = 2**30
-"""Frozen parameters up to this size are copied, to see whether a step changes them [byte]."""
+"""Frozen parameters up to this size are copied, to detect changes made by a step [byte]."""
 
 NUM_WATCHED: Final = 256
 """The entries of a tensor that each call compares; a write through `data` leaves no other trace."""
 
 PROBE_SHIFT: Final = 0.01
-"""Added to the trained parameters in a probe, because a moving average of them starts out equal to them."""
+"""Added to the trained parameters in a probe, because a moving average starts at the same values."""
 
 
 def changed_in_training(module: Any, step: Callable[[], object]) -> list[str]:
-    """Return the buffers and frozen parameters that a training step changes, and leave them as they were."""
+    """Return the buffers and frozen parameters that a training step changes, and undo the changes."""
     frozen = {name: tensor for name, tensor in module.named_parameters() if not tensor.requires_grad}
     if sum(tensor.numel() * tensor.element_size() for tensor in frozen.values()) > MAX_COPIED_NBYTES:
         frozen = {}
@@ -66,7 +66,7 @@ def swap_data(tensors: Sequence[Tensor], transform: Callable[[Tensor], Tensor]) 
 
 
 class MutationWatcher:
-    """Notices changes to tensors from now on, at a cost that does not depend on their sizes.
+    """Detects changes to tensors from now on, at a cost independent of tensor size.
 
     Args:
         tensors: returns the current tensors by name.

@@ -1,4 +1,4 @@
-"""A PyTorch module as functions of named tensors; its frozen parameters never leave it."""
+"""A PyTorch module as functions of named tensors; frozen parameters never leave the module."""
 
 from __future__ import annotations
 
@@ -22,31 +22,31 @@ from psgdsim.models.pytorch.worker import RoundFn
 from psgdsim.models.tuning import Lora, Tuning, dotted_name, format_names, match_patterns
 
 _RANDOM_FACTORS: Final = (".lora_a", ".lora_A.weight", ".lora_embedding_B")
-"""The factor of an adapter that starts at random; for an embedding, peft calls it B."""
+"""The randomly initialized factor of an adapter; in peft's embedding adapters, that factor is B."""
 
 
 class TorchNetwork:
-    """A module and its arrays by name. Use it within `computing`.
+    """A module with named arrays, for use within `torch_scope`.
 
     Args:
-        module: any `torch.nn.Module`; it belongs to this object from now on.
-        problem: the data that it is for.
+        module: any `torch.nn.Module`; this object takes ownership.
+        problem: the data that the module is built for.
         device: as in `from_torch`.
         changing: patterns of further buffers and frozen parameters that training changes.
 
     Attributes:
         requested_device: the argument `device`; a model that is only checked is on the CPU instead.
-        parameters: all parameters, adapters included; a tied one has the first of its names.
-        state: the buffers and frozen parameters that training changes, such as running means, by their names among a
+        parameters: all parameters, adapters included; a tied parameter appears under its first name.
+        state: the buffers and frozen parameters that training changes, such as running means, named as in a
             model's parameters.
         output_shape: the shape of one sample's outputs.
         loss_fn: `(outputs, targets) -> mean loss`, if PyTorch computes the loss.
         notes: notes for the user, one line each.
         warnings: the signs that the module is not computed as meant.
-        round_fn: the user's code for a worker's local steps, if they are one call.
-        original_data: within `use_tensors`, the module's own data of the tensors that it replaces.
+        round_fn: the user's code for a worker's local steps, if the steps run as one call.
+        original_data: within `use_tensors`, the original data of the replaced tensors.
         not_repeatable_message: the message for the user if two equal calls differ.
-        must_repeat: whether that is an error.
+        must_repeat: whether such a difference is an error.
         classes: as in `PreparedModelInfo`.
         formats_with_units: likewise.
     """
@@ -91,7 +91,7 @@ class TorchNetwork:
     # --- what subclasses change -------------------------------------------------------------------------------
 
     def inspect_outputs(self) -> None:
-        """Run the module once to find the shape of its outputs."""
+        """Run the module once to find the output shape."""
         with torch.no_grad():
             self.output_shape = tuple(self.probe(is_training=False).shape[1:])
 
@@ -115,7 +115,7 @@ class TorchNetwork:
         return masks.scale_gradient(loss, len(logits) / (len(targets) * self.problem.answer_length))
 
     def add_auxiliary_loss(self, loss: Tensor) -> Tensor:
-        """Add the terms that the module itself has computed in its last forward pass."""
+        """Add the loss terms that the module computed in the last forward pass."""
         return loss
 
     def round_batch(self, ids: np.ndarray) -> Any:
@@ -145,7 +145,7 @@ class TorchNetwork:
         return added
 
     def merge_adapters(self) -> None:
-        """Add the adapters to their matrices, and remove them."""
+        """Merge the adapters into the target matrices, and remove the adapters."""
         for weight, adapter in self._adapters:
             weight.data = adapter(weight).detach()
             adapter.lora_b.data.zero_()
@@ -158,7 +158,7 @@ class TorchNetwork:
         return []
 
     def translate(self, arrays: dict[str, Any], _shapes: weights.Shapes, _folder: Path) -> dict[str, Any]:
-        """Rename the arrays of a `state_dict` or of a run to those of this network."""
+        """Map the array names of a `state_dict` or of a run to this network's names."""
         names = {dotted_name(name): name.partition("/")[2] for name in self.state} | self._tied
         for name, first in self._tied.items():
             if name != first and {name, first} <= arrays.keys() and not np.array_equal(arrays[name], arrays[first]):
@@ -172,7 +172,7 @@ class TorchNetwork:
     # --- weights ----------------------------------------------------------------------------------------------
 
     def tune(self, tuning: Tuning) -> None:
-        """Apply a scenario's keys; without them, `requires_grad` says what is trained."""
+        """Apply a scenario's tuning keys; by default, `requires_grad` selects the trained parameters."""
         named = [self._tied[name] for name in match_patterns("trainable", tuning.trainable or (), self._tied)]
         if tuning.weights == weights.ZEROS:
             self.assign({name: np.zeros(param.shape, np.float32) for name, param in self.parameters.items()})
@@ -253,7 +253,7 @@ class TorchNetwork:
             self.module.train(is_training)
 
     def convert_batch(self, tensor: Tensor) -> Tensor:
-        """Return a copy of a batch on the module's device: floats in its precision, integers as int64."""
+        """Return a copy of a batch on the module's device: floats in the module's dtype, integers as int64."""
         return tensor.to(self.device, self._dtype if tensor.is_floating_point() else torch.int64, copy=True)
 
     def outputs(self, inputs: Tensor, *, is_training: bool) -> Tensor:
@@ -273,7 +273,7 @@ class TorchNetwork:
         return (outputs[:, None] if outputs.ndim == 1 else outputs).float()
 
     def gradient(self, loss: Tensor) -> Tensors:
-        """Return the gradient in the trained parameters; None for those that the loss does not depend on."""
+        """Return the gradient of each trained parameter; None for parameters that do not affect the loss."""
         try:
             loss.backward()  # reentrant checkpointing fails with `autograd.grad`, or is left out
             return {name: parameter.grad for name, parameter in self.trained.items()}
@@ -282,7 +282,7 @@ class TorchNetwork:
                 parameter.grad = None
 
     def read_rows(self, ids: np.ndarray) -> tuple[Any, Any]:
-        """Return the inputs and targets of the training samples `ids`; None if `loss` draws them anew."""
+        """Return the inputs and targets of the training samples `ids`; None if `loss` redraws the samples."""
         if self.problem.reader is not None and not self.problem.has_batches:
             return None, None
         inputs, targets = (to_tensor(rows[ids]) for rows in self.problem.train_rows)
@@ -342,7 +342,7 @@ class TorchNetwork:
 @functools.cache
 def _adapter_class() -> Any:
     class Adapter(torch.nn.Module):  # type: ignore[misc]
-        """Adds a low-rank matrix to a weight, whose first axis is that of its outputs."""
+        """Adds a low-rank matrix to a weight whose first axis is the output axis."""
 
         def __init__(self, weight: Tensor, lora: Lora) -> None:
             super().__init__()

@@ -15,10 +15,10 @@ Tensor = Any
 Tensors = dict[str, Tensor]
 
 SHARED_NBYTES: Final = 4 << 20
-"""From this size, PyTorch reads an array in jax's memory; smaller ones are copied, in case a module changes them."""
+"""From this size, PyTorch shares jax's memory; smaller arrays are copied to guard against mutation."""
 
 ALIGNMENT: Final = 64
-"""The alignment of PyTorch's tensors [byte]; its kernels may add in another order at other addresses."""
+"""The alignment of PyTorch's tensors [byte]; kernels may add in another order at other addresses."""
 
 
 def to_tensor(array: Any) -> Tensor:
@@ -28,7 +28,7 @@ def to_tensor(array: Any) -> Tensor:
 
 
 def tensor_view(array: Any) -> Tensor:
-    """Return a tensor in the memory of an array; a tensor is returned as it is."""
+    """Return a tensor that shares an array's memory; a tensor is returned unchanged."""
     if not isinstance(array, np.ndarray):
         return array
     if array.dtype.kind == "V":
@@ -66,7 +66,7 @@ def to_scalar_tensor(function: str, name: Any, value: Any) -> Tensor:
     """Return a named number that a user's function has returned, as a tensor without axes.
 
     Raises:
-        ValueError: it is no number, or the name cannot be that of a column.
+        ValueError: the value is not a number, or the name is not a valid column name.
     """
     if not isinstance(name, str) or not re.fullmatch(r"[A-Za-z0-9_]+", name):
         raise ValueError(f"{function}: expected names of letters, digits and underscores; got {name!r}")

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from psgdsim.models.pytorch.user_loss import UserLossNetwork
 
 CountFn = Callable[[Any], Any]
-"""`(batch) -> number` of the terms in its mean loss."""
+"""`(batch) -> number` of the terms in the batch's mean loss."""
 
 NUM_COUNTED: Final = 1024
 """The most samples that the mean count is taken from; any constant gives all tokens the same weight."""
@@ -42,7 +42,7 @@ class LossTermCounter(NamedTuple):
 
 
 def make_term_counter(network: UserLossNetwork, count: CountFn | None, *, has_own_loss: bool) -> LossTermCounter | None:
-    """Return how to count the terms of a network's loss; None if they are its samples, or unknown.
+    """Return a counter for the terms of a network's loss; None if the terms are samples, or unknown.
 
     Raises:
         ValueError: the user's `count` finds no terms.
@@ -90,7 +90,7 @@ def _paths_with_ignored(part: Any, path: str = "batch") -> Iterator[str]:
 
 
 def _probe_batches(network: UserLossNetwork) -> list[np.ndarray]:
-    """Return batches of samples that do not depend on the number of workers; for a stream, its first batches."""
+    """Return batches of samples that do not depend on the number of workers; for a stream, the first batches."""
     inputs = network.problem.train_rows[0]
     num = min(len(inputs), NUM_COUNTED)
     if (width := getattr(inputs, "width", None)) is not None:
@@ -99,7 +99,7 @@ def _probe_batches(network: UserLossNetwork) -> list[np.ndarray]:
 
 
 def _is_mean_of_targets(network: UserLossNetwork) -> bool:
-    """Return whether the loss of a short and a long answer together is the mean of theirs, weighted by their tokens."""
+    """Return whether a short and a long answer's joint loss is the token-weighted mean of the two losses."""
     ids = np.concatenate(_probe_batches(network))
     counts = (network.problem.train_rows[1][ids] >= 0).sum(1)
     extremes = [counts.argmin(), counts.argmax()]

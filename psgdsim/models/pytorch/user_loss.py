@@ -49,9 +49,9 @@ class UserLossNetwork(TorchNetwork):
     Attributes:
         rows: the batch size.
         goals: the names of the loss's further values, each with `max` or `min`.
-        needs_full_batches: whether the loss fails on fewer samples, and the data allows to drop them.
+        needs_full_batches: whether the loss fails on fewer samples, and the data allows dropping partial batches.
         reports_loss: whether an evaluation has the value `loss`.
-        term_counter: the terms of a batch's loss, if they are not its samples.
+        term_counter: counts the terms of a batch's loss, unless the terms are samples.
     """
 
     def __init__(
@@ -111,7 +111,7 @@ class UserLossNetwork(TorchNetwork):
         return names
 
     def _probe_eval_modes(self) -> list[str]:
-        """Find the least that the loss needs to work in an evaluation, and return the names of its values."""
+        """Find the minimal settings that the loss needs in an evaluation, and return the metric names."""
         errors = []
         # A loss may differentiate the module's outputs, and detectors return their losses only in training.
         for self._needs_gradients, self._needs_training in ((False, False), (True, False), (True, True)):

@@ -1,4 +1,4 @@
-"""The user's PyTorch optimizers and schedulers, which make a worker's local steps as they are."""
+"""The user's PyTorch optimizers and schedulers, used unchanged for a worker's local steps."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class UserOptimizers(NamedTuple):
         return self.optimizers[0], next(iter(self.schedulers), None)
 
     def step(self, backward: Callable[[], Tensor]) -> Tensor:
-        """Step all optimizers, given a function that computes the gradient; return its loss."""
+        """Step all optimizers, given a function that computes the gradient; return the loss."""
         first, *others = self.optimizers
         needs_closure = _needs_closure(type(first).step)  # a scheduler wraps the object's own `step`
         loss = first.step(backward) if needs_closure else backward()
@@ -59,7 +59,7 @@ def _needs_closure(step: Callable[..., Any]) -> bool:
 
 
 def create_optimizers(make: MakeOptimizer, module: Any, learning_rate: float) -> UserOptimizers:
-    """Return new optimizers for a module, and their schedulers.
+    """Return new optimizers and schedulers for a module.
 
     Raises:
         ValueError: the function returns something else.
@@ -122,9 +122,10 @@ def _backward(network: TorchNetwork, ids: Any, clip_norm: float | None) -> Tenso
 
 
 class _OptimizerAttributes:
-    """All attributes of new optimizers and schedulers; a `state_dict` often lacks some, such as Lookahead's weights.
+    """All attributes of new optimizers and schedulers.
 
-    The objects themselves stay, because hooks and wrappers refer to them.
+    A `state_dict` often omits attributes, such as Lookahead's weights. The objects are not replaced, because hooks and
+    wrappers hold references.
     """
 
     def __init__(self, steppers: UserOptimizers, module: Any) -> None:
@@ -148,7 +149,7 @@ class _OptimizerAttributes:
 
 
 def _find_steppers(values: list[Any], seen: set[int]) -> Iterator[Any]:
-    """Yield the objects with a method `step` among `values`, and any such objects that they wrap."""
+    """Yield the objects with a `step` method among `values`, searching inside each such object too."""
     for value in values:
         if isinstance(value, list | tuple | dict):
             yield from _find_steppers([*(value.values() if isinstance(value, dict) else value)], seen)

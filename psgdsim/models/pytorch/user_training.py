@@ -37,7 +37,7 @@ class UserTrainingNetwork(UserLossNetwork):
     """A network that only `train` trains; see `from_torch` for the arguments.
 
     Args:
-        has_loss: whether its loss is the user's; if not, it is a guess that only evaluations use.
+        has_loss: whether the user supplied the loss; if not, the loss is guessed and used only in evaluations.
     """
 
     not_repeatable_message = (
@@ -77,7 +77,7 @@ class UserTrainingNetwork(UserLossNetwork):
         return torch.zeros(0)
 
     def _run_trial_round(self, read: Callable[[], Any], num_batches: int) -> tuple[Tensor, np.ndarray]:
-        """Run a round on copies of the trained parameters; return their first entries and the worker state."""
+        """Run a round on copies of the trained parameters; return each copy's first entries and the worker state."""
         batches = Batches([np.arange(self.rows)] * num_batches, lambda _: read())
         trained = [param for param in self.module.parameters() if param.requires_grad]
         before = {id(param): param.data for param in trained}
@@ -95,7 +95,7 @@ class UserTrainingNetwork(UserLossNetwork):
             return leading_values, worker_state.packed(worker.state)
 
     def try_training(self) -> None:
-        """Run a first trial round, so that later trials start from the worker state that it leaves."""
+        """Run a first trial round, so that later trials start from the resulting worker state."""
         variables = VariableWatch(self._train)
         with contextlib.suppress(Exception), torch_scope(0), self.use_tensors({}):
             _, self._state = self._run_trial_round(lambda: self.batch(*self.samples), NUM_TRIAL_BATCHES)

@@ -36,13 +36,13 @@ class LengthOnlyDataset:
 
 
 class Batches:
-    """The batches of a round or of a split. Like a `DataLoader`, it has a length, and may be iterated several times.
+    """The batches of a round or of a split; supports `len` and repeated iteration, like a `DataLoader`.
 
-    Each pass has the same samples in the same order, and draws their random transforms anew.
+    Each pass has the same samples in the same order, with newly drawn random transforms.
 
     Attributes:
         dataset: has the length of the worker's data or of the split, for code that asks for `len(loader.dataset)`.
-            For a stream without a length, it counts the samples of these batches.
+            For a stream without a length, `len` counts the samples of these batches.
         batch_size: the size of the first batch.
         taken: the size of each batch that has been taken so far.
     """
@@ -66,14 +66,14 @@ class Worker:
     """The worker that a `train` function runs on.
 
     Attributes:
-        rank: its rank, from 0.
-        world_size: the number of workers, with those that are lost.
-        round: the round, from 1. With an asynchronous server, it is the server's step.
-        learning_rate: the scenario's learning rate, times the factor of its schedule at the start of the round.
-        num_samples: the size of its data; None for a stream without a length.
+        rank: the worker's rank, from 0.
+        world_size: the number of workers, including lost workers.
+        round: the round, from 1; with an asynchronous server, the server's step.
+        learning_rate: the scenario's learning rate, times the schedule's factor at the start of the round.
+        num_samples: the size of the worker's data; None for a stream without a length.
         total_samples: the size of all workers' data, or None.
-        state: a dict that is kept between this worker's rounds, and saved with the run. It takes tensors, numpy
-            arrays, numbers and texts, also in dicts, lists and tuples; for a module or an optimizer, keep its
+        state: a dict that is kept between this worker's rounds, and saved with the run. Values may be tensors, numpy
+            arrays, numbers and texts, also in dicts, lists and tuples; for a module or an optimizer, store the
             `state_dict()`.
     """
 
@@ -122,7 +122,7 @@ def frozen_copy(module: Any, contents: Mapping[int, Tensor]) -> Any:
 
 @contextlib.contextmanager
 def lend_module(module: Any, *, is_training: bool = True) -> Iterator[None]:
-    """Lend a module to a user's function; its flags and gradients must not reach the next worker.
+    """Lend a module to a user's function; changed flags and gradients must not reach the next worker.
 
     Raises:
         ValueError: the function has replaced a parameter, or asked for too many batches.

@@ -1,4 +1,4 @@
-"""`worker.state` as bytes, so that it can be saved and sent without pickle."""
+"""Serialize `worker.state` to bytes, for saving and sending without pickle."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def packed(state: Any) -> np.ndarray:
     """Return a state as a vector of bytes, which is empty for an empty state.
 
     Raises:
-        ValueError: it has a value that cannot be saved.
+        ValueError: the state has a value that cannot be saved.
     """
     if not isinstance(state, dict):
         raise ValueError(f"worker.state: expected a dict; got {format_value(state)}")
@@ -39,7 +39,7 @@ def unpacked(data: np.ndarray, device: Any = "cpu") -> dict[Any, Any]:
 
 
 class _WorkerStateWriter(TreeWriter):
-    """Also writes the kinds of tuples, because no initial state could supply them."""
+    """Also writes the types of tuples, which no initial state could supply."""
 
     def write(self, value: Any, path: str) -> Any:
         if type(value) is int and not -(2**63) <= value < 2**64:  # the range of msgpack
@@ -59,7 +59,7 @@ class _WorkerStateWriter(TreeWriter):
 
 
 def _described(array: Any) -> list[Any]:
-    """Return the contents of an array, and what else is needed to restore it."""
+    """Return the contents of an array, and the metadata needed to restore the array."""
     if isinstance(array, torch.Tensor):
         data = array.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy().data
         is_leaf = array.requires_grad and array.is_leaf

@@ -1,4 +1,4 @@
-"""Read the arguments of an estimate; errors name them as the caller wrote them."""
+"""Read the arguments of an estimate; error messages use the caller's spelling of each argument."""
 
 from __future__ import annotations
 

@@ -27,14 +27,14 @@ class RequiredBandwidth(NamedTuple):
 
 
 class _SecantPoint(NamedTuple):
-    """The time of a bit [s], and by how much a step is then too long, in units of its compute time."""
+    """The time per bit [s], and the resulting excess step time in units of the compute time."""
 
     bit_time: float
     excess: float
 
 
 def slowest_links(scenario: Scenario) -> FitParameter | None:
-    """Return the setting of the topology that has its lowest bandwidth; the values of a matrix keep their ratios."""
+    """Return the setting of the topology that has the lowest bandwidth; the values of a matrix keep their ratios."""
     links = unknowns.bandwidth(scenario)
     if links is None:
         return None

@@ -44,7 +44,7 @@ def calibrate_job(job: EstimateJob, method: EstimateMethod, steps: Steps) -> Est
 
 
 def _with_library_defaults(method: EstimateMethod) -> EstimateMethod:
-    """Return a method with NCCL's ring and DDP's own buckets, as a measured job has them."""
+    """Return a method with NCCL's ring and DDP's default buckets, as in a measured job."""
     if method.name == USER_METHOD:
         return method
     strategy = dict(method.strategy)

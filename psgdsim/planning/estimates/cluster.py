@@ -20,7 +20,7 @@ GPUS_PER_MACHINE: Final = 8
 _MAKERS: Final = "nvidia|tesla|geforce|amd|instinct|google"
 
 MAX_NIC_BANDWIDTH: Final = 400e9
-"""The most that a machine's link counts for [bit/s]; docs/evidence/time.md has the fit and its test."""
+"""The cap on the bandwidth of a machine's link [bit/s]; docs/evidence/time.md has the fit and its test."""
 
 GPU_LATENCY: Final = 2e-6
 LAN_LATENCY: Final = 5e-6
@@ -177,7 +177,7 @@ def _read_gpus_per_machine(options: ClusterOptions, gpus: int) -> int:
 
 
 def _read_device(value: str | None) -> DeviceName:
-    """Return a device, also by a name such as `NVIDIA A100-SXM4-80GB` if that is the variant in its data sheet."""
+    """Return a device, also by a name such as `NVIDIA A100-SXM4-80GB` if that is the variant in the data sheet."""
     text = str(value or "h100").lower()
     hint = name_hint(text, DATA_SHEETS)
     for name, sheet in DATA_SHEETS.items():
@@ -190,7 +190,7 @@ def _read_device(value: str | None) -> DeviceName:
 
 
 def _read_links(options: ClusterOptions, sites: int) -> tuple[float, float, float, float]:
-    """Return the bandwidth and the latency of a machine, and those of a site."""
+    """Return a machine's bandwidth and latency, then a site's bandwidth and latency."""
     bandwidth = _read_bandwidth("bandwidth", options.bandwidth, SITE_BANDWIDTH if sites > 1 else MAX_NIC_BANDWIDTH)
     latency = read_quantity("latency", options.latency, TIME, WAN_LATENCY if sites > 1 else LAN_LATENCY)
     if sites > 1:

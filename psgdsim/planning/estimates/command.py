@@ -1,4 +1,4 @@
-"""Make an estimate: settle the job, write each method's scenario, and time it."""
+"""Make an estimate: determine the job, then write and time each method's scenario."""
 
 from __future__ import annotations
 
@@ -84,26 +84,26 @@ def estimate(
         bandwidth: of each site's link, by default 10 Gbit/s; with one site, of each machine's, by default 400 Gbit/s.
         latency: one way between sites, by default 20 ms; with one site, between machines, by default 5 us.
         gpus_per_machine: by default 8, or the closest divisor of `gpus` below.
-        local_bandwidth: with several sites, that of each machine's link; 400 Gbit/s by default.
+        local_bandwidth: with several sites, the bandwidth of each machine's link; 400 Gbit/s by default.
         tcp: a preset of `network.tcp`; by default NCCL's streams and windows on long links.
         context: the tokens of a sequence; by default 4,096, or the model's limit if that is less.
-        batch_size: sequences per GPU and step; by default those of 16,384 tokens.
+        batch_size: sequences per GPU and step; by default enough for 16,384 tokens.
         global_batch_size: sequences per step on all GPUs, instead.
         accumulation: micro-batches per step; by default each has up to 16,384 tokens.
-        mfu: the share of its peak that a GPU reaches while it computes; by default the device's usual one.
-        tokens: the length of the training, such as `"15T"`, for its days.
+        mfu: the share of peak FLOP/s that a GPU reaches while computing; by default the device's usual value.
+        tokens: the length of the training, such as `"15T"`, to estimate the duration in days.
         island: the GPUs that share one model in HSDP and DiLoCo; by default a site, or the fewest machines with room.
         period: local steps per round; by default 100, and 15 for SparseLoCo.
         methods: the rows to compute, such as `["HSDP", "DiLoCo"]`; by default all.
-        steps: measured steps of this job on other numbers of GPUs, as in `fit_steps`, to calibrate it.
-        measured_with: the method of those steps; by default the scenario's, or DDP, or FSDP if DDP does not fit.
+        steps: measured steps of this job on other numbers of GPUs, as in `fit_steps`, to calibrate the estimate.
+        measured_with: the method of the measured steps; by default the scenario's, or DDP, or FSDP if DDP does not fit.
         over: bandwidths for `Estimate.plot`, such as `"1 Gbit/s..1 Tbit/s"`, or another key's values, as in `plan`.
-        overrides: changes to the scenario of all rows, as in `run`. Those of the strategy or the codec add a changed
-            row for each of `methods`, or else one of plain `all_reduce`.
+        overrides: changes to the scenario of all rows, as in `run`. Overrides of the strategy or the codec add a
+            changed row for each of `methods`, or else a changed row of plain `all_reduce`.
         out: the folder for the scenarios; by default `runs/NAME-estimate`.
         quiet: as in `run`.
         progress: as in `sweep`.
-        announce: as in `run`; it is also called with a line for each method.
+        announce: as in `run`; also called with a line for each method.
 
     Raises:
         PsgdsimError: an argument or the scenario is not valid, or no method can run the job.

@@ -31,7 +31,7 @@ def save(title: str, rows: Sequence[EstimateRow], axis: PlanAxis, folder: Path) 
 
 
 def draw(title: str, rows: Sequence[EstimateRow], axis: PlanAxis, ax: Axes | None) -> Axes:
-    """Draw a curve for each row; the legend has their order."""
+    """Draw a curve for each row; the legend follows the order of the curves."""
     axes = new_axes(ax)
     places = axis.numbers or range(len(axis.values))
     styles = method_styles(row.method for row in rows)

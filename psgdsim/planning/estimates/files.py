@@ -1,4 +1,4 @@
-"""The scenario files of an estimate. Users edit them, so none is ever replaced by another text."""
+"""The scenario files of an estimate. Users edit the files, so a differing file is never overwritten."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def file_name(method: EstimateMethod) -> str:
 
 
 def scenario_text(job: EstimateJob, method: EstimateMethod) -> str:
-    """Return a method's scenario for a few rounds; raise `ScenarioError` if it is not valid."""
+    """Return a method's scenario for a few rounds; raise `ScenarioError` for an invalid scenario."""
     keys = method.keys(job)
     keys["max_steps"] = ROUNDS * scenario.read(keys).strategy.build().steps.period
     lines = [f"{key}: {write_flow(value)}" for key, value in keys.items()]
@@ -32,7 +32,7 @@ def scenario_text(job: EstimateJob, method: EstimateMethod) -> str:
 
 
 def write_folder(job: EstimateJob, texts: Mapping[str, str], out: str | os.PathLike[str] | None) -> Path:
-    """Write the scenario files and return their folder, by default the first without conflicting files."""
+    """Write the scenario files and return the folder, by default the first without conflicting files."""
     try:
         folder = _free_folder(job, texts) if out is None else Path(out)
         if other := _conflicting_file(folder, texts):

@@ -63,7 +63,7 @@ class EstimateJob:
         site_size: the number of workers per site.
         assumptions: the assumptions in words, by scenario key.
         has_own_method: whether the user has chosen the strategy or the codec.
-        cluster: the machines, if options describe them.
+        cluster: the machines, if described by options.
     """
 
     title: str
@@ -169,7 +169,7 @@ def job_from_scenario(source: Source, overrides: Sequence[str]) -> EstimateJob:
 
 
 def _without_values(experiment: Experiment, keys: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the keys that replace a trained model by the arrays that it sends, with the same compute time."""
+    """Return the keys that replace a trained model by the transmitted arrays, with the same compute time."""
     num_samples = max(experiment.task.dataset.epoch_samples, experiment.task.global_rows)  # some steps take them all
     optimizer = keys.get("optimizer") or experiment.scenario.optimizer.document()
     return {
@@ -181,7 +181,7 @@ def _without_values(experiment: Experiment, keys: Mapping[str, Any]) -> dict[str
 
 
 def _site_size(resolved: Scenario) -> int:
-    """Return the workers of a site; all of them if the network has no level above its machines."""
+    """Return the number of workers per site; all workers if the network has no level above the machines."""
     size = island_size(resolved)
     return (
         size if size > resolved.hosts.ranks_per_host or (size > 1 and long_latency(resolved)) else resolved.world_size
@@ -189,7 +189,7 @@ def _site_size(resolved: Scenario) -> int:
 
 
 def long_latency(resolved: Scenario) -> float | None:
-    """Return the latency from the first worker to the last [s]; None if they are within a data centre."""
+    """Return the latency from the first worker to the last [s]; None if both are in one data centre."""
     topology = build_network(resolved)
     latency = topology.latency(topology.route(topology.host_of(0), topology.host_of(resolved.world_size - 1)))
     return latency if 2 * latency >= MIN_WAN_ROUND_TRIP else None

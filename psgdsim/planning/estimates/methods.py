@@ -1,4 +1,4 @@
-"""The rows of an estimate: each usual method, set up as one would for the job's network."""
+"""The rows of an estimate: each usual method, with typical settings for the job's network."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ USER_METHOD: Final = "your scenario"
 _ROWS: Final = {entry.estimate.name or entry.title: (entry, entry.estimate) for entry in METHODS if entry.estimate}
 
 EXACT_METHODS: Final = [name for name, (_, settings) in _ROWS.items() if settings.is_exact]
-"""The methods that compute what one large GPU would."""
+"""The methods that give the same result as one large GPU."""
 
 
 MAX_MEMORY_SHARE: Final = 0.5
@@ -61,7 +61,7 @@ class EstimateMethod(NamedTuple):
 
 
 def override_method(method: EstimateMethod, job: EstimateJob, overrides: Sequence[str]) -> EstimateMethod:
-    """Return a method with the user's changes to its strategy and its codec."""
+    """Return a method with the user's changes to the strategy and the codec."""
     _, keys = read_with_keys(method.keys(job), overrides)
     return _user_method(f"{method.name}, changed", keys)
 
@@ -182,7 +182,7 @@ class MethodShortlist:
         return max(DDP_BUCKET_NBYTES, float(f"{self._experiment.memory.gradients / num:.2g}"))
 
     def assumptions(self, names: Collection[str]) -> dict[str, str]:
-        """Return the settings in words, as far as they concern the methods with these names."""
+        """Return descriptions of the settings that apply to the named methods."""
         strategies = [self._method(name).strategy for name in names if name in _ROWS]
         is_used = {
             "DDP": any("shard" not in strategy for strategy in strategies),

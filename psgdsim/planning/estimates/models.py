@@ -80,7 +80,7 @@ def _short_name(name: str) -> str:
 
 
 def sized_model_of_task(task: Task) -> dict[str, Any]:
-    """Return a `sized` model with a task's trained arrays, and the frozen values spread evenly among them."""
+    """Return a `sized` model with a task's trained arrays, and the frozen values spread evenly among the arrays."""
     leaves = [
         leaf for leaf in jax.tree.leaves(jax.eval_shape(task.model.layout.oriented, task.backward.shapes)) if leaf.size
     ]
@@ -94,7 +94,7 @@ def sized_model_of_task(task: Task) -> dict[str, Any]:
 
 
 def _sized_section(blocks: Sequence[Sequence[Sequence[int]]], attention: tuple[int, int] | None) -> dict[str, Any]:
-    """Return the section of a model with these shapes in each block, and this number and width of attention layers."""
+    """Return a model section, given each block's shapes and the number and width of the attention layers."""
     parameters = sum(math.prod(shape) for block in blocks for shape in block)
     runs = [{"shapes": [*map(list, block)], "repeat": len([*alike])} for block, alike in itertools.groupby(blocks)]
     shape = dict(zip(("layers", "width"), attention or (), strict=False))

@@ -61,7 +61,7 @@ def _bandwidth_note(experiment: Experiment, rows: Sequence[EstimateRow]) -> str:
 
 
 def omissions(reasons: Mapping[str, str]) -> Iterator[str]:
-    """Yield the methods that are left out, by their reason."""
+    """Yield the methods that are left out, grouped by reason."""
     for reason in dict.fromkeys(reasons.values()):
         yield f"Left out: {'; '.join(name for name, other in reasons.items() if other == reason)}: {reason}."
 

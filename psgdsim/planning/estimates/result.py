@@ -33,12 +33,12 @@ _CHOICE_COLUMNS: Final = ("break-even", BANDWIDTH_COLUMN, "library")
 
 @dataclass(frozen=True, repr=False)
 class Estimate(DisplayableResult):
-    """The steady step of a job with each method. It prints as a table, and `estimate["DiLoCo"]` is a row.
+    """The steady step of a job with each method. Prints as a table, and `estimate["DiLoCo"]` is a row.
 
     Attributes:
         title: the model and the machines.
         rows: one for each method that suits the job.
-        notes: what the columns mean, the error to expect, and the methods that were left out.
+        notes: the meaning of the columns, the error to expect, and the methods that were left out.
         assumptions: by topic.
         folder: the folder with each row's scenario, and the plot of `over`.
         axis: the setting and the values of `over`.
@@ -66,7 +66,7 @@ class Estimate(DisplayableResult):
         raise KeyError(f"no row {method!r}; {name_hint(method, [row.method for row in self.rows])}")
 
     def to_list(self) -> list[dict[str, Any]]:
-        """Return the rows as `--json` prints them."""
+        """Return the rows in the format of `--json`."""
         return [vars(row) | {"scenario": str(row.scenario)} for row in self.rows]
 
     def to_pandas(self) -> pd.DataFrame:

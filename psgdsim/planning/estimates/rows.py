@@ -1,4 +1,4 @@
-"""Simulate one method's scenario, and derive the figures of its row."""
+"""Simulate one method's scenario, and derive the figures of the method's row."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ class EstimateRow:
         tokens_per_second: of all GPUs.
         days: for the given `tokens`.
         memory: the state of the model, the optimizer and the method on each GPU, without activations [byte].
-        fits: whether that is within the GPU's memory.
+        fits: whether `memory` is within the GPU's memory.
         bandwidth_for_90: the slowest links' bandwidth for a utilisation of 0.9 [bit/s]; None if none is enough.
-        max_utilisation: in that case, the utilisation if those links had no limit.
+        max_utilisation: in that case, the utilisation if the slowest links had no limit.
         library: the library that ships the method; None for research code.
         break_even: how many times the baseline's steps the method may need, and still end first.
         over: the utilisation at each value of `over`.
@@ -83,7 +83,7 @@ class _StepSimulator:
 def compute_row(
     job: EstimateJob, method: EstimateMethod, file: Path, tokens: int | None, axis: PlanAxis
 ) -> EstimateRow:
-    """Return a method's row, without its break-even; `tokens` are those of the whole training."""
+    """Return a method's row without the break-even; `tokens` is the token count of the whole training."""
     runs = _StepSimulator(method.keys(job))
     step = runs.step()
     speed = None if job.tokens is None else job.tokens / step.seconds
@@ -118,7 +118,7 @@ def fits_in_memory(experiment: Experiment, nbytes: int) -> bool | None:
 
 
 def baseline_row(rows: Sequence[EstimateRow]) -> EstimateRow | None:
-    """Return the fastest exact method, if possible among those that fit."""
+    """Return the fastest exact method, preferring methods that fit in memory."""
     exact = [row for row in rows if row.method in EXACT_METHODS]
     return min(exact, key=lambda row: (row.fits is False, row.seconds_per_step), default=None)
 

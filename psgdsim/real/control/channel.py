@@ -22,13 +22,13 @@ class ControlChannel:
     """Typed messages over a connection; silence is an error.
 
     Args:
-        connection: authenticated; the channel owns it.
+        connection: an authenticated connection, owned by the channel.
         timeout: how long the other side may be silent [s].
 
     Attributes:
         timeout: as above; may be changed.
         heartbeat: builds the heartbeats, sent every `HEARTBEAT_INTERVAL` seconds.
-        on_notice: takes the notices of an emulated run as they come; `receive` does not return them.
+        on_notice: called with each notice of an emulated run on arrival; `receive` does not return notices.
     """
 
     def __init__(self, connection: Connection, timeout: float = INITIAL_TIMEOUT) -> None:
@@ -45,7 +45,7 @@ class ControlChannel:
 
     @property
     def is_local(self) -> bool:
-        """Whether both ends of its connection are on this machine."""
+        """Whether both ends of the connection are on this machine."""
         return self._connection.is_local
 
     @property
@@ -54,7 +54,7 @@ class ControlChannel:
         return self._connection.sent["control"]
 
     def post(self, message: messages.ControlMessage) -> None:
-        """Send a message without waiting; if the peer is gone, `receive` reports it."""
+        """Send a message without waiting; a lost peer is reported by `receive`."""
         self._connection.start_write([envelope.encode(message)], "control")
 
     async def send(self, message: messages.ControlMessage) -> None:
@@ -70,7 +70,7 @@ class ControlChannel:
 
         Raises:
             ConnectionEnded: the other side is gone, or silent for too long.
-            ProtocolError: it sent something else than messages.
+            ProtocolError: the received data is not a valid message.
         """
         while True:
             length = envelope.parse_length(await self._connection.read(envelope.LENGTH_NBYTES))
@@ -80,7 +80,7 @@ class ControlChannel:
             self.on_notice(message.notice, message.at)
 
     async def _send_heartbeats(self) -> None:
-        """Send heartbeats while the connection is idle, and abort it when the peer sends none."""
+        """Send heartbeats while idle, and abort the connection when the peer stays silent."""
         while True:
             await asyncio.sleep(HEARTBEAT_INTERVAL)
             if self._connection.track_silence(HEARTBEAT_INTERVAL) >= self.timeout:

@@ -36,7 +36,7 @@ class SendStarted(_BaseNotice, frozen=True):
 
 
 class ComputeCancelled(_BaseNotice, frozen=True):
-    """A rank has cancelled its computation; it has one at a time."""
+    """A rank has cancelled the current computation; a rank runs only one at a time."""
 
 
 class FaultStepStarted(_BaseNotice, frozen=True):
@@ -73,7 +73,7 @@ class PeerPartitioned(_BaseNotice, frozen=True):
 
 
 class CrashRank(_BaseNotice, frozen=True):
-    """A rank is to die; `returns` if it will be started again, to take part from `at_step` if that is given."""
+    """Crash a rank. With `returns`, the rank is restarted and rejoins, at `at_step` if given."""
 
     cause: str
     returns: bool
@@ -91,7 +91,7 @@ class ThawRank(_BaseNotice, frozen=True):
 
 
 class RankEvicted(_BaseNotice, frozen=True):
-    """The coordinator has shut a rank out, because it cannot reach `peer`."""
+    """The coordinator has evicted a rank that cannot reach `peer`."""
 
     peer: int
 

@@ -23,10 +23,10 @@ _DECODER: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(messages.AnyMes
 
 
 def encode(message: messages.ControlMessage) -> bytes:
-    """Return a message with its length in front.
+    """Return the encoded message with a length prefix.
 
     Raises:
-        ProtocolError: it is too large.
+        ProtocolError: the message is too large.
     """
     body = _ENCODER.encode(message)
     if len(body) > MAX_MESSAGE_NBYTES:

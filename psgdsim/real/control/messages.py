@@ -1,4 +1,4 @@
-"""The typed messages between the coordinator and its workers; see `envelope` for their encoding."""
+"""The typed messages between the coordinator and the workers; see `envelope` for the encoding."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ class ControlMessage(msgspec.Struct, tag=True, forbid_unknown_fields=True):
 
 
 class Ticket(ControlMessage):
-    """Permission to reconnect after an outage; the first answer to a worker of a run that takes lost ones back.
+    """Permission to reconnect after an outage; the first reply to a worker if lost workers may rejoin.
 
     Attributes:
         run_key: random, and the same in all attempts of the run.
         timeout: how long the worker should try [s].
-        rank: the rank that it has had; the worker fills this in.
+        rank: the previous rank, filled in by the worker.
     """
 
     run_key: str
@@ -51,13 +51,13 @@ class Hello(ControlMessage, omit_defaults=True):  # so that a coordinator of an 
     """A process asks to join; the first message of a worker and of the relay.
 
     Attributes:
-        version: its psgdsim version.
-        pid: its process id.
-        port: where it listens for frames.
-        machine: its host name.
-        rank: the rank that it asks for, or the number after the last for the relay; None for any that is free.
-        has_launcher: whether mpirun, srun or torchrun has started it, together with all others.
-        ticket: its ticket, if it reconnects.
+        version: the sender's psgdsim version.
+        pid: the process id.
+        port: the listening port for frames.
+        machine: the host name.
+        rank: the requested rank (last rank + 1 for the relay); None for any free rank.
+        has_launcher: whether mpirun, srun or torchrun has started this process together with all others.
+        ticket: the ticket of a reconnecting worker.
     """
 
     version: str
@@ -80,22 +80,22 @@ class Refused(ControlMessage):
 
 
 class Welcome(ControlMessage):
-    """The coordinator assigns a process its rank; sent when the rendezvous is complete.
+    """The coordinator assigns a rank to a process; sent when the rendezvous is complete.
 
     Attributes:
         rank: the worker's rank; for the relay, the number after the last.
         num_ranks: how many ranks there are.
         scenario: the whole scenario, as text.
         name: the scenario's name.
-        peers: where each rank listens for frames, and after them the relay if there is one.
-        run_id: random; the connections among workers are authenticated by a key derived from it.
+        peers: each rank's listening address for frames, followed by the relay's, if any.
+        run_id: random; the connections among workers are authenticated by a key derived from this id.
         max_frame: the largest frame to accept [byte].
         heartbeat_timeout: how long either side may be silent [s].
-        first_step: with which step programs begin.
-        incarnation: 1 for the rank's first process; later ones start while the other ranks are training.
-        absent: the ranks that are lost, or not back yet; they connect to this one once they are.
-        neighbours: the ranks on the worker's machine, this one among them.
-        folder: the run folder, as the coordinator's machine calls it; None if there is none.
+        first_step: the step at which the programs begin.
+        incarnation: 1 for the rank's first process; later processes start while the other ranks are training.
+        absent: the ranks that are lost or not back yet; each connects to this rank on rejoining.
+        neighbours: the ranks on the worker's machine, including this rank.
+        folder: the path of the run folder on the coordinator's machine; None if there is none.
         inputs: the plugins and the data whose digests the rank must report.
         store_port: where the coordinator's machine has the store of `real.collectives`; 0 if there is none.
         steps_per_epoch: the length of an epoch, which must be the same for all ranks even if their data is not.
@@ -159,7 +159,7 @@ class ProcessReady(ControlMessage):
     Attributes:
         arithmetic: tells apart machines whose results differ in the last bits.
         device: the device that a worker computes on.
-        warnings: what the user should change about its devices.
+        warnings: advice for the user about the worker's devices.
     """
 
     arithmetic: str = ""
@@ -204,7 +204,7 @@ class BarrierReached(ControlMessage):
 
     Attributes:
         step: the step.
-        time: when it ended [s].
+        time: the end time of the step [s].
         is_reached: whether an asynchronous rank has found that its models reach the target.
     """
 
@@ -214,7 +214,7 @@ class BarrierReached(ControlMessage):
 
 
 class EvalRequest(ControlMessage):
-    """The first counting rank is asked to evaluate its models."""
+    """Ask the first counting rank to evaluate the models."""
 
     step: int
 
@@ -234,7 +234,7 @@ class EvalResult(ControlMessage):
 
 
 class RankLost(ControlMessage):
-    """A rank is lost; the run continues without it or until it rejoins.
+    """A rank is lost; the run continues without the rank, permanently or until a rejoin.
 
     Attributes:
         rank: the lost rank.
@@ -258,9 +258,9 @@ class QuorumReply(ControlMessage):
 
     Attributes:
         kind: the kind of the request.
-        number: the number of its view.
+        number: the view number of the request.
         time: the training time [s].
-        view: the new view, if there is one.
+        view: the new view, if any.
         verdict: the result of a vote.
     """
 
@@ -272,7 +272,7 @@ class QuorumReply(ControlMessage):
 
 
 class StopTraining(ControlMessage):
-    """The target is reached: an asynchronous counting rank is to stop after its step."""
+    """The target is reached: an asynchronous counting rank must stop after the current step."""
 
 
 class SaveRequest(ControlMessage):
@@ -287,7 +287,7 @@ class ResumeAfterBarrier(ControlMessage):
     Attributes:
         step: the barrier's step.
         go_on: whether there is another step.
-        pause: the time that the coordinator took to decide [s]; it is excluded from training time.
+        pause: the time that the coordinator took to decide [s], excluded from training time.
     """
 
     step: int
@@ -312,8 +312,8 @@ class ProgramFinished(ControlMessage):
 
     Attributes:
         time: when the program ended [s].
-        lost: the ranks that it lost before, and why.
-        num_engine_calls: the number of its collectives that went through torch.distributed.
+        lost: the peers that the worker has lost, each with the cause.
+        num_engine_calls: the number of the worker's collectives that went through torch.distributed.
     """
 
     time: float
@@ -322,7 +322,7 @@ class ProgramFinished(ControlMessage):
 
 
 class CollectResults(ControlMessage):
-    """Everyone has finished; a process is asked for its report, and rank `owner` for the run's models."""
+    """After all ranks have finished, request a report from a process, and the models from rank `owner`."""
 
     owner: int = 0
 
@@ -330,9 +330,9 @@ class CollectResults(ControlMessage):
 class DataPart(ControlMessage):
     """A piece of something larger than a message: a report (msgpack), a replay record, or a parcel (see `parcels`).
 
-    The parcels are a saved rank, its last steps, the best and the final models, and the workers' local parameters.
-    Ranks send their saved state after a step, and receive it before they resume. Pieces of a record are appended to its
-    file as they arrive.
+    The parcels are a rank's saved state, a rank's last steps, the best and the final models, and the workers' local
+    parameters. Ranks send their saved state after a step, and receive it before they resume. Pieces of a record are
+    appended to the record's file on arrival.
     """
 
     kind: PartKind
@@ -348,19 +348,19 @@ class ArrayRequest(ControlMessage):
 
 
 class NewRows(ControlMessage):
-    """The rows of a rank's next steps, if they cannot wait for a heartbeat or do not fit into one."""
+    """A rank's next step rows, when too urgent or too large for a heartbeat."""
 
     rows: list[dict[str, float | int | bool | None]]
 
 
 class RowsStored(ControlMessage):
-    """The link to the rows of a rank that are on disk, so that the rank can forget them."""
+    """The link to a rank's rows on disk, which the rank may now discard."""
 
     link: RowLink
 
 
 class EvaluationsStored(ControlMessage):
-    """The step up to which every checkpoint on disk has the evaluations, so that the rank can forget them."""
+    """Every checkpoint on disk has the evaluations up to `step`, which the rank may now discard."""
 
     step: int
 
@@ -379,10 +379,10 @@ class ProcessFailed(ControlMessage):
     """A process has failed.
 
     Attributes:
-        where: its stage or step.
+        where: the stage or step of the failure.
         cause: the reason.
-        lost_peer: the rank that it lost, if that is what happened; the reason then lies with that rank.
-        silence: how long it has not heard from that rank [s].
+        lost_peer: the lost rank, if the failure is the loss of a peer; the root cause then lies with that rank.
+        silence: how long the lost peer has been silent [s].
     """
 
     where: str
@@ -392,11 +392,11 @@ class ProcessFailed(ControlMessage):
 
 
 class AbortRun(ControlMessage):
-    """The run has failed; a worker is asked to stop at once and to report what it has.
+    """The run has failed; a worker is asked to stop at once and to report partial results.
 
     Attributes:
         cause: why.
-        is_heir: whether its models are to stand for those of the run.
+        is_heir: whether this worker's models become the run's result.
         is_restart: whether the run will restart, so that a worker that was started by hand joins again.
         is_deserted: whether the last workers with the model leave after a notice, and are to send their states.
     """
@@ -408,7 +408,7 @@ class AbortRun(ControlMessage):
 
 
 class EmulationMessage(ControlMessage):
-    """A notice of an emulated run, and when it was due by `perf_counter` of its one machine [s]."""
+    """A notice of an emulated run, with the due time by `perf_counter` of the run's only machine [s]."""
 
     notice: Notice
     at: float
@@ -421,16 +421,16 @@ class Shutdown(ControlMessage):
 
 
 class Heartbeat(ControlMessage):
-    """A heartbeat, which for a worker includes its progress.
+    """A heartbeat; a worker's heartbeat also reports progress.
 
     Attributes:
         step: the number of finished steps.
         time: when the last step ended [s].
-        loss: the loss of the last step, if there is one.
+        loss: the loss of the last step, if any.
         nbytes: the total that the worker has sent [byte].
-        state: `waiting` if it is blocked on a message, `meeting` at a step barrier, `ended` when its program is not
+        state: `waiting` while blocked on a message, `meeting` at a step barrier, `ended` when the program is not
             running.
-        waits: what it waits for, if it is waiting.
+        waits: descriptions of the pending waits of a blocked worker.
         messages_sent: the number of messages sent so far, one per receiver.
         messages_received: the number of messages received so far.
         rows: the rows of the steps finished since the last heartbeat, if rows are kept.
@@ -465,7 +465,7 @@ class PartAssembler:
         self._incomplete: dict[PartKind, bytearray] = {}
 
     def add(self, part: DataPart) -> bytearray | None:
-        """Take the next part, and return the data if that was its last.
+        """Add the next part; return the assembled data after the last part.
 
         Raises:
             ProtocolError: the data is too large.

@@ -1,7 +1,7 @@
 """Trees of arrays on a control channel, such as a rank's state: in pieces, so that neither side makes a copy.
 
-A parcel is a run of `Part`s of one kind. Its head names each array after its content. The bytes of all arrays follow
-at once if they are enclosed. Otherwise the parcel is an offer: the receiver asks for those that it lacks, with
+A parcel is a series of `DataPart`s of one kind. The parcel's head names each array by content. The bytes of all arrays
+follow at once if enclosed. Otherwise the parcel is an offer: the receiver requests the missing arrays with
 `ArrayRequest`.
 """
 
@@ -27,7 +27,7 @@ from psgdsim.real.control.messages import PartKind
 from psgdsim.real.net.connection import cancel_tasks, coalesce, start_task
 
 ENCLOSED_NBYTES: Final = 2**20
-"""Up to this size an offer encloses its arrays, which saves a round trip [byte]."""
+"""Up to this size an offer encloses the arrays, which saves a round trip [byte]."""
 
 
 class ArrayEntry(msgspec.Struct, array_like=True, frozen=True):
@@ -44,12 +44,12 @@ class ArrayEntry(msgspec.Struct, array_like=True, frozen=True):
         return math.prod(self.shape) * dtype_from_code(self.dtype).itemsize
 
     def to_array(self, source: Any) -> StoredArray:
-        """Return the array, given its bytes or their place."""
+        """Return the array, given the bytes or the location of the data."""
         return StoredArray(dtype_from_code(self.dtype), self.shape, source, self.key_kind, self.name)
 
 
 class _ParcelHead(msgspec.Struct, forbid_unknown_fields=True):
-    """A `PackedTree` without the bytes of its arrays."""
+    """A `PackedTree` without the array data."""
 
     outline: Any
     names: list[str]
@@ -57,7 +57,7 @@ class _ParcelHead(msgspec.Struct, forbid_unknown_fields=True):
     is_enclosed: bool
 
     def tree(self, arrays: Mapping[str, Any]) -> Any:
-        """Return the parcel's tree, given its arrays by name."""
+        """Return the parcel's tree, given the arrays by name."""
         return PackedTree(self.outline, self.names, arrays).tree()
 
 
@@ -67,7 +67,7 @@ class _ParcelHead(msgspec.Struct, forbid_unknown_fields=True):
 class ParcelSender:
     """Sends parcels (trees of arrays) over a channel, one of each kind at a time.
 
-    A parcel is sent to its end even if its caller is cancelled: the receiver may be waiting for its arrays.
+    A parcel is sent completely even if the caller is cancelled: the receiver may be waiting for the arrays.
     """
 
     def __init__(self, channel: ControlChannel) -> None:
@@ -77,11 +77,11 @@ class ParcelSender:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def send(self, kind: PartKind, tree: Any) -> Awaitable[None]:
-        """Begin to send a tree with all its arrays. Awaiting that may raise `CheckpointError` or `ConnectionEnded`."""
+        """Start sending a tree with all arrays. The awaitable may raise `CheckpointError` or `ConnectionEnded`."""
         return self._start(kind, tree, math.inf)
 
     def offer(self, kind: PartKind, tree: Any) -> Awaitable[None]:
-        """Like `send`, but send only the arrays that the receiver asks for; it ends once the receiver has all."""
+        """Like `send`, but send only the requested arrays; complete once the receiver has all arrays."""
         return self._start(kind, tree, ENCLOSED_NBYTES)
 
     def _start(self, kind: PartKind, tree: Any, max_enclosed: float) -> Awaitable[None]:
@@ -131,10 +131,10 @@ class ArraySink(Protocol):
 
 
 ReadArrays = Callable[[Sequence[ArrayEntry], ArraySink], Awaitable[None]]
-"""Asks the sender of an offer for the given arrays, and returns once their bytes are in the sink."""
+"""Requests the given arrays from the sender of an offer, and returns once the data is in the sink."""
 
 FetchArrays = Callable[[PartKind, Sequence[ArrayEntry], ReadArrays], Awaitable[Mapping[str, StoredArray] | None]]
-"""Returns all arrays of an offer by name, and reads those that it lacks; None to do without the parcel."""
+"""Returns all arrays of an offer by name, after reading any missing arrays; None skips the parcel."""
 
 
 class _MemorySink:
@@ -157,7 +157,7 @@ class _MemorySink:
 
 
 class _ExpectedBytes(NamedTuple):
-    """The number of bytes that are still due, their sink, and the call that follows the last of them."""
+    """The number of outstanding bytes, the sink to write to, and the callback after the last byte."""
 
     nbytes: int
     sink: ArraySink

@@ -17,13 +17,13 @@ from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
 from psgdsim.real.net.tcp import TcpListener, connect, format_address, is_loopback
 
 NUM_PORTS: Final = 64
-"""The number of ports, from the coordinator's port upwards, that a worker tries before it takes any free port."""
+"""The number of ports, from the coordinator's upwards, that a worker tries before taking any free port."""
 
 
 def peer_secret(token: bytes, run_id: str, number: int) -> bytes:
     """Return the key needed to connect to one process of a run.
 
-    Each process has its own key: behind an address that several machines share, the wrong process may answer.
+    Each process has a separate key: behind an address that several machines share, the wrong process may answer.
 
     Args:
         token: the run's token.
@@ -34,15 +34,15 @@ def peer_secret(token: bytes, run_id: str, number: int) -> bytes:
 
 
 def listen_near(host: str, port: int, taken: int | None = None, *, level: int = logging.DEBUG) -> TcpListener:
-    """Listen on the coordinator's port, or the next one above it that is free.
+    """Listen on the first free port at or above the coordinator's port.
 
     A firewall then needs to open only a few known ports.
 
     Args:
         host: the address to listen on.
         port: the coordinator's port.
-        taken: the coordinator's port, if it is on this machine. macOS would let a single address be bound beside
-            `0.0.0.0`, and give it the coordinator's connections.
+        taken: the coordinator's port, if the coordinator is on this machine. macOS would let a single address be bound
+            beside `0.0.0.0`, and give that socket the coordinator's connections.
         level: the level at which refused connections are logged.
     """
     for candidate in range(port + (port == taken), min(port + NUM_PORTS, 2**16)):
@@ -75,14 +75,14 @@ def listen_within(host: str, ports: range, taken: int | None = None, *, level: i
 
 
 class PeerConnector:
-    """The connections of one process to all others of its run.
+    """The connections from one process to all other processes of the run.
 
     In each pair, the process with the higher number connects to the other, unless the other's address refers to a
     different machine from here. If that fails, the other process tries. If that fails too, both connect to the
-    coordinator, which every process can reach, and it forwards their traffic.
+    coordinator, which every process can reach and which forwards the traffic.
 
     Args:
-        welcome: lists the run's processes and identifies this one.
+        welcome: lists the run's processes and identifies this process.
         coordinator: where the coordinator listens.
         take: called with each peer and its connection; a second connection of a peer replaces the first.
         on_unreachable: sends the coordinator the message about a peer that cannot be reached.
@@ -112,7 +112,7 @@ class PeerConnector:
         """Connect to all others.
 
         Raises:
-            ProtocolError: a peer cannot be reached by any route; the message names it.
+            ProtocolError: a peer cannot be reached by any route; the message names the peer.
         """
         listener.serve(peer_secret(self._token, self._run_id, self._number), self._admit)
         for peer in sorted(self._missing):
@@ -189,7 +189,7 @@ class PeerConnector:
         self.stop_waiting_for(peer)
 
     def stop_waiting_for(self, peer: int) -> None:
-        """Stop waiting for a connection to a peer; if it is lost, its next process makes one."""
+        """Stop waiting for a connection to a peer; the replacement of a lost peer initiates a new connection."""
         self._missing.discard(peer)
         if not self._missing and not self._is_complete.done():
             self._is_complete.set_result(None)

@@ -1,6 +1,6 @@
 """The coordinator: rendezvous, barriers, failure detection, checkpoints and the results of a run.
 
-`group` starts the processes (`launching`) and assigns their ranks (`rendezvous`). `members` puts their messages into
+`group` starts the processes (`launching`) and assigns ranks (`rendezvous`). `members` puts incoming messages into
 one event queue. `supervisor` reads the queue, handles heartbeats and failures, and passes the other events to the
 training loop in `barriers`. Step rows and states go to disk through `rows` and `checkpoints`. At the end, `results`
 collects the ranks' reports.

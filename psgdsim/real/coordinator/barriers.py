@@ -31,7 +31,7 @@ class TrainingController:
     """The training loop of one run, including the warm-up.
 
     Attributes:
-        time: the finish time of the last rank, as far as it is known [s].
+        time: the finish time of the last rank, as far as known [s].
         has_begun: whether the warm-up is over, and the clock has started.
         is_exact: whether identical computations give identical bits on all ranks.
         evaluations: the evaluation results so far.
@@ -133,7 +133,7 @@ class TrainingController:
         self._compare_rounding({member: text for member, text in ready.items() if member in membership.present})
 
     def _lose_in_warm_up(self, left: MemberLeft) -> None:
-        """Continue without a worker of an elastic run, unless it was the last one."""
+        """Continue an elastic run without a lost worker, unless no other worker remains."""
         membership, member = self._membership, left.member
         if self.views is None or all(other.is_rejoining for other in membership.present):
             raise left.to_error()
@@ -168,7 +168,7 @@ class TrainingController:
         self._membership.warn("different-replicas", text)
 
     def _compare_newcomer(self, member: Member, arithmetic: str) -> None:
-        """Record a replacement that rounds differently, if it holds a replica."""
+        """Record a replacement process that holds a replica and rounds differently."""
         if self.views is not None and self._first_arithmetic is not None and not self._rounding_differs:
             first, expected = self._first_arithmetic
             if arithmetic != expected:
@@ -191,7 +191,7 @@ class TrainingController:
         """Coordinate the training steps until all programs have ended.
 
         Args:
-            begin: the training time at which to start [s]; by default that of the checkpoint.
+            begin: the training time at which to start [s]; by default the checkpoint's time.
             down: the ranks that the scenario's faults keep away at that time.
         """
         membership = self._membership
@@ -222,7 +222,7 @@ class TrainingController:
             )
 
     async def _start(self, begin: float | None, down: Collection[int]) -> None:
-        """Give the ranks their saved states, and start the clocks."""
+        """Send the saved states to the ranks, and start the clocks."""
         membership = self._membership
         heirs: Sequence[int] = ()
         initial = [member for member in membership.members if not member.is_rejoining]
@@ -347,7 +347,7 @@ class TrainingController:
             self._membership.send_all([self._membership.workers[rank]], resume)
 
     async def _release_barrier_if_full(self) -> None:
-        """Release the step barrier, to continue or to stop, once all counting ranks have reached it."""
+        """Release the step barrier, to continue or to stop, once all counting ranks have arrived."""
         counting = [member.rank for member in self._barrier_members]
         ended = [rank for rank in counting if rank in self._finish_times]
         if not self._arrivals or len(self._arrivals) + len(ended) < len(counting):
@@ -381,7 +381,7 @@ class TrainingController:
             self.views.end()
 
     async def _evaluate(self, step: int) -> TargetScore:
-        """Have the first rank evaluate its models; return `Schedule.score`."""
+        """Have the first rank evaluate the models; return `Schedule.score`."""
         asked = None
         while True:
             if (first := self._membership.workers[self.counting_ranks[0]]) is not asked:  # again after its loss

@@ -1,4 +1,4 @@
-"""The coordinator's part of a checkpoint: it chooses the steps, collects the ranks' states and writes them."""
+"""The coordinator's side of checkpointing: choose the steps, then collect and write the ranks' states."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from psgdsim.real.net.connection import start_task
 from psgdsim.scenario.experiment import Experiment
 
 LEAD_TIME: Final = 2.0
-"""How far ahead ranks are told of a checkpoint step, at their current speed [s]."""
+"""How far ahead a checkpoint step is announced to the ranks, at the current training speed [s]."""
 
 
 class CheckpointCollector:
@@ -71,7 +71,7 @@ class CheckpointCollector:
     async def fetch_arrays(
         self, kind: PartKind, entries: Sequence[ArrayEntry], read: ReadArrays
     ) -> dict[str, StoredArray] | None:
-        """Return the arrays of a rank's offer, on disk; None if they cannot be written."""
+        """Fetch the arrays of a rank's offer to disk and return them; None if writing is not possible."""
         if self._spool is None:
             return None
         if self._write_tasks and kind != "last":  # a slow disk slows down the ranks, and does not fill up
@@ -83,7 +83,7 @@ class CheckpointCollector:
             return None
 
     def on_parcel(self, rank: int, kind: PartKind, tree: Any) -> None:
-        """Accept a rank's state after a step, the best model so far, or its last steps when the run ends early."""
+        """Accept a rank's state after a step, the best model so far, or a rank's last steps after an early end."""
         if self._journal is None:
             return
         if kind == "best":
@@ -117,7 +117,7 @@ class CheckpointCollector:
         return expected <= ranks.keys() and not self._awaits_evaluation(step)
 
     def _awaits_evaluation(self, step: int) -> bool:
-        """Whether the evaluation of a step is still queued; without a barrier, the states may overtake it."""
+        """Whether the evaluation of a step is still queued; without a barrier, the states may arrive first."""
         if self._is_lock_step or not self._schedule.is_evaluation(step):
             return False
         evals = self._evaluations.rows
@@ -130,7 +130,7 @@ class CheckpointCollector:
         return self._schedule.is_interval_over(evaluated_at, ended_at)
 
     def _write_in_background(self, write: Callable[..., None], *arguments: Any) -> None:
-        """Write in the background, in order: a checkpoint must not be on disk before the best model of its steps."""
+        """Write in the background, in order: the best model so far must reach the disk before the checkpoint."""
 
         async def in_turn() -> None:
             async with self._lock:

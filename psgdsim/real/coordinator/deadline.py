@@ -23,7 +23,7 @@ class DeadlineCoordinator:
         self._max_passed_step = 0
 
     def on_message(self, member: Member, message: messages.TimeUp | messages.StepPassed) -> None:
-        """Handle a rank's report that time is up, or of the last step that it has passed."""
+        """Handle a rank's report that time is up, or of the last step passed."""
         if self.last_step is not None:
             self._membership.send_all([member], messages.LastStep(self.last_step))
         elif isinstance(message, messages.StepPassed):

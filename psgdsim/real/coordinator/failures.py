@@ -22,14 +22,14 @@ ROOT_CAUSE_TIMEOUT: Final = 2.0
 """How long to wait for the root cause after a rank reports a lost peer [s]."""
 
 SAME_ERROR_TIMEOUT: Final = 1.0
-"""How long the other workers get to raise the error that one of them has raised [s]."""
+"""How long to wait, after one worker raises an error, for the others to raise the same error [s]."""
 
 _DECISIVE_WEIGHT = 3
 _POLL_SECONDS = 0.02
 
 
 def root_cause_weight(event: CoordinatorEvent) -> int:
-    """Return how strongly an event indicates the root cause; 0 if it is not a failure."""
+    """Return how strongly an event indicates the root cause; 0 for events other than failures."""
     if isinstance(event, SignalReceived | ChildExited):
         return _DECISIVE_WEIGHT
     if isinstance(event, MessageReceived) and isinstance(event.message, messages.ProcessFailed):
@@ -40,9 +40,9 @@ def root_cause_weight(event: CoordinatorEvent) -> int:
 async def tolerable_loss(
     event: CoordinatorEvent, expendable: Sequence[Member], members: Sequence[Member]
 ) -> MemberLeft | None:
-    """Return the loss of an expendable rank if the event implies one.
+    """Return the loss of an expendable rank that the event implies, if any.
 
-    A rank that reports losing a peer that is still alive is partitioned from it, and counts as lost itself.
+    A rank that reports losing a live peer is partitioned from that peer, and counts as lost itself.
 
     Args:
         event: the event to interpret.

@@ -22,7 +22,7 @@ from psgdsim.real.net.tcp import TcpListener, is_loopback
 
 
 class ProcessGroup:
-    """Builds the parts that manage the processes of a run, and starts and stops them in order.
+    """Builds, starts and stops, in order, the components that manage the processes of a run.
 
     Args:
         token: the secret that every process must know.
@@ -33,7 +33,7 @@ class ProcessGroup:
     Attributes:
         membership: the processes that have joined.
         processes: the processes that the coordinator has started.
-        supervisor: handles their failures.
+        supervisor: handles process failures.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class ProcessGroup:
         return Supervisor(self.membership, self.processes, self._proxies, on_heartbeat)
 
     async def start(self, commands: LaunchCommands, on_wait: Callable[[int], None] = lambda _: None) -> None:
-        """Listen, start the processes or invite them, and wait for them (see `Rendezvous.wait`)."""
+        """Listen, start or invite the processes, and wait for the rendezvous (see `Rendezvous.wait`)."""
         layout, host = self._layout, await self._choose_host()
         self._listener = listener = self._listen(host)
         listener.serve(self._token.encode(), self._rendezvous.admit)
@@ -80,7 +80,7 @@ class ProcessGroup:
 
     @property
     def port(self) -> int | None:
-        """The port that the coordinator listens on, once it does."""
+        """The coordinator's listening port; None before listening starts."""
         return None if self._listener is None else self._listener.port
 
     @property

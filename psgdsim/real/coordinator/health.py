@@ -1,4 +1,4 @@
-"""The live status of a real run, derived from the heartbeats of its ranks."""
+"""The live status of a real run, derived from the ranks' heartbeats."""
 
 from __future__ import annotations
 
@@ -78,5 +78,5 @@ class LiveRunStatus:
 
 
 def recent_compute_time(rows: Sequence[Mapping[str, Any]]) -> float:
-    """Return a rank's mean compute time over its recent steps [s]; 0 if unknown."""
+    """Return a rank's mean compute time over recent steps [s]; 0 if unknown."""
     return fmean(row["compute_s"] + row["encode_s"] for row in rows[-NUM_RECENT_STEPS:]) if rows else 0.0

@@ -1,4 +1,4 @@
-"""Starting, restarting and stopping the processes of a run, on this machine or on those of a hosts file."""
+"""Starting, restarting and stopping the processes of a run, locally or on the machines of a hosts file."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ class ProcessManager:
         known: the machines that earlier attempts of the run have reached.
 
     Attributes:
-        children: all processes started so far, including those that have ended.
-        variables: returns extra environment variables for a process of this machine, given its number.
+        children: all processes started so far, whether running or ended.
+        variables: returns extra environment variables for a local process, given the process number.
     """
 
     def __init__(
@@ -74,12 +74,12 @@ class ProcessManager:
         return self._layout.settings.host
 
     def start(self, commands: LaunchCommands, host: str, port: int) -> None:
-        """Start all processes in the background, so that a signal or a failure can interrupt it.
+        """Start all processes in the background, so that a signal or a failure can interrupt the launch.
 
         Args:
             commands: how to start a worker and the relay.
             host: the address that the coordinator listens on.
-            port: its port.
+            port: the coordinator's port.
         """
         self._commands = commands
         self._listen_host = host
@@ -92,7 +92,7 @@ class ProcessManager:
         self._launch_task = asyncio.create_task(self._start_all_local())
 
     async def wait_until_started(self) -> None:
-        """Wait until the processes of this machine are started; raise the error that prevented it, if any."""
+        """Wait until the local processes have started; raise the launch error, if any."""
         assert self._launch_task is not None
         await self._launch_task
 
@@ -124,7 +124,7 @@ class ProcessManager:
         return next((machine for machine in reversed(self._machines) if rank in machine.forks), None)
 
     def kill(self, number: int, signum: int = signals.KILL) -> None:
-        """Signal the processes of a rank; by default with SIGKILL, because they may be frozen."""
+        """Signal the processes of a rank; the default is SIGKILL, because a process may be frozen."""
         for child in self.children:
             if child.number == number:
                 child.send_signal(signum)

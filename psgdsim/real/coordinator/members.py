@@ -30,7 +30,7 @@ ABSENT_STAGE = "absent"
 
 
 def format_rank_name(rank: int, *, is_server: bool, host: str = "") -> str:
-    """Return a rank's name for messages, including its host if that is remote."""
+    """Return a rank's name for messages, including the host for a remote rank."""
     name = f"rank {rank} (server)" if is_server else f"rank {rank}"
     return f"{name} on {host}" if host else name
 
@@ -41,38 +41,38 @@ class Member:
 
     Args:
         role: worker or relay.
-        rank: its rank, or the number after the last for the relay.
-        channel: its control channel.
-        address: where it listens for frames.
-        location: where it runs, for messages.
-        host: the name of its machine, if there are several.
-        is_server: whether it is a server.
-        has_models: whether it holds the run's final models.
-        has_launcher: whether mpirun, srun or torchrun has started it.
-        is_local: whether it runs on the coordinator's machine.
-        process: its host name and process id.
+        rank: the rank; last rank + 1 for the relay.
+        channel: the control channel.
+        address: the listening address for frames.
+        location: where the process runs, for messages.
+        host: the machine's name, if the run has several machines.
+        is_server: whether the process is a server.
+        has_models: whether the process holds the run's final models.
+        has_launcher: whether mpirun, srun or torchrun has started the process.
+        is_local: whether the process runs on the coordinator's machine.
+        process: the host name and process id.
 
     Attributes:
-        stage: its current stage, for messages.
-        device: the device that it computes on, once it is ready.
-        progress: its last heartbeat.
-        last_heartbeat: when that arrived, or the process joined, by `perf_counter` [s].
-        rows: its step rows.
-        saved_rows: the rows of its rank in the checkpoint, which it continues if it gets that rank's state.
+        stage: the current stage, for messages.
+        device: the compute device, known once the process is ready.
+        progress: the last heartbeat.
+        last_heartbeat: when the last heartbeat arrived, or the process joined, by `perf_counter` [s].
+        rows: the step rows.
+        saved_rows: the rank's rows in the checkpoint; continued if the process receives the rank's saved state.
         former_rows: the rows of each earlier incarnation.
-        num_earlier_processes: the number of incarnations in earlier attempts, if its rows must be told from theirs.
-        report: its final report.
-        models: the final models, if it has them.
-        personal: the workers' local parameters that belong to these models.
-        failure: the error that its own code has raised, as opposed to the loss of a peer; empty if there is none.
-        failed_at: when it reported an error or the loss of a peer, by `perf_counter` [s].
-        peer_silence: how long that peer had been silent by then [s].
-        is_disconnected: whether its channel has ended.
-        is_lost: whether it is gone and the run continues without it.
-        incarnation: 1 for the first process with this rank, and one more for each restart.
+        num_earlier_processes: the number of incarnations in earlier attempts, if needed to tell old rows from new.
+        report: the final report.
+        models: the final models, if held by this process.
+        personal: the workers' local parameters that belong to `models`.
+        failure: the error raised by the process's code, as opposed to the loss of a peer; empty if there is none.
+        failed_at: when the process reported an error or the loss of a peer, by `perf_counter` [s].
+        peer_silence: how long the lost peer had been silent by then [s].
+        is_disconnected: whether the control channel has ended.
+        is_lost: whether the process is gone while the run continues.
+        incarnation: 1 for the first process with this rank, incremented at each restart.
         nbytes_before: the total sent by earlier incarnations [byte].
-        on_rows: called with `rows` and the new ones among them.
-        on_record_chunk: receives the next chunk of its replay record.
+        on_rows: called with `rows` and the newly added rows.
+        on_record_chunk: receives the next chunk of the replay record.
     """
 
     role: ConnectionRole
@@ -144,12 +144,12 @@ class Member:
 
     @property
     def absence(self) -> float:
-        """How long the process has not trained, because it is silent or has lost a peer [s]."""
+        """How long the process has not trained, due to silence or the loss of a peer [s]."""
         return max(self.silence, self.peer_silence + self.time_since_failure)
 
     @property
     def is_rejoining(self) -> bool:
-        """Whether the process has replaced a lost one and is not training yet."""
+        """Whether the process is a replacement that is not training yet."""
         return self.incarnation > 1 and self.stage != "training"
 
     @property
@@ -191,7 +191,7 @@ class Member:
         self._confirm_rows()
 
     def _confirm_rows(self) -> None:
-        """Let the process forget the rows on disk; it keeps the others, in case the coordinator is killed."""
+        """Let the process discard the rows on disk; other rows are kept in case the coordinator is killed."""
         link = self.rows.link
         if link.num_rows >= self._num_confirmed + BLOCK_ROWS and not (self.is_disconnected or self.is_lost):
             self._num_confirmed = link.num_rows
@@ -216,7 +216,7 @@ class Member:
             self._parcels.close()
 
     def add_part(self, part: messages.DataPart) -> None:
-        """Accept one part of its report or of a parcel.
+        """Accept one part of the final report or of a parcel.
 
         Raises:
             ProtocolError: the report or parcel is too large or malformed.
@@ -245,7 +245,7 @@ class _NullChannel:
 
 
 def absent_member(rank: int, host: str = "") -> Member:
-    """Return the record of a worker that has not joined. It counts as lost, so that a later one replaces it."""
+    """Return the record of a worker that has not joined, marked as lost to allow a later replacement."""
     channel = cast(ControlChannel, _NullChannel())
     member = Member(ConnectionRole.WORKER, rank, channel, ("", 0), "no process", host, stage=ABSENT_STAGE)
     member.is_disconnected = member.is_lost = True
@@ -301,7 +301,7 @@ class SignalReceived:
 
 @dataclass(frozen=True)
 class LaunchFinished:
-    """All processes of this machine have been started, or one of them cannot be."""
+    """All local processes have started, or a launch has failed."""
 
 
 CoordinatorEvent = MemberJoined | MessageReceived | MemberLeft | ChildExited | SignalReceived | LaunchFinished
@@ -311,7 +311,7 @@ async def receive_hello(channel: ControlChannel) -> messages.Hello:
     """Return a new process's hello.
 
     Raises:
-        ProtocolError: it sent another message, timed out, or runs a different version.
+        ProtocolError: the process sent another message, timed out, or runs a different version.
     """
     try:
         async with asyncio.timeout(HELLO_TIMEOUT):
@@ -327,7 +327,7 @@ async def receive_hello(channel: ControlChannel) -> messages.Hello:
 
 
 async def read_messages(member: Member, events: asyncio.Queue[CoordinatorEvent]) -> None:
-    """Queue every message from a process, and a `MemberLeft` event when its channel ends."""
+    """Queue every message from a process, and a `MemberLeft` event when the channel ends."""
     try:
         while True:
             message = await member.channel.receive()

@@ -27,11 +27,11 @@ class ProcessLayout:
         settings: where to listen, and whether to start the processes.
         num_servers: the number of servers.
         model_rank: the rank whose models are the result of the run.
-        has_relay: whether there is a relay; its number is `num_ranks`.
-        relay_host: the machine of the relay, if the hosts file names one.
+        has_relay: whether there is a relay, which has the number `num_ranks`.
+        relay_host: the relay's machine, if given in the hosts file.
         placement: the machine of each rank, if there is a hosts file.
         min_workers: the workers that an elastic run needs to start; None if the run is not elastic.
-        saved_ranks: the ranks that workers get first, because the checkpoint has their states.
+        saved_ranks: the ranks with a state in the checkpoint, which are assigned first.
         takes_spares: whether a worker that finds all ranks taken may be needed later.
         groups: the ranks of an elastic run that leave and join together.
         starts_servers: whether the coordinator starts the servers, although the workers are started by hand.
@@ -68,7 +68,7 @@ class ProcessLayout:
 
     @property
     def is_launched_locally(self) -> bool:
-        """Whether the coordinator starts the ranks on its own machine, without a hosts file."""
+        """Whether the coordinator starts the ranks locally, without a hosts file."""
         return self.is_launched and not self.placement
 
     @property
@@ -78,7 +78,7 @@ class ProcessLayout:
 
     @property
     def log_level(self) -> int:
-        """The level for the ranks' output and connection problems: on other machines, the user cannot see them."""
+        """The log level for rank output and connection problems, which the user cannot see on remote machines."""
         return logging.INFO if self.placement else logging.DEBUG
 
     def name(self, number: int) -> str:
@@ -90,7 +90,7 @@ class ProcessLayout:
 
 
 class Membership:
-    """The processes that have joined a run, and the queue of their events.
+    """The processes that have joined a run, and the event queue.
 
     Attributes:
         layout: the processes that the run needs.
@@ -102,9 +102,9 @@ class Membership:
         awaited: the losses of the ranks that the run waits for.
         num_restarts: the restarts that count towards `real.restarts`.
         warnings: warnings for the summary of the run.
-        has_proxies: whether the coordinator has forwarded the messages of some processes.
+        has_proxies: whether the coordinator has forwarded messages between any processes.
         on_join: called with each new member before its first message is read.
-        on_rejoin: called with a member that replaces a lost one; None while no rank may be replaced.
+        on_rejoin: called with a member that replaces a lost member; None while no rank may be replaced.
         on_send: called with each message of `send_all`.
     """
 
@@ -144,7 +144,7 @@ class Membership:
 
     @property
     def is_manual(self) -> bool:
-        """Whether workers come and go one by one, and neither the coordinator nor a launcher starts them."""
+        """Whether workers join and leave individually, started by neither the coordinator nor a launcher."""
         return not (self.layout.is_launched or any(member.has_launcher for member in self.workers.values()))
 
     @property

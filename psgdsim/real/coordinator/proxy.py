@@ -16,7 +16,7 @@ class ConnectionProxy:
     """The proxied connections of one run.
 
     Args:
-        send: sends a message to a process, given its number (see `peering.PeerConnector`).
+        send: sends a message to the process with the given number (see `peering.PeerConnector`).
         on_proxy: called with each pair that needs a proxy, and the reason.
     """
 
@@ -42,7 +42,7 @@ class ConnectionProxy:
         self._send(number, messages.ConnectToPeer(peer, proxy_id))
 
     def forget_failures(self, number: int) -> None:
-        """Forget the failed connections of a lost process: they say nothing about the next one."""
+        """Forget a lost process's connection failures, which say nothing about the replacement."""
         self._failed_pairs = {pair: cause for pair, cause in self._failed_pairs.items() if number not in pair}
 
     async def admit(self, connection: Connection, proxy_id: int) -> None:

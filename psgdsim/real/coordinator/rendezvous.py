@@ -29,7 +29,7 @@ LAST_CALL_TIMEOUT: Final = 5.0
 
 
 class Rendezvous:
-    """Admits processes to a run: at its start, and later as replacements for lost ranks."""
+    """Admits processes to a run: at start-up, and later as replacements for lost ranks."""
 
     def __init__(self, membership: Membership, proxies: ConnectionProxy) -> None:
         self._membership = membership
@@ -42,7 +42,7 @@ class Rendezvous:
 
         Args:
             processes: starts the processes.
-            supervisor: handles their failures.
+            supervisor: handles process failures.
             on_wait: called with the number of workers that the run still needs, when that may have changed.
 
         Raises:
@@ -125,7 +125,7 @@ class Rendezvous:
         await left.member.channel.close()
 
     async def admit(self, connection: Connection, claim: IdentityClaim) -> None:
-        """Take an authenticated connection: assign a rank to its process, or refuse it."""
+        """Assign a rank to the process behind an authenticated connection, or refuse the process."""
         if claim.role == ConnectionRole.PROXY:
             await self._proxies.admit(connection, claim.rank)
             return
@@ -159,10 +159,10 @@ class Rendezvous:
         self._membership.events.put_nowait(MemberJoined(member))
 
     async def _accept_reconnect(self, channel: ControlChannel, hello: messages.Hello, ticket: messages.Ticket) -> None:
-        """Wait until a worker that reconnects counts as lost, because it may have noticed the outage first.
+        """Wait until a reconnecting worker counts as lost; the worker may have noticed the outage first.
 
         Raises:
-            PsgdsimError: it belongs to another run.
+            PsgdsimError: the worker belongs to another run.
         """
         if self._layout.ticket is None or ticket.run_key != self._layout.ticket.run_key:
             raise PsgdsimError("its run has ended, and this is another one")
@@ -188,7 +188,7 @@ class Rendezvous:
 
     @property
     def _vacant_ranks(self) -> list[int]:
-        """The free ranks, in the order in which they are given out."""
+        """The free ranks, in assignment order."""
         num_open = self._layout.num_ranks - len(self._layout.local_servers)
         vacant = [rank for rank in self._membership.status().vacant if rank < num_open]
         is_elastic = self._layout.min_workers is not None
@@ -220,7 +220,7 @@ class Rendezvous:
         return member
 
     def _choose_rank(self, claim: IdentityClaim, hello: messages.Hello) -> int:
-        """Return the rank that a process asks for, or else the one that it has had, or else the first vacant one."""
+        """Return the requested rank, or else the process's previous rank, or else the first vacant rank."""
         workers = self._membership.workers
         num_ranks = self._layout.num_ranks
         vacant = self._vacant_ranks

@@ -1,4 +1,4 @@
-"""The decision to restart a real run from its last checkpoint, and what its attempts have in common."""
+"""The decision to restart a real run from the last checkpoint, and the state shared by all attempts."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from psgdsim.scenario.experiment import Experiment
 
 
 class FailureTime(NamedTuple):
-    """The end of the last attempt that has trained: its training time, and that of the monotonic clock [s]."""
+    """The end of the last attempt that reached training, in training time and in monotonic time [s]."""
 
     time: float
     wall: float
 
 
 class RestartTracker:
-    """The restarts of one run. Each attempt has a new `Coordinator`, which asks whether another one follows.
+    """The restarts of one run. Each attempt has a new `Coordinator`, which asks whether to restart.
 
     Args:
         has_checkpoint: returns whether the run has been saved.
@@ -34,9 +34,9 @@ class RestartTracker:
         has_trained: whether that attempt came as far as training.
         num_left: the restarts of `real.restarts` that remain.
         port: the coordinator's port, which workers that are started by hand rely on; None before the first attempt.
-        run_key: tells this run from a later one at the same port.
+        run_key: distinguishes this run from a later run at the same port.
         last_failure: the time of the failure that the run has to recover from; None before the first.
-        outage: the end of that failure, if the scenario's faults have caused it.
+        outage: the end of that failure, if caused by the scenario's faults.
         history: the views of an elastic run, in all attempts.
         downtimes: likewise, the absences of lost workers in any other run.
         on_training: called with the training time when an attempt after a loss begins to train [s].

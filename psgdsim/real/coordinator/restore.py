@@ -1,4 +1,4 @@
-"""Send the ranks of a resumed run their saved states, before the clock starts."""
+"""Send the saved states to the ranks of a resumed run, before the clock starts."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def states_by_rank(saved: RunState, first_rank: int, heirs: Sequence[int]) -> di
 async def distribute_states(
     supervisor: Supervisor, members: Sequence[Member], states: Mapping[int, Any]
 ) -> list[MessageReceived | MemberLeft]:
-    """Wait until the members that have a state have received it or are lost; return the other events meanwhile.
+    """Wait until each member with a saved state is restored or lost; return the other events received.
 
     Raises:
         PsgdsimError: the run has failed, or a signal has arrived.

@@ -51,7 +51,7 @@ class ReportCollector:
                 self._ask_next_for_models(event)
 
     def _ask_next_for_models(self, left: MemberLeft) -> None:
-        """Ask the next member for the models, because their owner is lost."""
+        """Ask the next member for the models after the previous holder is lost."""
         present = {member.rank: member for member in self._membership.present}
         holder = next((present[rank] for rank in self._training.counting_ranks if rank in present), None)
         if holder is None:
@@ -60,7 +60,7 @@ class ReportCollector:
         self._membership.send_all([holder], messages.CollectResults(holder.rank))
 
     def _accept_message(self, event: MessageReceived) -> bool:
-        """Accept a message if it is part of a report; return whether it was."""
+        """Accept a message that is part of a report; return whether the message was accepted."""
         if isinstance(event.message, messages.DataPart):
             event.member.add_part(event.message)
         elif isinstance(event.message, messages.RelayReport):
@@ -76,7 +76,7 @@ class ReportCollector:
     ) -> list[str]:
         """Abort all ranks and collect their partial results, for as long as data keeps arriving.
 
-        A second signal ends the wait. No error raised here may hide the original one.
+        A second signal ends the wait. No error raised here may hide the original error.
 
         Args:
             error: why the run ends.

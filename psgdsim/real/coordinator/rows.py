@@ -1,6 +1,6 @@
 """The step rows of a real run: a series for each process, in the file of rows that checkpoints refer to.
 
-A checkpoint has links to the rows of its own ranks. Elastic workers that have left, and the workers of a server that
+A checkpoint has links to the rows of the saved ranks. Elastic workers that have left, and the workers of a server that
 leads, are in no checkpoint. Runs with such workers also keep an index of all series.
 """
 
@@ -21,14 +21,14 @@ from psgdsim.real.row_index import RowIndex, series_origin
 from psgdsim.scenario.experiment import Experiment
 
 INDEX_INTERVAL: Final = 1.0
-"""The time between two writes of the index, apart from those for checkpoints [s]."""
+"""The interval between index writes, not counting writes for checkpoints [s]."""
 
 
 class StepRowStore:
-    """The step rows of one attempt, and the rows that it inherits from earlier attempts.
+    """The step rows of one attempt, and the rows inherited from earlier attempts.
 
     Args:
-        journal: has the file; without one, all rows stay in memory.
+        journal: owns the row file; if None, all rows stay in memory.
     """
 
     def __init__(self, experiment: Experiment, membership: Membership, journal: RunJournal | None) -> None:
@@ -44,7 +44,7 @@ class StepRowStore:
         self._unsaved: list[RowSeries] = []
 
     def restore(self, state: RunState) -> RunState:
-        """Take over the rows up to a checkpoint, and return it with links for all rows but each rank's last.
+        """Adopt the rows up to a checkpoint; return the state with links for all rows but each rank's last.
 
         This checks every block, which takes too long for an event loop that answers heartbeats.
         """
@@ -61,7 +61,7 @@ class StepRowStore:
         return state._replace(ranks=ranks)
 
     def _is_after_checkpoint(self, state: RunState, row: Row) -> bool:
-        """Whether a row's step is not in a checkpoint. Clocks differ a little, so they decide only as a last resort."""
+        """Whether a row's step is not in a checkpoint. Clocks differ slightly, so times are a last resort."""
         if self._is_elastic:
             return bool(row["step"] > state.step)
         last = state.ranks[min(state.ranks)]["log"]["rows"][-1]
@@ -70,7 +70,7 @@ class StepRowStore:
         return bool(row["time"] > state.time)
 
     def attach(self, member: Member) -> None:
-        """Give a new process its series."""
+        """Create the row series of a new process."""
         member.rows = RowSeries(self._file)
         member.saved_rows = self._saved.get(member.rank)
         if self._index is not None and self._experiment.keeps_rows(member.rank):
@@ -96,7 +96,7 @@ class StepRowStore:
         return [*self.earlier_series, *self._current_series]
 
     def link_rows(self, rank: int, log: dict[str, Any]) -> None:
-        """Put a link to a rank's rows into a `RankLog.snapshot`; the rank has sent them before that."""
+        """Put a link to a rank's previously sent rows into a `RankLog.snapshot`."""
         num_rows = log.pop("num_rows")
         if self._experiment.keeps_rows(rank):
             member = self._membership.workers[rank]
@@ -110,7 +110,7 @@ class StepRowStore:
             self._index.write([*self._unsaved, *saved])
 
     def write_index_if_due(self) -> None:
-        """Write the index, unless it is recent."""
+        """Write the index, unless the last write is recent."""
         if time.perf_counter() - self._indexed_at >= INDEX_INTERVAL:
             self.write_index()
 

@@ -50,7 +50,10 @@ from psgdsim.scenario.experiment import Experiment
 
 MIN_MESSAGE_NBYTES: Final = 2**31
 MODELS_PER_MESSAGE: Final = 16
-"""The default of `real.max_message` is their sum; a state with an optimizer and error feedback has several models."""
+"""The default of `real.max_message` is `MIN_MESSAGE_NBYTES` plus the size of this many models.
+
+A state with an optimizer and error feedback has several models.
+"""
 
 
 def run_real(
@@ -70,14 +73,14 @@ def run_real(
 
     Args:
         experiment: the experiment to run.
-        scenario_text: the scenario it was built from; every worker rebuilds it.
+        scenario_text: the scenario from which every worker rebuilds the experiment.
         progress: called with the progress of the first counting rank.
         journal: records the run's stages, and periodically writes partial results.
         hosts: the machines on which to start the ranks, if not this one.
         output: a folder for a file with the output of each rank that prints anything.
         commands: how to start a worker and the relay, if not as `psgdsim worker` and `psgdsim relay`.
         make_group: replaces `ProcessGroup`, as in an emulated run.
-        restarts: decides whether another attempt follows this one; without it, none does.
+        restarts: decides whether another attempt follows; None means no restart.
         inputs: the plugins and the data that the ranks must have too.
 
     Returns:
@@ -162,7 +165,7 @@ def _max_frame_nbytes(experiment: Experiment) -> int:
 
 
 def _paused_stage(num_needed: int, missing: Sequence[int]) -> str:
-    """Return the stage of a run that waits for some of its missing ranks."""
+    """Return the stage name of a run that is waiting for missing ranks."""
     quantity = f"{num_needed} of " if 0 < num_needed < len(missing) else ""
     return f"paused: waiting for {quantity}{describe_ranks(missing)}"
 
@@ -181,14 +184,14 @@ class Coordinator:
     """The coordinator of one attempt of a run, from launching the first process to collecting the last report.
 
     Args:
-        text: the scenario, as the workers get it.
+        text: the scenario text sent to the workers.
         token: the shared secret that authenticates every process.
         hosts: the machines on which to start the ranks, if not this one.
         output: a folder for each rank's output file.
         progress: called with the progress of the first counting rank.
         journal: records the run's stages, and periodically writes partial results.
         make_group: replaces `ProcessGroup`.
-        restarts: decides whether another attempt follows this one.
+        restarts: decides whether another attempt follows.
         inputs: the plugins and the data that the ranks must have too.
     """
 
@@ -254,7 +257,7 @@ class Coordinator:
             self._loop.call_soon_threadsafe(self._membership.events.put_nowait, event)
 
     async def run(self, commands: LaunchCommands) -> Outcome:
-        """Run to the end, or to the first failure; no process outlives it."""
+        """Run to the end, or to the first failure; no process outlives this call."""
         error: PsgdsimError | None = None
         timeout = 0.0
         restarts = self._restarts
@@ -322,7 +325,7 @@ class Coordinator:
             self._enter_stage(f"{'starting' if is_local else 'waiting for'} {num_processes} processes")
 
     def _report_pause(self) -> bool:
-        """Report whether training is paused, and for whom it waits; return whether it is."""
+        """Report whether training is paused, and which ranks are awaited; return True if paused."""
         awaited, views = self._training.awaited_ranks, self._training.views
         num_needed = self._membership.layout.num_lacking(views.idle_ranks) if awaited and views is not None else 0
         stage = _paused_stage(num_needed, awaited)
@@ -374,7 +377,7 @@ class Coordinator:
             )
 
     def _welcome(self, member: Member) -> None:
-        """Send a process its rank, peers and scenario; it then connects, and warms up unless it is rejoining."""
+        """Send the rank, peers and scenario to a process, which then connects, and warms up unless rejoining."""
         membership, scenario = self._membership, self._experiment.scenario
         timeout = scenario.real.heartbeat_timeout
         member.channel.timeout = timeout

@@ -1,4 +1,4 @@
-"""The arrays of the ranks' states on their way into a checkpoint: each is fetched once, and goes straight to disk."""
+"""Spool the arrays of the ranks' states for a checkpoint: each array is fetched once, straight to disk."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from psgdsim.base.io.stored_arrays import FileLocation, StoredArray
 from psgdsim.real.control.parcels import ArrayEntry, ReadArrays
 
 BATCH_NBYTES: Final = 2**26
-"""A rank is asked for arrays until they have this size, so that replicas share the work [byte]."""
+"""The size at which a request for arrays is full, so that replicas share the work [byte]."""
 
 MAX_BATCH: Final = 4096
-"""The most arrays in one request, so that their names fit into a message."""
+"""The maximum number of arrays per request, so that the names fit into a message."""
 
 
 class _SpoolFile:
-    """A temporary file that receives arrays. It is removed when the last `StoredArray` in it is no longer used."""
+    """A temporary file that receives arrays, and is removed once no `StoredArray` refers to the file."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir(exist_ok=True)
@@ -53,7 +53,7 @@ class _SpoolFile:
 
 
 class ArraySpool:
-    """The arrays that have been fetched into a folder, for as long as a state refers to them."""
+    """The arrays fetched into a folder, kept while referenced by a state."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -64,7 +64,7 @@ class ArraySpool:
         """Return the arrays of one rank's offer; request only the arrays that no other rank is sending.
 
         Raises:
-            OSError: they cannot be written.
+            OSError: the arrays cannot be written.
         """
         arrays: dict[str, StoredArray] = {}
         while entries:

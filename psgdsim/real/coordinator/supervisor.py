@@ -30,7 +30,7 @@ from psgdsim.real.net.connection import ConnectionEnded
 
 
 class RejoinDecision(NamedTuple):
-    """Whether a process may replace a lost one, and the step at which it is due, if that is fixed."""
+    """Whether a lost process may be replaced, and the step of the rejoin, if fixed."""
 
     returns: bool
     at_step: int | None = None
@@ -44,7 +44,7 @@ class ScheduledOutage(NamedTuple):
 
 
 class Supervisor:
-    """Reads the events of a run, and handles those about heartbeats, failures and rejoining ranks.
+    """Reads the events of a run, and handles heartbeats, failures and rejoining ranks.
 
     Args:
         processes: kills and restarts the ranks.
@@ -153,7 +153,7 @@ class Supervisor:
         self._processes.kill(member.rank)
 
     async def _check_for_outage(self, member: Member) -> None:
-        """Find out whether a rank of a hosts file is lost to the network; afterwards, its process may be killed."""
+        """Check whether a rank of a hosts file is lost to a network outage, before the process may be killed."""
         if self.membership.layout.ticket is None:
             return
         may_have_crashed = member.is_disconnected and not member.silence
@@ -167,7 +167,7 @@ class Supervisor:
         """Handle the end of a process during the rendezvous, which an elastic run survives if a worker is left.
 
         Raises:
-            PsgdsimError: the run does not survive it.
+            PsgdsimError: the run does not survive the loss.
         """
         membership = self.membership
         rank = event.child.number if isinstance(event, ChildExited) else event.member.rank
@@ -189,7 +189,7 @@ class Supervisor:
         self._processes.kill(rank)
 
     async def handle_event(self, event: CoordinatorEvent) -> None:
-        """Handle an event that is no tolerated loss; raise the error that it means, if any."""
+        """Handle an event other than a tolerated loss; raise the corresponding error, if any."""
         membership = self.membership
         if isinstance(event, MessageReceived) and isinstance(event.message, messages.Heartbeat):
             self._on_heartbeat(event.member)
@@ -217,17 +217,17 @@ class Supervisor:
 
     @property
     def lacks_machines(self) -> bool:
-        """Whether the run cannot start without the machines that it has given up."""
+        """Whether the run cannot start without the machines whose logins have failed."""
         layout = self.membership.layout
         reachable = [rank for rank in range(layout.num_ranks) if not self._processes.has_login_failed(rank)]
         return layout.num_lacking(reachable) > 0
 
     def outage(self, _now: float) -> ScheduledOutage | None:
-        """Return when a run that has failed at this time [s] can restart, if the scenario's faults have ended it."""
+        """Return when a run can restart, if the scenario's faults caused the failure at the given time [s]."""
         return None
 
     def evict(self, member: Member, peer: int) -> None:
-        """Treat a rank as lost, because it cannot reach a peer."""
+        """Treat a rank that cannot reach a peer as lost."""
         self.membership.events.put_nowait(MemberLeft(member, f"it cannot reach {self.membership.layout.name(peer)}"))
 
     def recover(self, left: MemberLeft, *, is_needed: bool) -> RejoinDecision:
@@ -238,7 +238,7 @@ class Supervisor:
             is_needed: whether the run waits for the rank.
 
         Raises:
-            RankFailed: the run needs the rank, and it cannot be replaced.
+            RankFailed: the run needs the rank, and no replacement is possible.
         """
         membership, member = self.membership, left.member
         if member.rank in self._postponed:  # it has not run yet, so this is no restart
@@ -266,7 +266,7 @@ class Supervisor:
         return RejoinDecision(decision is not RecoveryAction.DROP)
 
     async def dismiss_latecomers(self, late: Iterable[Member]) -> None:
-        """Accept no more replacements after training, and shut down those that have joined too late."""
+        """Accept no more replacements after training, and shut down the processes that joined too late."""
         self.membership.on_rejoin = None
         for member in late:
             member.is_lost = True

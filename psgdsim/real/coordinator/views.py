@@ -20,7 +20,7 @@ class ViewManager:
     """Connects the processes of a run to a `Quorum`, and lets workers with a notice leave.
 
     Attributes:
-        is_deserted: whether all workers that have the model want to leave, and are ready to send it.
+        is_deserted: whether all workers that have the model want to leave, and are ready to send the model.
     """
 
     def __init__(self, quorum: Quorum, supervisor: Supervisor, clock: Callable[[], float]) -> None:
@@ -39,14 +39,14 @@ class ViewManager:
 
     @property
     def _stopped_ranks(self) -> set[int]:
-        """The ranks whose group has stopped training, because one of them has a notice."""
+        """The ranks whose group has stopped training because a group member has a notice."""
         state = self.quorum.state
         leavers = {member.rank for member in self._leaving if not member.is_lost and member.rank in state.waiting}
         return state.groups.expand_to_groups(leavers & state.members)
 
     @property
     def idle_ranks(self) -> set[int]:
-        """The workers that are there during a pause: the members, and those that wait for the rest of their group."""
+        """The workers present during a pause: the members, and the waiting workers of incomplete groups."""
         state = self.quorum.state
         return state.members | (state.waiting.keys() - state.groups.in_complete_groups(state.waiting))
 
@@ -96,10 +96,10 @@ class ViewManager:
         self.apply_decisions()
 
     def _dismiss_leavers(self) -> None:
-        """Dismiss the workers with a notice that are between two views, unless they alone have the model.
+        """Dismiss the workers with a notice that are between two views, unless no other worker has the model.
 
         Raises:
-            RankFailed: only leaving workers have the model, and all of them are ready to send it.
+            RankFailed: only leaving workers have the model, and all are ready to send the model.
         """
         state, workers = self.quorum.state, self._membership.workers
         self._leaving = {member for member in self._leaving if not member.is_lost}
@@ -133,7 +133,7 @@ class ViewManager:
         self.apply_decisions()
 
     def apply_decisions(self) -> None:
-        """Carry out the decisions that are due; during a pause, some depend only on the time.
+        """Carry out the decisions that are due; during a pause, a decision may depend on the time alone.
 
         Raises:
             RankFailed: the run cannot continue.

@@ -1,7 +1,7 @@
 """Test the ports that torch.distributed needs, without importing PyTorch.
 
 The store and each rank of gloo listen on a port that the kernel picks. All ranks connect to the store. Of two ranks,
-the one with the higher address connects to the other, at the address that the other has for itself. gloo tries neither
+the rank with the higher address connects to the other, at the other's self-reported address. gloo tries neither
 the opposite direction nor a proxy.
 """
 
@@ -37,7 +37,7 @@ class BackendUse(NamedTuple):
     Attributes:
         name: `gloo` or `nccl`.
         machines: the names of the machines that have workers.
-        is_certain: whether a scenario asks for it.
+        is_certain: whether a scenario requests this backend.
         store_machine: the name of the store's machine, if that is not the coordinator's.
     """
 
@@ -66,9 +66,9 @@ class BackendEndpoint(msgspec.Struct):
 
     Attributes:
         host: the address.
-        ports: some ports that the kernel has picked.
-        port_range: the first and the last port that it may pick.
-        trouble: why the backend could not listen; empty if it could.
+        ports: sample ports picked by the kernel.
+        port_range: the first and the last port that the kernel may pick.
+        trouble: why the backend could not listen; empty on success.
     """
 
     host: str = ""
@@ -82,8 +82,8 @@ class BackendReport(msgspec.Struct):
 
     Attributes:
         endpoint: where gloo would listen there.
-        ways: how it reaches the machines that it must connect to, by their numbers.
-        store: how it reaches the coordinator's store, if it must.
+        ways: the results of the required connections to other machines, by machine number.
+        store: the result of connecting to the coordinator's store, if required.
     """
 
     endpoint: BackendEndpoint

@@ -44,7 +44,7 @@ AnswerT = TypeVar("AnswerT")
 
 
 class HostUnreachable(Exception):
-    """A machine did not identify itself or stopped answering; the message quotes its ssh or shell."""
+    """A machine did not identify itself or stopped answering; the message quotes ssh or the remote shell."""
 
 
 @dataclass
@@ -52,17 +52,17 @@ class HostReport:
     """The results for one machine.
 
     Attributes:
-        host: as the hosts file has it.
-        is_here: whether it is this machine.
-        trouble: why it could not be examined; empty on success.
-        facts: the facts that it reported.
-        clock_offset: how far its clock is ahead of this machine's [s].
+        host: the entry in the hosts file.
+        is_here: whether the host is the local machine.
+        trouble: why the examination failed; empty on success.
+        facts: the facts that the host reported.
+        clock_offset: how far the host's clock is ahead of the local clock [s].
         clock_error: the uncertainty of that offset [s].
         missing: why the scenario cannot begin there.
-        home: how it reaches the coordinator, here.
-        ways: how it reaches the others, by their numbers.
-        rates: the bandwidth to the others, by their numbers [bit/s].
-        backend: the results for the ports of torch.distributed, if they were tested.
+        home: the result of connecting to the coordinator on the local machine.
+        ways: the results of connecting to the other machines, by machine number.
+        rates: the bandwidth to the other machines, by machine number [bit/s].
+        backend: the results for the ports of torch.distributed, if tested.
     """
 
     host: Host
@@ -162,7 +162,7 @@ class ClusterExamination:
     # --- each machine -----------------------------------------------------------------------------------------
 
     async def _examine_host(self, number: int, port: int) -> None:
-        """Start a probe, read its facts, and have it connect to this machine."""
+        """Start a probe, read the host's facts, and have the probe connect to this machine."""
         report = self.reports[number]
         channel = None
         try:
@@ -190,7 +190,7 @@ class ClusterExamination:
         return caller if caller and is_unspecified(self._host) else local_address(self._host)
 
     async def _log_in(self, report: HostReport) -> _ProbeChannel:
-        """Start a probe and read its facts; retry a login that a busy gateway drops."""
+        """Start a probe and read the host's facts; retry a login that a busy gateway drops."""
         variables = {**tls.with_certificates(report.host).environment, launch.TOKEN_VARIABLE: self._secret}
         pauses = ssh.login_pauses()
         while True:
@@ -224,7 +224,7 @@ class ClusterExamination:
     # --- each pair --------------------------------------------------------------------------------------------
 
     def _addresses(self, server: ReachabilityServer) -> dict[int, Address]:
-        """Return each machine's address for the others: the source address of its connection, as in a run."""
+        """Return the address at which peers reach each machine: the observed source address, as in a run."""
         addresses = {}
         for number in self._channels:
             facts = self.reports[number].facts
@@ -245,7 +245,7 @@ class ClusterExamination:
         self.reports[number].ways = await self._ask(number, probe.Visit(others), dict[int, ConnectResult]) or {}
 
     async def _ask(self, number: int, request: probe.ProbeRequest, kind: type[AnswerT]) -> AnswerT | None:
-        """Send a request to a machine that answered earlier; return None if it is gone."""
+        """Send a request to a machine that answered earlier; return None if the machine is gone."""
         if self.reports[number].trouble:
             return None
         try:

@@ -29,18 +29,18 @@ class Facts(msgspec.Struct, tag=True):
     """The facts that a machine reports about itself.
 
     Attributes:
-        machine: its host name.
+        machine: the host name.
         identity: a unique identifier of the machine.
         versions: the versions of psgdsim, Python and libraries, by name; missing libraries are left out.
         num_cores: CPU cores that this process may use.
         num_gpus: NVIDIA GPUs that this process may use.
-        can_use_gpus: whether jax has what it needs for them.
+        can_use_gpus: whether jax has the prerequisites for using the GPUs.
         datasets: data sets whose files are there.
         caller: the client address of the ssh connection; empty without ssh.
         own_address: the server address of that connection.
-        gpus: CUDA's names of its GPUs.
+        gpus: CUDA's names of the GPUs.
         clashing: the CUDA packages that have overwritten each other's libraries.
-        cuda_command: the command that repairs those, or else the one that installs jax with CUDA.
+        cuda_command: the command that repairs the clashing packages, or else installs jax with CUDA.
     """
 
     machine: str
@@ -92,7 +92,7 @@ def _has_files(dataset: str) -> bool:
 
 
 def scenario_load_error(text: str) -> str:
-    """Return why a scenario cannot begin on this machine: a plugin, a data file; empty if it can."""
+    """Return why a scenario cannot start on this machine (a plugin, a data file); empty on success."""
     from psgdsim import scenario
     from psgdsim.scenario.building.model import load_data
 

@@ -1,7 +1,7 @@
 """The probe process on one machine, started by `examine` over ssh or locally.
 
-It reports its facts, then reads requests from standard input and answers on standard output, one line of JSON each. It
-exits when standard input closes.
+The probe reports the machine's facts, then reads requests from standard input and answers on standard output, one line
+of JSON each. The probe exits when standard input closes.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Load(msgspec.Struct, tag=True):
 
 
 class Visit(msgspec.Struct, tag=True):
-    """Asks to reach other machines, by their numbers."""
+    """A request to connect to other machines, keyed by machine number."""
 
     addresses: dict[int, Address]
 
@@ -72,7 +72,7 @@ class ListenAsBackend(msgspec.Struct, tag=True):
 
 
 class VisitBackends(msgspec.Struct, tag=True):
-    """Asks to reach the endpoints of other machines, by their numbers."""
+    """A request to connect to the backend endpoints of other machines, keyed by machine number."""
 
     endpoints: dict[int, BackendEndpoint]
 

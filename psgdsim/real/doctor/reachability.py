@@ -55,7 +55,7 @@ class ReachabilityServer:
         secret: the secret that clients must know.
 
     Attributes:
-        callers: the source address of each machine that connected, by its number.
+        callers: the source address of each machine that connected, by machine number.
     """
 
     def __init__(self, listener: tcp.TcpListener, number: int, secret: bytes) -> None:
@@ -105,7 +105,7 @@ class ReachabilityClient:
 
     @property
     def own_address(self) -> str:
-        """This machine's end of its latest connection; loopback only if all of them have that."""
+        """The local address of the latest connection; loopback only if all connections use loopback."""
         hosts = [connection.local_host for connection in reversed(self._connections.values())]
         return min(hosts, key=tcp.is_loopback, default="127.0.0.1")
 
@@ -140,7 +140,7 @@ class ReachabilityClient:
         return ConnectResult(seconds=min([await _time_round_trip(connection, 0) for _ in range(NUM_ROUND_TRIPS)]))
 
     async def measure_bandwidth(self, number: int) -> float:
-        """Return the bandwidth to a connected machine [bit/s]; 0 if it is gone."""
+        """Return the bandwidth to a connected machine [bit/s]; 0 if the connection has ended."""
         size, connection = SMALLEST_NBYTES, self._connections[number]
         try:
             while (seconds := await _time_round_trip(connection, size)) < MEASURE_SECONDS and size < LARGEST_NBYTES:
@@ -156,7 +156,7 @@ class ReachabilityClient:
 
 
 async def _time_round_trip(connection: Connection, size: int) -> float:
-    """Return the time needed to send this many bytes and get them acknowledged [s]."""
+    """Return the time needed to send `size` bytes and receive the acknowledgement [s]."""
     begin = asyncio.get_running_loop().time()
     await connection.write([_pack_number(size), bytes(size)], "control")
     await connection.read(1)

@@ -16,7 +16,7 @@ from psgdsim.real.control.messages import Address
 from psgdsim.real.net.tcp import local_address
 
 CONNECT_TIMEOUT: Final = timedelta(seconds=60)
-"""How long the members of a new group, which are all ready for it, may take to connect."""
+"""How long the members of a new group may take to connect, once all are ready."""
 
 
 class RendezvousStore:
@@ -62,7 +62,7 @@ class ProcessGroupBackend:
     timeout: float
 
     def check(self) -> None:
-        """Import PyTorch, which takes seconds, and raise `PsgdsimError` if it cannot use this backend here."""
+        """Import PyTorch, which takes seconds, and raise `PsgdsimError` if this backend is unavailable here."""
         distributed = import_module("torch.distributed")
         if not (distributed.is_available() and getattr(distributed, f"is_{self.name}_available")()):
             reason = f"PyTorch {torch.__version__} is built without it"
@@ -75,7 +75,7 @@ class ProcessGroupBackend:
 
     @property
     def device(self) -> str:
-        """The device on which the backend needs its tensors."""
+        """The device on which the backend expects tensors."""
         return "cuda" if self.name == "nccl" else "cpu"
 
     @property
@@ -99,13 +99,13 @@ class ProcessGroupBackend:
         return f"{cause}; NCCL_DEBUG=INFO makes it say more; it needs a GPU for each rank, and {ports}"
 
     def connect(self, name: str, group_rank: int, size: int, host: str) -> Any:
-        """Return a new process group, once all its members have called this.
+        """Return a new process group, once all members have called this method.
 
         Args:
             name: the same for all members, and for no other group.
-            group_rank: this member's rank in it.
+            group_rank: this member's rank in the group.
             size: the number of members.
-            host: the address of this machine at which the others reach it.
+            host: the address at which the other members reach this machine.
         """
         distributed = torch.distributed
         # A client of its own: one that waits for a lost member blocks all other calls.
@@ -132,7 +132,7 @@ def device_conflict(devices: dict[int, str]) -> str | None:
 
 
 def _gloo_options(host: str) -> Any:
-    """Return options with gloo's address; its default is that of the host's name, which is often loopback."""
+    """Return options that set gloo's address; the default, the host name's address, is often loopback."""
     gloo = torch.distributed.ProcessGroupGloo
     interfaces = filter(None, os.environ.get("GLOO_SOCKET_IFNAME", "").split(","))
     devices = [gloo.create_device(interface=name) for name in interfaces] or [gloo.create_device(hostname=host)]

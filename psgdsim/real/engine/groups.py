@@ -1,4 +1,4 @@
-"""A process group with a thread of its own, in which its collectives run one after the other."""
+"""A process group that runs collectives sequentially in a dedicated thread."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ GroupCall = Callable[[Any], Any]
 class ThreadedProcessGroup:
     """One process group.
 
-    A call that waits for a frozen member cannot be interrupted. Its thread is then left behind, so it is a daemon.
+    A call that waits for a frozen member cannot be interrupted. The thread is then abandoned, and so is a daemon.
 
     Args:
         name: the same on all members.
@@ -34,7 +34,7 @@ class ThreadedProcessGroup:
         self._thread.start()
 
     def submit(self, call: GroupCall) -> Future[Any]:
-        """Call a function with the process group, after all earlier ones; one that is cancelled in time is skipped."""
+        """Queue a call that takes the process group; a call cancelled before starting is skipped."""
         result: Future[Any] = Future()
         self._calls.put((call, result))
         return result
@@ -45,7 +45,7 @@ class ThreadedProcessGroup:
         self._backend = None  # its destructor waits for its own threads
 
     def _serve_one(self) -> bool:
-        """Make the next call; a function of its own, so that no arrays are held while the thread waits."""
+        """Run the next call; a separate function, so that no arrays are held while the thread waits."""
         if (job := self._calls.get()) is None:
             return False
         call, result = job

@@ -1,7 +1,7 @@
-"""psgdsim's collectives as calls of a process group; the backend chooses its own algorithms.
+"""psgdsim's collectives as calls of a process group; the backend chooses the algorithms.
 
-A group's members are ordered by rank. Each has told the others its `TorchCollective.description` before any of them
-runs it, so payloads may differ in their structure and size, as over TCP.
+A group's members are ordered by rank. All members exchange `TorchCollective.description` before any member runs the
+collective, so payloads may differ in structure and size, as over TCP.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from psgdsim.real.in_place import is_donated
 
 
 class PayloadDescription(NamedTuple):
-    """A payload without the numbers of its arrays; see `serialiser.outline`."""
+    """A payload without the array data; see `serialiser.outline`."""
 
     outline: Any
     layouts: list[ArrayLayout]
@@ -44,7 +44,7 @@ class PayloadDescription(NamedTuple):
 
     @property
     def starts(self) -> list[int]:
-        """The aligned offsets of the arrays in one buffer, and its end [byte]."""
+        """The aligned offsets of the arrays in one buffer, followed by the end offset [byte]."""
         sizes = (-(-layout.nbytes // ALIGNMENT) * ALIGNMENT for layout in self.layouts)
         return list(itertools.accumulate(sizes, initial=0))
 
@@ -62,8 +62,8 @@ class TorchCollective(ABC):
     Args:
         exchange: the collective, with the ranks of the whole run.
         rank: this member.
-        value: its contribution.
-        device: where the backend needs its tensors.
+        value: this member's contribution.
+        device: the device on which the backend expects tensors.
 
     Attributes:
         members: the ranks, ascending.
@@ -85,7 +85,7 @@ class TorchCollective(ABC):
 
     @abstractmethod
     def run(self, group: Any, described: Sequence[PayloadDescription]) -> Any:
-        """Wait for the collective of a process group and return its result, given the description of each member."""
+        """Run the collective on a process group and return the result, given each member's description."""
 
     @abstractmethod
     def sent_nbytes(self, described: Sequence[PayloadDescription]) -> int:
@@ -231,7 +231,7 @@ _OPERATIONS: Final[dict[CollectivePattern, type[TorchCollective]]] = {
 
 
 def operation_for(exchange: CollectiveSpec, rank: int, value: Payload, device: str) -> TorchCollective | None:
-    """Return a member's part of a collective (see `TorchCollective`); None, for all members, if it stays on TCP."""
+    """Return a member's `TorchCollective`; None, on all members, if the collective stays on TCP."""
     kind = _OPERATIONS.get(exchange.pattern)
     if kind is None or exchange.is_gossip or (issubclass(kind, _TorchAllReduce) and value.dtype.name not in SUMMED_AS):
         return None

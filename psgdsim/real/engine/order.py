@@ -1,6 +1,6 @@
 """One order for the collectives of all process groups, which NCCL needs where groups overlap.
 
-Once all members of a collective are ready, each proposes a ticket that is later than any that it has seen. The latest
+Once all members of a collective are ready, each proposes a ticket later than any seen so far. The latest
 proposal becomes the collective's ticket. A rank runs a collective when it has no earlier ticket or proposal. So any two
 ranks run their common collectives in the same order, one at a time, and groups without a common rank stay independent.
 
@@ -14,11 +14,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 Ticket = tuple[int, int]
-"""A number, and the rank that has proposed it."""
+"""A sequence number and the proposing rank."""
 
 
 class CollectiveOrder:
-    """The collectives of one rank that wait for their turn, or run."""
+    """The queued and running collectives of one rank."""
 
     def __init__(self, rank: int) -> None:
         self._rank = rank

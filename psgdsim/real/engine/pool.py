@@ -1,4 +1,4 @@
-"""The process groups of one rank: one for each set of ranks with which it has collectives."""
+"""The process groups of one rank: one group for each set of ranks that run collectives together."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.net.mesh import PeerMesh
 
 MAX_SLOTS: Final = 32
-"""A rank disconnects its least recently used idle groups beyond this number."""
+"""Beyond this number of groups, a rank disconnects the least recently used idle groups."""
 
 
 @dataclass(eq=False)
@@ -25,7 +25,7 @@ class ProcessGroupSlot:
     """This rank's state for the collectives of one set of ranks.
 
     Attributes:
-        token: random. The members' tokens name the process group, so if one of them starts afresh, all connect anew.
+        token: random. The members' tokens name the process group, so if any member starts afresh, all reconnect.
         group: the process group, after the first collective.
         tasks: the collectives in progress.
         error: the error for the collectives that `ProcessGroupPool.drop` has cancelled.
@@ -38,12 +38,12 @@ class ProcessGroupSlot:
 
 
 class ProcessGroupPool:
-    """The process groups of a rank, which its warm-up and its training share.
+    """The process groups of a rank, shared by warm-up and training.
 
     Args:
         backend: creates the process groups.
         mesh: the rank's connections.
-        grace: how long it may take until the loss of a member is known [s].
+        grace: the maximum time to detect the loss of a member [s].
         exclusive_device: the device that no other member of a group may use; empty if the backend has no such rule.
     """
 
@@ -56,7 +56,7 @@ class ProcessGroupPool:
         self._slots: dict[tuple[int, ...], ProcessGroupSlot] = {}
 
     def slot_for(self, members: tuple[int, ...]) -> ProcessGroupSlot:
-        """Return the slot of a set of ranks, and mark it as the most recently used."""
+        """Return the slot of a set of ranks, marked as the most recently used."""
         slot = self._slots.pop(members, None) or ProcessGroupSlot()
         if len(self._slots) >= MAX_SLOTS:
             idle = [ranks for ranks, other in self._slots.items() if not other.tasks]
@@ -77,7 +77,7 @@ class ProcessGroupPool:
         return slot.group
 
     def drop(self, peer: int | None, cause: str) -> None:
-        """Drop the slots that include `peer`, or all for None; their collectives fail with `PeerLost`."""
+        """Drop the slots that include `peer`, or all for None; the affected collectives fail with `PeerLost`."""
         for members in [members for members in self._slots if peer is None or peer in members]:
             slot = self._slots.pop(members)
             other = next(rank for rank in members if rank != self._mesh.rank)

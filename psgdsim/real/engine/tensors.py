@@ -1,4 +1,4 @@
-"""Arrays as flat tensors and back, in the same memory; those on an accelerator pass by DLPack."""
+"""Convert arrays to flat tensors and back without copying; arrays on an accelerator use DLPack."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ SUMMED_AS: Final = {
     "uint32": "int32",
     "uint64": "int64",
 }
-"""The dtypes that both backends can add, and those in which they get the same bits. Others travel as bytes."""
+"""Maps each summable dtype to a dtype that both backends add with the same bits. Others travel as bytes."""
 
 
 class ArrayLayout(NamedTuple):
     """The metadata of an array.
 
     Attributes:
-        dtype: the name of its dtype.
-        shape: its shape.
-        kind: whether it is on an accelerator, or stands for a user's tensor, or is any other array.
+        dtype: the name of the dtype.
+        shape: the array's shape.
+        kind: whether the array is on an accelerator, stands for a user's tensor, or is any other array.
     """
 
     dtype: str
@@ -49,7 +49,7 @@ class ArrayLayout(NamedTuple):
 
     @property
     def transport_dtype(self) -> str:
-        """The name of the dtype of its flat tensor."""
+        """The dtype name of the array's flat tensor."""
         return SUMMED_AS.get(self.dtype, "uint8")
 
 

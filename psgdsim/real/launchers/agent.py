@@ -1,10 +1,10 @@
-"""The agent: it starts a machine's ranks, and ends them when its connection to the coordinator closes.
+"""The agent starts a machine's ranks, and ends the ranks when the connection to the coordinator closes.
 
-`ssh.py` starts it, over ssh or locally. It reads requests from standard input and writes reports to standard output,
-one line of JSON each. When standard input closes, the agent and its ranks exit.
+`ssh.py` starts the agent, over ssh or locally. The agent reads requests from standard input and writes reports to
+standard output, one line of JSON each. When standard input closes, the agent and its ranks exit.
 
 The ranks of a strategy (`Start`) connect to the coordinator themselves. The ranks of a script (`Spawn`) have only
-their standard streams, which the agent forwards.
+standard streams, which the agent forwards.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from psgdsim.real.net.tcp import connect_with_retry
 MAX_LINE_NBYTES: Final = 2**20
 
 DRAIN_TIME: Final = 0.1
-"""How long to read the pipes of an exited process, which its children may hold open [s].
+"""How long to read an exited process's pipes, which child processes may hold open [s].
 
 A longer wait would let the errors of a crashed rank's peers pass for the cause.
 """
@@ -60,14 +60,14 @@ class Start(msgspec.Struct, tag=True):
 
 
 class Spawn(msgspec.Struct, tag=True):
-    """Asks for a Python process with these arguments, whose standard streams are forwarded."""
+    """A request to start a Python process with the given arguments and forwarded standard streams."""
 
     number: int
     arguments: list[str]
 
 
 class StreamData(msgspec.Struct, tag=True):
-    """Bytes for a spawned process's standard input, or from its standard output or error, by file descriptor."""
+    """Bytes of a spawned process's standard input, output or error, identified by file descriptor."""
 
     number: int
     descriptor: int
@@ -81,7 +81,7 @@ class KillGroup(msgspec.Struct, tag=True):
 
 
 class Signal(msgspec.Struct, tag=True):
-    """Asks to send a process a signal unless it has ended."""
+    """A request to signal a process, if still running."""
 
     number: int
     signum: int
@@ -122,7 +122,7 @@ class Printed(msgspec.Struct, tag=True):
 
 
 class Ended(msgspec.Struct, tag=True):
-    """A process has ended, or could not be started; `reason` says why if more is known than its exit code."""
+    """A process has ended, or could not be started; `reason` gives any details beyond the exit code."""
 
     number: int
     exit_code: int
@@ -134,7 +134,7 @@ AgentReport = Here | Unreached | Printed | Ended | Spawned | StreamData | Survey
 
 
 class _ForwardedProcess(asyncio.SubprocessProtocol):
-    """Reports the output of a spawned process, and then its exit."""
+    """Reports the output and then the exit of a spawned process."""
 
     def __init__(self, number: int, report: Callable[[AgentReport], None]) -> None:
         self._number = number

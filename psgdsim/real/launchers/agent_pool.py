@@ -1,4 +1,4 @@
-"""Agents for a caller without an event loop, such as the recording of a script, which simulates while it waits."""
+"""Agents for a caller without an event loop, such as script recording, which simulates while waiting."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ProcessListener = Callable[[agent.Spawned | agent.StreamData | agent.Ended], Non
 
 
 class AgentLogin(NamedTuple):
-    """The command that becomes a machine's agent, its first input, its environment, and the survey to ask for."""
+    """The command, first input and environment that start a machine's agent, and the survey to request."""
 
     host: Host
     command: Sequence[str]
@@ -42,10 +42,10 @@ def local_login() -> AgentLogin:
 
 
 class AgentClient(ssh.AgentConnection):
-    """A connection to an agent; another thread may send requests once `survey` has its result.
+    """A connection to an agent; another thread may send requests once `survey` is done.
 
     Attributes:
-        survey: the machine's answer, or the reason why it is lost; an empty survey if none was requested.
+        survey: the machine's answer, or the reason why the machine is lost; an empty survey if none was requested.
     """
 
     def __init__(self, login: AgentLogin) -> None:
@@ -58,7 +58,7 @@ class AgentClient(ssh.AgentConnection):
         self._loss_reason = ""
 
     def spawn(self, arguments: Sequence[str], listener: ProcessListener) -> int:
-        """Start a Python process on the machine, and return its number for further orders."""
+        """Start a Python process on the machine, and return the process number for later requests."""
         number = next(self._numbers)
         self._listeners[number] = listener
         self.send(agent.Spawn(number, list(arguments)))

@@ -12,7 +12,7 @@ from psgdsim.real.launchers import launch
 
 
 class RankCores:
-    """A rank's share of the cores that its process may use when this object is created.
+    """A rank's share of the cores available to the process when this object is created.
 
     Args:
         rank: the rank.

@@ -1,7 +1,7 @@
-"""The installed CUDA packages of jax and PyTorch: which ones to install, and which ones overwrite each other.
+"""The CUDA packages of jax and PyTorch: find packages to install, and installed packages that clash.
 
-NVIDIA's packages of NCCL, cuDNN and NVSHMEM have the CUDA version in their names, but not in their folders. pip
-installs both versions without a warning, and the files of the later one win.
+NVIDIA's packages of NCCL, cuDNN and NVSHMEM have the CUDA version in the package name, but not in the folder name. pip
+installs both versions without a warning, and the files of the later install win.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from importlib import metadata
 from typing import Final
 
 DEFAULT_CUDA: Final = "13"
-"""The CUDA version of PyTorch's default build, since its version 2.11."""
+"""The CUDA version of PyTorch's default build, since PyTorch 2.11."""
 
 _VERSIONED: Final = re.compile(r"nvidia-[a-z-]+-cu(\d+)")
 
 
 def _installed_packages() -> dict[str, metadata.Distribution]:
-    """Return the installed packages by their normalized names; of two with one name, the one that Python imports."""
+    """Return the installed packages by normalized name; among duplicates, the package that Python imports."""
     packages = reversed(list(metadata.distributions()))
     return {str(package.name).lower().replace("_", "-"): package for package in packages}
 
@@ -30,7 +30,7 @@ def jax_plugin_packages() -> list[str]:
 
 
 def torch_cuda_version() -> str | None:
-    """Return the major CUDA version of the installed PyTorch; None without PyTorch, or for its CPU build."""
+    """Return the major CUDA version of the installed PyTorch; None without PyTorch, or for a CPU build."""
     torch = _installed_packages().get("torch")
     requirements = [] if torch is None else torch.requires or []
     return next((match[1] for match in map(_VERSIONED.match, requirements) if match), None)
@@ -66,7 +66,7 @@ def describe_clash(packages: Sequence[str]) -> str:
 def repair_command(packages: Sequence[str]) -> str:
     """Return the command that leaves only PyTorch's CUDA version of the clashing packages.
 
-    All of them are removed first, because removing one also deletes the files of the other.
+    All clashing packages are removed first, because removing one version also deletes the files of the other.
     """
     cuda = torch_cuda_version()
     prefix = f"jax-cuda{cuda or DEFAULT_CUDA}-"

@@ -1,6 +1,6 @@
-"""The environment of every process that computes: its GPU, its share of the memory, and deterministic kernels.
+"""The environment of every compute process: GPU assignment, memory share and deterministic kernels.
 
-jax reads these variables once, when it starts its backends.
+jax reads these variables once, at backend initialization.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from psgdsim.scenario import Scenario
 
 MEMORY_SHARE: Final = 0.9
-"""The part of a GPU's memory that its processes may take together."""
+"""The fraction of a GPU's memory that all processes on the GPU may use together."""
 
 DEVICE_VARIABLE: Final = "PSGDSIM_DEVICE"
 """Names the environment variable with the GPU that a rank must compute on; empty if the CPU is no error."""
@@ -100,7 +100,7 @@ def _device_variables(gpu: str | None, num_sharing: int, *, is_required: bool) -
 
 
 def kernel_flags(scenario: Scenario, *, is_real: bool) -> list[str]:
-    """Return the XLA flags that give a scenario equal bits on GPUs, where it needs them."""
+    """Return the XLA flags for bitwise-equal results on GPUs, if required by the scenario."""
     strategy, real = scenario.strategy.build(), scenario.real
     if strategy.models.is_bitwise or (is_real and (real.replicas == "exact" or real.record is not None)):
         return [NO_AUTOTUNE_FLAG, DETERMINISTIC_OPS_FLAG]
@@ -108,7 +108,7 @@ def kernel_flags(scenario: Scenario, *, is_real: bool) -> list[str]:
 
 
 def prepare(scenario: Scenario, *, is_real: bool) -> None:
-    """Set up this process for a scenario; it has no effect once jax has computed."""
+    """Set up this process for a scenario; has no effect after jax's first computation."""
     apply(environments(None, 1, kernel_flags(scenario, is_real=is_real))[0])
 
 

@@ -1,7 +1,7 @@
 """Ranks started by mpirun, srun or torchrun: the environment gives this task's rank and the rendezvous address.
 
-The first task is the coordinator and runs its rank as a child process; the others are ranks. They rendezvous like
-manually started workers.
+The first task is the coordinator and runs its rank as a child process; the other tasks are ranks. The ranks rendezvous
+like manually started workers.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.ssh import is_local_address
 
 CONNECT_TIMEOUT: Final = 600.0
-"""How long a task waits for the first one, which reads the data before it listens [s]."""
+"""How long a task waits for the first task, which reads the data before listening [s]."""
 
 _FIRST_PORT, _NUM_PORTS = 10_000, 20_000
-"""Between the ports of well-known services and those that systems give out."""
+"""Between the ports of well-known services and the ephemeral ports that systems assign."""
 
 _MPI_VARIABLES: Final = (
     ("OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE", "OMPI_COMM_WORLD_LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_SIZE"),
@@ -45,7 +45,7 @@ _FIRST_SPECIAL_STEP: Final = 0xFFFFFFF0
 
 @dataclass(frozen=True)
 class LauncherGroup:
-    """The tasks that an external launcher has started together, and this process's place among them.
+    """The tasks that an external launcher has started together, and this process's position in the group.
 
     Attributes:
         launcher: the name of the launcher.
@@ -104,10 +104,10 @@ def _is_remote_host(host: str) -> bool:
 def find_group(variables: Mapping[str, str]) -> LauncherGroup | None:
     """Return the group that the environment describes; None unless this is one of several tasks of one step.
 
-    The shell of a batch script has variables of Slurm, too, but is a task of its own.
+    The shell of a batch script has variables of Slurm, too, but is a separate task.
 
     Raises:
-        ScenarioError: a variable is not valid, or the tasks cannot know where the first one is.
+        ScenarioError: a variable is not valid, or the tasks cannot locate the first task.
     """
     # A launcher may itself be started by another one, whose variables its tasks inherit: the innermost comes first.
     inner = [_read_torchrun] if "TORCHELASTIC_RUN_ID" in variables else []
@@ -158,7 +158,7 @@ def _mpi_group(variables: Mapping[str, str], names: tuple[str, ...]) -> Launcher
 
 
 def _hydra_proxy(variables: Mapping[str, str]) -> str:
-    """Identify the process that has started the tasks of this machine: Hydra gives its jobs no name."""
+    """Identify the process that has started the tasks of this machine: Hydra jobs have no name."""
     with (
         contextlib.suppress(AttributeError, KeyError, OSError, ValueError),  # only Linux says who made a socket
         socket.fromfd(int(variables["PMI_FD"]), socket.AF_UNIX, socket.SOCK_STREAM) as sock,
@@ -168,7 +168,7 @@ def _hydra_proxy(variables: Mapping[str, str]) -> str:
 
 
 def _read_torchrun(variables: Mapping[str, str]) -> LauncherGroup | None:
-    """Read torch's variables, which scripts and Kubernetes operators set too; an indexed job has its own for RANK."""
+    """Read torch's variables, also set by scripts and Kubernetes operators; a job index may replace RANK."""
     name = next((name for name in ("RANK", "JOB_COMPLETION_INDEX") if name in variables), None)
     if name is None or not {"WORLD_SIZE", "MASTER_ADDR"} <= variables.keys():
         return None
@@ -232,7 +232,7 @@ def _read_srun(variables: Mapping[str, str]) -> LauncherGroup | None:
 
 
 def tasks_per_node(counts: str) -> list[int]:
-    """Return the number of tasks on each machine, given as Slurm writes it.
+    """Return the number of tasks on each machine, given a list in Slurm's notation.
 
     Example:
         >>> tasks_per_node("4,2(x2)")
@@ -247,7 +247,7 @@ def _rendezvous_port(variables: Mapping[str, str], job: str) -> int:
 
 
 def first_node(names: str) -> str:
-    """Return the first machine of a list as Slurm writes it.
+    """Return the first machine of a list in Slurm's notation.
 
     Example:
         >>> first_node("node[07-09,12],gpu1"), first_node("gpu1,gpu2")

@@ -1,4 +1,4 @@
-"""The client side of `forkserver`: forked processes as the coordinator sees them."""
+"""The client side of `forkserver`: the coordinator's handles to forked processes."""
 
 from __future__ import annotations
 
@@ -59,17 +59,17 @@ class ForkServerHandle:
         return is_fit and self.process.poll() is None and self.in_use.acquire(blocking=False)
 
     def end(self) -> None:
-        """Kill the server, and with it all forked processes."""
+        """Kill the server, and thus all forked processes."""
         self.channel.close()
         self.process.kill()
         self.process.wait()
 
 
 class ForkClient:
-    """The forked processes of one run, from its own fork server or from the shared one.
+    """The forked processes of one run, from a private or the shared fork server.
 
     Args:
-        environment: the fork server's environment, if the run starts its own.
+        environment: the fork server's environment, if the run starts a private server.
     """
 
     def __init__(self, environment: Mapping[str, str]) -> None:
@@ -109,7 +109,7 @@ class ForkClient:
         return await self._pending_fork
 
     def close(self) -> None:
-        """Release the fork server; end it unless it is shared and fit for another run."""
+        """Release a shared fork server that is fit for another run; otherwise end the server."""
         self._loop.remove_reader(self._server.channel)
         fork = self._pending_fork
         is_clean = not self._running and (fork is None or (fork.done() and not fork.cancelled()))
@@ -152,7 +152,7 @@ class ForkClient:
             self._pending_fork.set_exception(PsgdsimError(f"a process could not be started: {reason}"))
 
     def _lose_server(self) -> None:
-        """Record that the fork server is gone; its forked processes end with it."""
+        """Record that the fork server is gone, which also ends all forked processes."""
         self._is_lost = True
         self._loop.remove_reader(self._server.channel)
         self._fail_pending_fork("the process that it was to be a copy of has ended")

@@ -1,7 +1,7 @@
 """The fork server: a process that imports everything a run needs once, and forks on each request.
 
-Imports take longer than everything else in a short run, so they are done once for all ranks of this machine. jax is
-imported but not initialized: it starts threads when it first looks for devices, and threads do not survive a fork.
+Imports take longer than everything else in a short run, and so are done once for all ranks of this machine. jax is
+imported but not initialized: the first device lookup starts threads, and threads do not survive a fork.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ PRELOADED_MODULES: Final = (
 
 
 class Fork(msgspec.Struct, tag=True):
-    """Asks for a process; the file descriptor that comes along is to be its standard output and error.
+    """A request for a process; the attached file descriptor becomes standard output and error.
 
     Attributes:
         arguments: the interpreter's arguments, `-m MODULE ...` or `FILE ...`.
-        environment: its environment's differences from the fork server's; None removes a variable.
+        environment: the differences from the fork server's environment; None removes a variable.
     """
 
     arguments: list[str]
@@ -56,7 +56,7 @@ class Fork(msgspec.Struct, tag=True):
 
 
 class Signal(msgspec.Struct, tag=True):
-    """Asks to send a process a signal unless it has ended."""
+    """A request to signal a process, if still running."""
 
     pid: int
     signum: int
@@ -76,7 +76,7 @@ class Ended(msgspec.Struct, tag=True):
 
 
 class Failed(msgspec.Struct, tag=True):
-    """The fork server reports that it could not fork."""
+    """The fork server's report of a failed fork."""
 
     reason: str
 
@@ -88,7 +88,7 @@ class ForkServer:
     """The fork server's request loop, which forks one process at a time.
 
     Args:
-        channel: the socket to the client; it preserves message boundaries.
+        channel: a socket to the client, preserving message boundaries.
     """
 
     def __init__(self, channel: socket.socket) -> None:
@@ -97,7 +97,7 @@ class ForkServer:
         self._wakeup_reader, self._wakeup_writer = socket.socketpair()
 
     def serve(self) -> list[str]:
-        """Fork a process for each request and report its exit; exit when the client disconnects.
+        """Fork a process for each request and report process exits; exit when the client disconnects.
 
         Returns:
             In a forked process only: the interpreter arguments to run.
@@ -180,7 +180,7 @@ def run(arguments: Sequence[str]) -> None:
 
 
 def main() -> None:
-    """Run the fork server; its one argument is the file descriptor of its channel."""
+    """Run the fork server; the only argument is the channel's file descriptor."""
     lifetime.end_with_parent()
     channel = socket.socket(fileno=int(sys.argv[1]))
     gc.disable()  # importing makes many objects, and no garbage

@@ -1,6 +1,6 @@
 """Start the run's local processes, collect their output, and ensure that none outlives the run.
 
-`ssh.py` does the same elsewhere, for a file of hosts; `join_instructions` says how to start them by hand.
+`ssh.py` does the same elsewhere, for a file of hosts; `join_instructions` says how to start workers by hand.
 """
 
 from __future__ import annotations
@@ -33,19 +33,19 @@ PORTS_VARIABLE: Final = "PSGDSIM_PORTS"
 """Names the environment variable with the ports that a process of a run on several machines may listen on."""
 
 LAUNCHER_VARIABLE: Final = "PSGDSIM_LAUNCHER"
-"""Names the environment variable that a rank has if mpirun, srun or torchrun has started it."""
+"""The environment variable that is set for ranks started by mpirun, srun or torchrun."""
 
 RESTART_VARIABLE: Final = "PSGDSIM_RESTART"
-"""Names the environment variable that lets `run` continue an unfinished run in its folder, as in a requeued job."""
+"""The environment variable that lets `run` resume an unfinished run in place, as in a requeued job."""
 
 JOIN_TIMEOUT: Final = 60.0
 """How long to wait for the next local process to join [s]."""
 
 CUT_OFF: Final = 75
-"""The exit code of a started rank that cannot reach its coordinator; `EX_TEMPFAIL` of sysexits.h."""
+"""The exit code of a started rank that cannot reach the coordinator; `EX_TEMPFAIL` of sysexits.h."""
 
 STOP_TIMEOUT: Final = 3.0
-"""How long a process may take to end once it is asked to [s]."""
+"""How long a process may take to exit after a stop request [s]."""
 
 _MAX_LINE = 4096
 _OUTPUT_TIMEOUT = 1.0
@@ -119,7 +119,7 @@ class Child:
             self._process.send_signal(signum)
 
     async def wait(self) -> None:
-        """Wait until the process has ended and all its output is in the log."""
+        """Wait until the process has ended and all output is logged."""
         await asyncio.wait({self._watch})
 
 
@@ -138,7 +138,7 @@ class Launcher:
     Args:
         token: passed on in the environment, never on the command line.
         on_output: receives each line that the processes print.
-        on_exit: called with each process when it has ended.
+        on_exit: called with each process that has ended.
     """
 
     def __init__(self, token: str, on_output: OnOutput, on_exit: OnExit) -> None:
@@ -152,9 +152,9 @@ class Launcher:
 
         Args:
             number: the rank that the process will request.
-            name: its name in messages.
+            name: the process name for messages.
             command: the program and its arguments.
-            variables: environment variables in addition to those of this process.
+            variables: variables added to the inherited environment.
 
         Raises:
             PsgdsimError: the process could not be forked.
@@ -209,7 +209,7 @@ def _can_fork(command: Sequence[str]) -> bool:
 
 
 def join_timeout(num_ranks: int) -> float:
-    """Return how long to wait for the next local rank [s]; without a fork server, all import their libraries first."""
+    """Return how long to wait for the next local rank [s]; without a fork server, all ranks import first."""
     return JOIN_TIMEOUT if IS_LINUX else JOIN_TIMEOUT * math.ceil(num_ranks / num_cores())
 
 

@@ -1,6 +1,7 @@
-"""Network namespaces without names: they end with the processes of the run, however those end.
+"""Anonymous network namespaces, which end with the run's processes after any kind of exit.
 
-As a program, this module enters the namespace in its first argument, and becomes the command in the others.
+As a program, this module enters the namespace given by the first argument, and executes the remaining arguments as a
+command.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ def _call_libc(function: str, *arguments: int) -> None:
 
 
 def enter(path: str) -> None:
-    """Move this thread, and those that it starts, into a namespace."""
+    """Move this thread, and any threads it starts, into a namespace."""
     with Path(path).open("rb") as file:
         _call_libc("setns", file.fileno(), _CLONE_NEWNET)
 
@@ -51,7 +52,7 @@ def _restore_namespace() -> Iterator[None]:
 
 
 class NetworkNamespace:
-    """A new network namespace, which nothing connects to the machine's own; `path` is how other processes find it."""
+    """A new network namespace, isolated from the host's, and accessible to other processes at `path`."""
 
     def __init__(self) -> None:
         with _restore_namespace():
@@ -84,7 +85,7 @@ class NetworkNamespace:
             raise PsgdsimError(f"real.emulate: {program} says: {' '.join(ended.stderr.split())}: use --emulate user")
 
     def close(self) -> None:
-        """Release the namespace, which ends with its last process."""
+        """Release the namespace, which ends when the last process inside exits."""
         os.close(self._file)
 
 

@@ -1,6 +1,6 @@
 """The nodes of a Ray cluster as the machines of a run: an actor on each takes the place of ssh.
 
-As a program, this module lists the nodes, or joins its standard streams to those of a command on one of them. So Ray
+As a program, this module lists the nodes, or forwards the standard streams of a command on one node. So Ray
 is handed a command line and bytes, and stays out of the coordinator's process.
 """
 
@@ -34,12 +34,12 @@ _READ_NBYTES: Final = 2**16
 
 
 def is_job(variables: Mapping[str, str]) -> bool:
-    """Whether an environment is that of a command that `ray job submit` has started."""
+    """Whether an environment belongs to a command started by `ray job submit`."""
     return "RAY_JOB_CONFIG_JSON_ENV_VAR" in variables
 
 
 def find_hosts(source: str | os.PathLike[str]) -> HostsFile:
-    """Return the machines of a hosts file, or those of the Ray cluster at `RAY_ADDRESS` or on this machine.
+    """Return the machines of a hosts file, or the nodes of the Ray cluster (local or at `RAY_ADDRESS`).
 
     Raises:
         ScenarioError: the file is not valid, or there is no such cluster.
@@ -129,7 +129,7 @@ def _start_actor(node_id: str, num_ranks: int, script: str) -> Any:
 
 
 def _forward_streams(shell: Any) -> int:
-    """Forward the script's input and output until it ends; return its exit code."""
+    """Forward input and output until the script ends; return the exit code."""
     import ray
 
     def feed() -> None:

@@ -24,19 +24,19 @@ _UNREACHABLE: Final = re.compile(
 
 
 def down_reason(stderr: str) -> str | None:
-    """Return the line in which a failed ssh says that its machine is down or booting; None if there is none."""
+    """Return the line in which a failed ssh reports that the host is down or booting, or None."""
     match = _BOOTING.search(stderr) or _UNREACHABLE.search(stderr)
     return None if match is None else match[0].strip().removeprefix("ssh: ")
 
 
 def retry_intervals() -> Iterator[float]:
-    """Yield the times between logins, without end; they are random, so that ranks do not return together [s]."""
+    """Yield login intervals endlessly, randomized so that ranks do not return together [s]."""
     means = itertools.chain(RETRY_INTERVALS, itertools.repeat(RETRY_INTERVALS[-1]))
     return (mean * random.SystemRandom().uniform(0.5, 1.5) for mean in means)
 
 
 class KnownMachines:
-    """The machines that a run has reached, in any of its attempts. Only these are worth waiting for.
+    """The machines reached in any attempt of a run. No other machine is worth waiting for.
 
     Args:
         timeout: how long to wait for a machine that is down [s].
@@ -65,6 +65,6 @@ class KnownMachines:
         self._down.add(name)
 
     def forget(self, name: str) -> None:
-        """Give up a machine, so that a later attempt of the run does not wait for it again."""
+        """Give up on a machine, so that later attempts of the run do not wait again."""
         self._reached.discard(name)
         self._down.discard(name)

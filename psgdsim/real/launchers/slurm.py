@@ -1,4 +1,4 @@
-"""A real run as a Slurm job: write and submit its batch file. See `external` for the rendezvous of its tasks."""
+"""A real run as a Slurm job: write and submit the batch file. See `external` for the tasks' rendezvous."""
 
 from __future__ import annotations
 
@@ -28,7 +28,8 @@ class BatchJob(NamedTuple):
 
     Args:
         scenario: the scenario to run.
-        folder: the run folder, an absolute path; the job's files are beside it, for it has to be empty at the start.
+        folder: the run folder, an absolute path; the job's files are beside the folder, which must be empty at the
+            start.
         options: options for sbatch, as `NAME=VALUE` or `NAME`.
     """
 
@@ -70,7 +71,7 @@ class BatchJob(NamedTuple):
         yield from self._srun_commands() if self.scenario.script is None else self._script_commands()
 
     def _script_commands(self) -> Iterator[str]:
-        """Run psgdsim once; it starts a script's ranks on the job's nodes itself."""
+        """Yield a single psgdsim command, which starts a script's ranks on the job's nodes."""
         run = ["run", str(self.file("scenario.yaml")), "--mode", "real", "--out", str(self.folder)]
         yield f"exec {shlex.join([sys.executable, '-m', 'psgdsim', *run])}"
 
@@ -93,7 +94,7 @@ class BatchJob(NamedTuple):
         yield f'    {shlex.quote(sys.executable)} -m psgdsim "$@"'
 
     def write(self) -> None:
-        """Write the batch file, and the scenario as it is now: its own file may change while the job waits.
+        """Write the batch file and a copy of the scenario, because the original may change while the job waits.
 
         Raises:
             PsgdsimError: the files cannot be written, or another job's files exist.
@@ -107,7 +108,7 @@ class BatchJob(NamedTuple):
                 path.write_text(text, encoding="utf-8")
 
     def submit(self) -> str:
-        """Write the files and submit the job; return its id.
+        """Write the files and submit the job; return the job id.
 
         Raises:
             PsgdsimError: see `write`; or Slurm is not available, or refuses the job.
@@ -130,7 +131,7 @@ class BatchJob(NamedTuple):
 
 
 def _fits_directive(path: str | Path) -> bool:
-    """Return whether an `#SBATCH` line can hold a path; after a line break, the shell would run the rest of it."""
+    """Return whether an `#SBATCH` line can hold a path; the shell would run any text after a line break."""
     return str(path).isprintable() and "\\" not in str(path)
 
 

@@ -40,7 +40,7 @@ TUNNEL_TIMEOUT: Final = 30.0
 _FIRST_TUNNEL, _NUM_TUNNELS = 20_000, 10_000
 
 SSH_FAILED: Final = 255
-"""The exit code of ssh where it failed itself."""
+"""The exit code for a failure of ssh itself."""
 
 NO_LOGINS: Final = 254
 """The exit code of ssh if an sshd without PAM finds /etc/nologin."""
@@ -58,12 +58,12 @@ _PERMANENT_FAILURE: Final = re.compile(r"open failed|Permission denied|Could not
 
 
 class AgentConnection(ABC):
-    """The connection to a machine's agent: logs in until that works, compares the versions, and explains failures.
+    """The connection to a machine's agent: retries the login, compares the versions, and explains failures.
 
     Args:
         host: the machine.
         has_ssh: whether the login goes through ssh.
-        known: the machines that the run has reached; if this is one, its logins are repeated while it is down.
+        known: the machines that the run has reached; logins are retried while such a machine is down.
 
     Attributes:
         is_given_up: whether all logins by ssh have failed.
@@ -87,7 +87,7 @@ class AgentConnection(ABC):
 
     @abstractmethod
     def _handle_ready(self, here: agent.Here, /) -> None:
-        """Give the agent its first orders."""
+        """Send the first requests to the agent."""
 
     @abstractmethod
     def _handle_report(self, report: agent.AgentReport) -> None:
@@ -108,7 +108,7 @@ class AgentConnection(ABC):
             await close_process(self._process, timeout=0.0)
 
     async def _run_connection(self) -> None:
-        """Connect to the machine and handle its reports until it is gone."""
+        """Connect to the machine and handle reports until the connection ends."""
         try:
             code = await self._run_with_retries()
         except OSError as error:
@@ -232,18 +232,18 @@ class MachineConnection(AgentConnection):
 
     Args:
         host: the machine's entry in the hosts file.
-        is_here: whether it is this machine.
-        numbers: the ranks.
-        residents: all ranks that live there.
+        is_here: whether `host` is the local machine.
+        numbers: the ranks to start.
+        residents: all ranks placed on the machine.
         arguments: the Python interpreter's arguments for each rank; the coordinator's address is appended.
         token: the shared secret of the run.
         ports: where the processes of the run may listen, if that is a range.
         address: returns the coordinator's address for the machine, given ssh's source address (may be empty).
-        is_restart: whether these ranks have been started there before.
-        known: the machines that the run has reached; if this is one, its logins are repeated while it is down.
+        is_restart: whether the ranks have been started there before.
+        known: the machines that the run has reached; logins are retried while such a machine is down.
 
     Attributes:
-        forks: the ranks, by number; they begin when the machine is reached.
+        forks: the rank processes by number, which start once the machine is reached.
     """
 
     def __init__(
@@ -280,7 +280,7 @@ class MachineConnection(AgentConnection):
 
     @property
     def is_awaited(self) -> bool:
-        """Whether the run has reached the machine before, and these ranks still wait for their login."""
+        """Whether the run has reached the machine before, and the ranks are still waiting for the login."""
         return self._is_known and not self._python and bool(self._live_ranks)
 
     def is_cut_off(self, number: int) -> bool:
@@ -391,7 +391,7 @@ class MachineConnection(AgentConnection):
 
 
 def _explain_login_failure(host: Host, code: int, last_line: str, stderr: str) -> str:
-    """Return why a login has ended before its module has answered, and what to do."""
+    """Return why a login ended before the started module answered, with a suggested fix."""
     address, message = host.address, _failure_text(code, last_line)
     if is_login_dropped(code, stderr):
         return f"ssh {address}: {message}; every login was dropped: raise MaxStartups of its sshd, or of the gateway's"
@@ -408,12 +408,12 @@ def _failure_text(code: int, last_line: str) -> str:
 
 
 def is_login_dropped(exit_code: int, stderr: str) -> bool:
-    """Return whether ssh ended as it does when sshd drops a login because too many have begun (`MaxStartups`)."""
+    """Return whether ssh's exit suggests that sshd dropped the login as one of too many (`MaxStartups`)."""
     return exit_code == SSH_FAILED and bool(_DROPPED_LOGIN.search(stderr)) and not _PERMANENT_FAILURE.search(stderr)
 
 
 def login_pauses() -> Iterator[float]:
-    """Yield the pauses between attempts; they are random, so that dropped logins do not come back together [s]."""
+    """Yield the pauses between attempts, randomized so that dropped logins are not retried together [s]."""
     return (pause * random.SystemRandom().uniform(0.5, 1.5) for pause in LOGIN_PAUSES)
 
 
@@ -437,7 +437,7 @@ async def log_in(
         host: the machine.
         module: the module to run, which gets the standard streams.
         variables: the environment variables of the process.
-        is_here: whether it is this machine.
+        is_here: whether `host` is the local machine.
         timeout: how long the machine may take to answer [s].
         num_reserved: the number of ranks for which a Ray node reserves cores and GPUs.
 
@@ -449,7 +449,7 @@ async def log_in(
 
 
 async def start_login(command: Sequence[str], first_input: bytes, env: Mapping[str, str] | None = None) -> Process:
-    """Start a command with pipes as its standard streams, out of the reach of Ctrl-C."""
+    """Start a command with piped standard streams, out of the reach of Ctrl-C."""
     process = await asyncio.create_subprocess_exec(
         *command, env=env, stdin=PIPE, stdout=PIPE, stderr=PIPE, limit=agent.MAX_LINE_NBYTES, start_new_session=True
     )
@@ -467,7 +467,7 @@ def login_command(
     num_reserved: int = 0,
     options: Sequence[str] = (),
 ) -> list[str]:
-    """Return the command of `log_in`, with further `options` of ssh; it first reads a `preamble`."""
+    """Return the command of `log_in`, with extra ssh `options`; the command first reads a `preamble`."""
     script = shell_script(host, module)
     if host.ray_node is not None:
         return ray_cluster.command(host.ray_node, num_reserved, script)
@@ -478,18 +478,18 @@ def login_command(
 
 
 def preamble(variables: Mapping[str, str]) -> bytes:
-    """Return environment variables as a login reads them from its standard input."""
+    """Encode environment variables for a login's standard input."""
     return "".join(f"{name}={value}\n" for name, value in variables.items()).encode() + b"\n"
 
 
 async def close_process(process: Process, *, timeout: float = launch.STOP_TIMEOUT) -> None:
-    """End a process that ends with its standard input, and read its streams to their end.
+    """End a process by closing standard input, and drain the output streams.
 
     A stream that outlives its event loop complains on standard error.
 
     Args:
-        process: a process started with a pipe to its standard input; its output is no longer read.
-        timeout: how long it may take before it is killed [s].
+        process: a process started with piped standard input, whose output is no longer read.
+        timeout: how long to wait before killing the process [s].
     """
     try:
         async with asyncio.timeout(timeout):
@@ -503,7 +503,7 @@ async def close_process(process: Process, *, timeout: float = launch.STOP_TIMEOU
 
 
 def _destination(host: Host) -> list[str]:
-    """Return the arguments that name a machine to ssh; it takes IPv6 addresses without brackets."""
+    """Return the arguments that name a machine to ssh, which takes IPv6 addresses without brackets."""
     port = [] if host.port is None else ["-p", str(host.port)]
     return [*port, host.address.replace("[", "").replace("]", "")]
 

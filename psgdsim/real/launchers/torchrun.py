@@ -1,6 +1,6 @@
 """The identity of a torchrun job, by which a restarted task recognizes the job's run folder.
 
-`TORCHELASTIC_RESTART_COUNT` cannot tell: each agent counts only the failures on its own machine.
+`TORCHELASTIC_RESTART_COUNT` cannot tell: each agent counts only local failures.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ NO_ID: Final = "none"
 """The run ID of every job that has no `--rdzv-id`."""
 
 TorchrunJob = Mapping[str, str]
-"""A task's `run_id`, the `allocation` of a scheduler around it, its `machine` and its `agent`; empty without a job."""
+"""A task's `run_id`, enclosing scheduler `allocation`, `machine` and `agent`; empty without a job."""
 
 
 def job_of(variables: Mapping[str, str]) -> TorchrunJob:
-    """Return the job of a task, given its environment."""
+    """Return the job described by a task's environment."""
     if "TORCHELASTIC_RUN_ID" not in variables:
         return {}
     # An agent makes one temporary folder for the logs of all its attempts.

@@ -1,4 +1,4 @@
-"""Creation of a certificate authority, and of the machine certificates that it signs."""
+"""Create a certificate authority and signed machine certificates."""
 
 from __future__ import annotations
 
@@ -36,10 +36,10 @@ class _TlsIdentity(NamedTuple):
 
 
 def make_certificates(folder: Path, names: Sequence[str], days: int) -> list[Path]:
-    """Make a folder with a certificate for each name, which only this user can read; return these folders.
+    """Create and return one certificate folder per name, readable only by this user.
 
     Args:
-        folder: the parent of these folders. It also holds the authority, which is reused if it exists.
+        folder: the parent folder, which also holds the authority; an existing authority is reused.
         names: the machine names.
         days: how long the certificates are valid.
 
@@ -68,7 +68,7 @@ def _check_name(folder: Path, name: str) -> None:
 
 
 def _ensure_authority(folder: Path) -> _TlsIdentity:
-    """Return the authority of a folder; a new one if it has none."""
+    """Return the certificate authority of a folder, newly created if missing."""
     public, private = (folder / name for name in _AUTHORITY_FILES)
     if not public.exists() and not private.exists():
         _write_private_files(

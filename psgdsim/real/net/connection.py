@@ -14,10 +14,10 @@ from psgdsim.real.net.pipe import Buffer, SocketPipe
 from psgdsim.real.net.seal import RECORD_NBYTES, BrokenSeal, ConnectionSeal
 
 WriteData = Iterable[Buffer] | asyncio.Future[list[Buffer]]
-"""The data to write, or a future of it."""
+"""The data to write, possibly as a future."""
 
 TrafficAccount = Literal["data", "copies", "warm-up", "control"]
-"""The account for sent bytes: a program's messages, further copies of its multicasts, its warm-up, or anything else."""
+"""The account for sent bytes: program messages, extra multicast copies, warm-up, or anything else."""
 
 _COALESCE_NBYTES = 2**16
 
@@ -27,7 +27,7 @@ class ConnectionEnded(ConnectionError):
 
 
 class ConnectionNotAuthentic(ConnectionEnded):
-    """The connection has ended because its seal is broken."""
+    """The connection has ended because of a broken seal."""
 
 
 def coalesce(parts: Iterable[Buffer]) -> Iterator[Buffer]:
@@ -52,8 +52,8 @@ class QueuedWrite:
     """A write in a connection's queue.
 
     Args:
-        run: writes the remaining data when its turn comes; None if all is written.
-        has_begun: whether a part of it is written.
+        run: writes the remaining data in queue order; None if all is written.
+        has_begun: whether part of the data is written.
 
     Attributes:
         task: the task that awaits `run`; None if all is written.
@@ -65,7 +65,7 @@ class QueuedWrite:
         self.task = None if run is None else asyncio.create_task(run(self))
 
     async def wait(self) -> None:
-        """Wait until the data is sent; a write that is cancelled before it starts is never sent.
+        """Wait until the data is sent; a write cancelled before starting is never sent.
 
         Raises:
             ConnectionEnded: the connection ended.
@@ -86,7 +86,7 @@ class Connection:
 
     Attributes:
         sent: bytes given to the socket, by account; a seal's overhead counts as `control`.
-        seal: protects all that is written and read once it is set.
+        seal: once set, protects all data written and read.
         is_local: whether both ends are on this machine.
     """
 
@@ -127,7 +127,7 @@ class Connection:
     def track_silence(self, elapsed: float) -> float:
         """Return the time since data last arrived [s].
 
-        Only the time passed in counts: while this process was suspended, it could not receive anything.
+        Only the time passed in counts: a suspended process cannot receive anything.
 
         Args:
             elapsed: seconds since the last call.
@@ -162,7 +162,7 @@ class Connection:
                 await asyncio.sleep(0)
 
     async def read_into(self, view: memoryview) -> int:
-        """Wait for data and read what is available; return the number of bytes.
+        """Wait for data and read the available bytes; return the byte count.
 
         Raises:
             ConnectionEnded: the connection ended before.
@@ -189,7 +189,7 @@ class Connection:
         return count
 
     async def write(self, parts: WriteData, account: TrafficAccount) -> None:
-        """Write all parts, in call order; a write that has started completes even if its caller is cancelled.
+        """Write all parts, in call order; a write that has started completes even if the caller is cancelled.
 
         Raises:
             ConnectionEnded: the connection ended.
@@ -197,11 +197,11 @@ class Connection:
         await self.start_write(parts, account).wait()
 
     def start_write(self, parts: WriteData, account: TrafficAccount) -> QueuedWrite:
-        """Queue all parts after earlier writes; their position is reserved when this returns.
+        """Queue all parts after earlier writes; the queue position is reserved on return.
 
         Args:
             parts: the data to write; a future reserves the position of data that is not ready yet.
-            account: the account under which to count it.
+            account: the account under which to count the bytes.
         """
         before, rest = self.sent[account], parts
         if not isinstance(parts, asyncio.Future) and self.is_idle and not self._is_closed and self.seal is None:

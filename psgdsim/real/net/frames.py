@@ -19,7 +19,7 @@ _FROM_DEVICE_NBYTES = 2**20
 
 
 class PackedFrame(NamedTuple):
-    """A packed payload, or a future of it."""
+    """A packed payload, possibly as a future."""
 
     parts: WriteData
     tag: str
@@ -38,13 +38,13 @@ class InFlightFrame(NamedTuple):
 
 
 def pack(payload: Any, tag: str, *, src: int, group: int, phase: int) -> PackedFrame:
-    """Pack a payload as it is now.
+    """Pack a snapshot of a payload.
 
     Args:
         payload: the tree.
         tag: the message's tag.
         src: the sender's rank.
-        group: the multicast group that it is for, 0 for none.
+        group: the destination multicast group, 0 for none.
         phase: `WARM_UP` or `TRAINING`.
     """
     wire.check_tag(tag)

@@ -6,8 +6,8 @@ Pure state, no input or output. The side that accepted speaks first:
     claim      magic, version, nonce, protection, role, rank, incarnation, proof  initiator -> acceptor
     verdict    status, proof                                                      acceptor -> initiator
 
-A proof is the HMAC-SHA256, under the secret, of the side's name and of everything said before it: a recorded
-or reflected one proves nothing. An empty secret proves nothing either; that is only for loopback and TLS.
+A proof is the HMAC-SHA256, under the secret, of the side's name and of all preceding handshake data: a recorded
+or reflected proof is worthless. An empty secret proves nothing; that is only for loopback and TLS.
 
 The stronger of the two protections applies; the proofs cover both, which prevents a downgrade attack. TLS begins after
 the greeting, a token's seal after the verdict.
@@ -60,11 +60,11 @@ class ProtectionLevel(enum.IntEnum):
 
 @dataclass(frozen=True)
 class IdentityClaim:
-    """The initiator's identity, trusted once its proof is verified.
+    """The initiator's identity, trusted once the proof is verified.
 
     Attributes:
-        role: the role it claims.
-        rank: its rank if it is a peer, the number of a proxied connection, or 0 otherwise.
+        role: the claimed role.
+        rank: the rank of a peer, the number of a proxied connection, or 0 otherwise.
         incarnation: 1 for the first process with this rank, and one more for each restart.
     """
 
@@ -105,7 +105,7 @@ class HandshakeAcceptor:
         """Verify a claim of `CLAIM_NBYTES` bytes.
 
         Returns:
-            The claim, or None if it is refused; the verdict to send (empty if the peer speaks another protocol); and
+            The claim, or None if refused; the verdict to send (empty if the peer speaks another protocol); and
             the reason for a refusal.
         """
         magic, version, _, protection, role, rank, incarnation, proof = _CLAIM.unpack(data)
@@ -134,7 +134,7 @@ class HandshakeInitiator:
         protection: the weakest protection that this side accepts.
 
     Attributes:
-        seal: of this side, once it has finished and if the token is to protect the connection.
+        seal: this side's seal, set after the handshake if the token is to protect the connection.
     """
 
     def __init__(self, secret: bytes, claim: IdentityClaim, protection: ProtectionLevel = ProtectionLevel.NONE) -> None:

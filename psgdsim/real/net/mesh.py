@@ -1,4 +1,4 @@
-"""The data plane of one rank: a connection to every other rank, and one to the relay if there is one."""
+"""The data plane of one rank: connections to every other rank, and to the relay, if any."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class FrameReceiver(Protocol):
         """Note that a frame's body is arriving."""
 
     def end(self) -> None:
-        """Note that a frame's body has arrived, or that it never will."""
+        """Record that a frame's body has arrived or will never arrive."""
 
     def deliver(self, header: wire.FrameHeader, payload: Any) -> None:
         """Accept a complete, decoded frame."""
@@ -132,7 +132,7 @@ class PeerMesh:
             self._tasks.append(asyncio.create_task(self._read_frames(None, connection)))
 
     def expect_replacement(self, peer: int) -> None:
-        """Stop reading from a rank's old process; the rank is lost until its new one has connected."""
+        """Stop reading from a rank's old process; the rank is lost until the replacement has connected."""
         self._mark_lost(peer, "another process has taken its place")
         self._returning.add(peer)
         self._last_heard.pop(peer, None)
@@ -144,11 +144,11 @@ class PeerMesh:
             self._replaced.append(former)
 
     def start_reading(self) -> None:
-        """Start reading frames; until then they wait in the sockets."""
+        """Start reading frames, which wait in the sockets until this call."""
         self._is_reading.set()
 
     def attach(self, phase: int, receiver: FrameReceiver | None) -> None:
-        """Route a phase's frames to a receiver; None drops them, including partly received ones."""
+        """Route a phase's frames to a receiver; None drops the frames, even if partly received."""
         if receiver is None:
             self._receivers.pop(phase, None)
         else:
@@ -168,7 +168,7 @@ class PeerMesh:
         return [*self._peers.values(), *([self._relay] if self._relay is not None else [])]
 
     def send(self, dst: int, frame: WriteData, phase: int) -> QueuedWrite:
-        """Queue a frame for one rank, behind all that was queued for it before.
+        """Append a frame to the send queue for one rank.
 
         Raises:
             ConnectionEnded: that rank is gone.
@@ -193,7 +193,7 @@ class PeerMesh:
         return not self._peers[dst].is_local
 
     def num_remote_copies(self, dsts: Sequence[int]) -> int:
-        """Return how often a multicast goes from one machine to another, on its way to the relay and from there."""
+        """Return the number of transfers between machines for a multicast, to and from the relay."""
         return len({self.rank, *dsts} - self._relay_neighbours - self.lost.keys())
 
     def send_control(self, dst: int, frame: WriteData) -> None:
@@ -206,12 +206,12 @@ class PeerMesh:
         return self._peers[dst]
 
     def address_for(self, ranks: Iterable[int]) -> str:
-        """Return this machine's address as `ranks` reach it; loopback only if all of them use loopback."""
+        """Return the address at which `ranks` reach this machine; loopback only if all `ranks` use loopback."""
         hosts = [self._peers[rank].local_host for rank in ranks if rank in self._peers]
         return min(hosts, key=is_loopback)
 
     def group_number(self, dsts: Sequence[int]) -> int:
-        """Return the number of a multicast group; the relay is told before whatever is queued next.
+        """Return the number of a multicast group, announced to the relay ahead of the next queued frame.
 
         When all numbers are in use, the least recently used group loses its number. Frames already queued for that
         group precede the announcement.
@@ -243,7 +243,7 @@ class PeerMesh:
         return self._relay
 
     async def _read_frames(self, peer: int | None, connection: Connection) -> None:
-        """Take frames from a connection until it ends; the relay's (`peer` None) may come from any rank."""
+        """Read frames until the connection ends; frames from the relay (`peer` None) may come from any rank."""
         await self._is_reading.wait()
         try:
             while True:
@@ -295,7 +295,7 @@ class PeerMesh:
         return now - self._last_heard.get(peer, now)
 
     def drop(self, peer: int, cause: str) -> None:
-        """Mark a peer as lost, even if its connection is still open."""
+        """Mark a peer as lost, even if the connection is still open."""
         self._returning.discard(peer)
         self._mark_lost(peer, cause)
         if peer in self._peers:

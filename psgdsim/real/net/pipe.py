@@ -1,4 +1,4 @@
-"""The bytes of one socket, as they cross the network."""
+"""The raw byte stream of one socket."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ Buffer = bytes | bytearray | memoryview
 
 
 class SocketPipe:
-    """Sends and receives over a connected, non-blocking socket; its errors are `OSError`.
+    """Sends and receives over a connected, non-blocking socket; failures raise `OSError`.
 
     Attributes:
         received: the total that has arrived [byte].
@@ -25,7 +25,7 @@ class SocketPipe:
         await self._loop.sock_sendall(self._sock, data)
 
     async def receive_into(self, view: memoryview) -> int:
-        """Wait for data and read what is available; return the number of bytes."""
+        """Wait for data and read the available bytes; return the byte count."""
         count = await self._loop.sock_recv_into(self._sock, view)
         if not count:
             raise ConnectionError
@@ -38,7 +38,7 @@ class SocketPipe:
             view = view[await self.receive_into(view) :]
 
     def close(self) -> None:
-        """Close the socket; a read in progress waits until it is cancelled."""
+        """Close the socket; a read in progress waits until cancelled."""
         if self._sock.fileno() >= 0:  # or the loop would not watch the next socket that gets this descriptor
             self._loop.remove_reader(self._sock)
         self._sock.close()

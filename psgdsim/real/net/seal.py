@@ -5,7 +5,7 @@ With a token, a record is
     length (4 bytes), tag (16 bytes), data
 
 The tag is the AES-256-GMAC of the data, with the record's number as the nonce (NIST SP 800-38D, section 8.2.1), under a
-key of its own for each connection and direction. With certificates, records are those of TLS (see `tls`).
+separate key for each connection and direction. With certificates, TLS records are used (see `tls`).
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ BATCH_NBYTES: Final = 16 * RECORD_NBYTES
 _RECORD_HEADER: Final = struct.Struct(">I16s")
 _NONCE_NBYTES: Final = 12
 _JOINED_NBYTES: Final = 2**16
-"""A smaller record is copied behind its head, which saves a packet."""
+"""A smaller record is concatenated with the header, which saves a packet."""
 
 _TAMPERED_MESSAGE: Final = "a message was changed on its way, or is not from that process"
 
@@ -49,17 +49,17 @@ class ConnectionSeal(Protocol):
         """Send data; return the number of bytes that the seal has added."""
 
     async def receive(self, pipe: SocketPipe, room: memoryview) -> memoryview:
-        """Return the next authentic data: the start of `room` if it was received there, or else a buffer of its own.
+        """Return the next authentic data: the start of `room` if received there, or else a separate buffer.
 
-        With room for several records, it may wait for them.
+        With room for several records, the call may wait for several records.
 
         Raises:
-            BrokenSeal: it is not authentic.
+            BrokenSeal: the data is not authentic.
         """
 
 
 class TokenSeal:
-    """Authenticates records without encrypting them: outgoing ones with `send_key`, incoming ones with `receive_key`.
+    """Authenticates outgoing records with `send_key` and incoming with `receive_key`, without encryption.
 
     Large data is neither copied, nor checked in the event loop.
     """
@@ -102,7 +102,7 @@ def split_buffer(data: memoryview, nbytes: int) -> list[memoryview]:
 
 
 async def _next_record(pipe: SocketPipe, room: memoryview) -> tuple[bytes, memoryview]:
-    """Return a record's tag and its unchecked data, which is at the start of `room` if it fits."""
+    """Return a record's tag and unchecked data; data that fits is placed at the start of `room`."""
     head = bytearray(_RECORD_HEADER.size)
     await pipe.fill(memoryview(head))
     length, tag = _RECORD_HEADER.unpack(head)
@@ -114,7 +114,7 @@ async def _next_record(pipe: SocketPipe, room: memoryview) -> tuple[bytes, memor
 
 
 class _TagSequence:
-    """The tags of the records of one direction, in their order."""
+    """The sequence of record tags for one direction."""
 
     def __init__(self, key: bytes) -> None:
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # a run on one machine needs no seal

@@ -1,4 +1,4 @@
-"""Structured concurrency: the tasks that a program gathers or spawns end with it, and no error is lost."""
+"""Structured concurrency: gathered and spawned tasks end with the program, and no error is lost."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from psgdsim.real.net.connection import cancel_tasks, retrieve_error, start_task
 async def gather(coroutines: Sequence[Coroutine[Any, Any, Any]]) -> list[Any]:
     """Run coroutines at the same time and return their results in order.
 
-    The first error cancels the others and is raised once they have ended; so does being cancelled.
+    The first error cancels the other coroutines and is raised once all have ended; cancellation works the same way.
     """
     tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
     if not tasks:
@@ -34,8 +34,8 @@ class SpawnedJob:
     """A coroutine that a program spawned (see `node.Job`).
 
     Args:
-        task: the task that runs it.
-        on_error: called with its error if the job is not awaited.
+        task: the task that runs the coroutine.
+        on_error: called with the error if the job is not awaited.
     """
 
     def __init__(self, task: asyncio.Task[Any], on_error: Callable[[BaseException], None]) -> None:
@@ -44,7 +44,7 @@ class SpawnedJob:
         task.add_done_callback(self._report_unawaited_error)
 
     def cancel(self) -> None:
-        """Cancel the job; nothing happens if it has ended."""
+        """Cancel the job, if still running."""
         self._task.cancel()
 
     async def wait(self) -> Any:
@@ -79,7 +79,7 @@ class JobGroup:
             self._crash.set_exception(error)
 
     async def run(self, program: Coroutine[Any, Any, None]) -> None:
-        """Run a program until it ends or an unawaited job fails; its jobs end with it."""
+        """Run a program to the end, or until an unawaited job fails; then cancel the remaining jobs."""
         self._crash = asyncio.get_running_loop().create_future()
         main = asyncio.create_task(program)
         try:

@@ -50,7 +50,7 @@ class ConnectTimeout(NotThere):
 
 
 class UnknownHostName(NotThere):
-    """A name has no address yet; a Kubernetes pod gets its name some seconds after it starts."""
+    """A name has no address yet; a Kubernetes pod's name resolves only a few seconds after start-up."""
 
 
 class ConnectRefused(NotThere):
@@ -133,7 +133,8 @@ class TcpListener:
 
         Args:
             secret: the secret that the peer must know.
-            on_connection: called with each authenticated connection, which it then owns, and the peer's identity.
+            on_connection: called with each authenticated connection, which the callback then owns, and the peer's
+                identity.
 
         Raises:
             ProtocolError: the certificates of this process cannot be used.
@@ -196,7 +197,7 @@ class TcpListener:
 
 
 def _listen(host: str, port: int) -> list[socket.socket]:
-    """Listen on every address that a host's name stands for, on one port; `::` stands for those of IPv4, too."""
+    """Listen on every address that a host name resolves to, on one port; `::` includes the IPv4 addresses."""
     families = {place[4]: place[0] for place in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)}
     socks: list[socket.socket] = []
     for number, (address, family) in enumerate(families.items(), 1):
@@ -226,7 +227,7 @@ def _listen_advice(error: OSError) -> str:
 
 
 def is_same_machine(connection: Connection) -> bool:
-    """Whether both ends of a connection are on this machine, so that it cannot be intercepted on a network."""
+    """Whether both ends of a connection are on this machine, which rules out interception on a network."""
     host = connection.remote[0]
     return is_loopback(host) or host == connection.local_host
 
@@ -255,7 +256,7 @@ async def connect(host: str, port: int, secret: bytes, claim: IdentityClaim) -> 
 
     Raises:
         NotThere: there is no answer; the message suggests possible causes.
-        ProtocolError: the other side refused, or is not who it should be; the message says what to do.
+        ProtocolError: the other side refused, or failed authentication; the message suggests a fix.
     """
     where, context = format_address(host, port), tls.load_context(is_acceptor=False)
     try:

@@ -27,7 +27,7 @@ CERT_FILES: Final = ("ca.pem", "cert.pem", "key.pem")
 """The authority's certificate, the machine's, and the machine's key."""
 
 MAX_HANDSHAKE_NBYTES: Final = 2**15
-"""The most that a peer may send before it is authenticated."""
+"""The maximum number of bytes that a peer may send before authentication."""
 
 _TLS_RECORD_NBYTES = 2**14
 _PART_NBYTES = 2**18
@@ -39,10 +39,10 @@ def _certs_folder() -> Path | None:
 
 
 def load_context(*, is_acceptor: bool) -> ssl.SSLContext | None:
-    """Return the certificates of this process; None if its environment names none.
+    """Return an SSL context with this process's certificates; None if the environment names none.
 
     Raises:
-        ProtocolError: they cannot be used.
+        ProtocolError: the certificates cannot be used.
     """
     folder = _certs_folder()
     if folder is None:
@@ -67,7 +67,7 @@ def load_context(*, is_acceptor: bool) -> ssl.SSLContext | None:
 
 
 def with_certificates(host: Host) -> Host:
-    """Return a host that looks for certificates where this machine has them, unless it names a folder itself."""
+    """Return a host whose certificate folder defaults to the path used on this machine."""
     folder = _certs_folder()
     if folder is None:
         return host
@@ -85,7 +85,7 @@ class TlsSeal:
         self._session = context.wrap_bio(self._incoming, self._outgoing, server_side=is_acceptor)
 
     async def protect(self, connection: Connection) -> None:
-        """Exchange certificates over a connection, and seal it.
+        """Exchange certificates, and seal the connection.
 
         Raises:
             ProtocolError: one side does not accept the other's certificate.

@@ -18,7 +18,7 @@ from psgdsim.real.worker.deadline import RankDeadline, WaitingNode
 
 MAX_SNAPSHOTS: Final = 64
 MAX_SNAPSHOT_NBYTES: Final = 2**28
-"""The most snapshots that are kept for evaluation after the run, and their size; others are evaluated at once."""
+"""The maximum number and size of snapshots kept until after the run; others are evaluated at once."""
 
 EvalRows = list[EvaluationRow]
 """The results of an evaluation, one row per model."""
@@ -41,7 +41,7 @@ class SyncBarrier:
     Args:
         schedule: says which steps have a barrier and when the run ends.
         wait_at_barrier: waits at the barrier after a step; returns whether to continue.
-        deadline: names the step with which `max_time` ends the run; None if it does not.
+        deadline: names the step with which `max_time` ends the run; None if `max_time` does not end the run.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class DeferredEvaluations:
 
     Args:
         evaluate: evaluates the models of a step, a row each.
-        on_result: called with the step, its time [s] and the rows of each evaluation.
+        on_result: called with the step, the step's time [s] and the rows of each evaluation.
         is_urgent: whether an evaluation may end the run, has to be in a checkpoint, or needs other ranks' models.
     """
 
@@ -100,7 +100,7 @@ class DeferredEvaluations:
         self._snapshots: list[PendingEvalSnapshot] = []
 
     async def submit(self, snapshot: PendingEvalSnapshot) -> EvalRows:
-        """Keep a snapshot, or evaluate it at once; return its rows if they are known."""
+        """Defer or immediately evaluate a snapshot; return the evaluation rows, if known."""
         num = len(self._snapshots) + 1
         if (
             not self._is_urgent

@@ -1,4 +1,4 @@
-"""A rank's part of a checkpoint: it sends its state to the coordinator, and resumes from a saved one."""
+"""A rank's side of checkpointing: send the state to the coordinator, and resume from a saved state."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from psgdsim.scenario.experiment import Experiment
 
 
 class CheckpointSender:
-    """Send one rank's state to the coordinator for checkpoints, and restore it when a run resumes.
+    """Sends one rank's state to the coordinator for checkpoints, and restores the state when a run resumes.
 
     Attributes:
         requested_steps: the steps after which the coordinator has requested this rank's state.
-        personal: the saved local parameters: a worker's own, or a server's copies of all.
+        personal: the saved local parameters of this worker, or a server's copies for all workers.
     """
 
     def __init__(self, experiment: Experiment, channel: ControlChannel, parcels: ParcelSender) -> None:
@@ -79,7 +79,7 @@ class CheckpointSender:
     def saving_on_exit(
         self, welcome: messages.Welcome, log: RankLog, on_notice: Callable[[], None]
     ) -> contextlib.AbstractAsyncContextManager[None]:
-        """Return a context that saves this rank's last steps on an interruption, if it can access the run folder.
+        """Return a context that saves this rank's last steps on interruption, if the run folder is accessible.
 
         A rank that is in no checkpoint saves only its rows. In an elastic run, the first SIGTERM is no interruption,
         and calls `on_notice`.
@@ -104,7 +104,7 @@ class CheckpointSender:
             self._last_steps = None
 
     async def send_last_steps(self, *, is_deserted: bool) -> None:
-        """Send the last steps to the coordinator if this rank could not save them, or if its machine is about to go."""
+        """Send the last steps to the coordinator if this rank cannot save, or the machine is about to go away."""
         last_steps = self._last_steps
         if last_steps is None:
             return
@@ -162,5 +162,5 @@ class CheckpointSender:
 
 
 def _writable_folder(folder: bytes | None) -> Path | None:
-    """Return the run folder, if this machine can write to it."""
+    """Return the run folder, if writable from this machine."""
     return Path(os.fsdecode(folder)) if folder is not None and os.access(folder, os.R_OK | os.W_OK) else None

@@ -1,7 +1,8 @@
-"""One rank per machine compiles each program; the others wait for it, and load the program from the cache on disk.
+"""One rank per machine compiles each program; the others wait, and load the program from the disk cache.
 
-The ranks need each other's messages during the warm-up, so none can warm up ahead of the others. Instead, they take
-turns program by program, with one byte of a lock file per program. The system releases the locks of a dead process.
+The ranks need each other's messages during the warm-up, so none can warm up ahead of the others. Instead, the ranks
+take turns program by program, with one byte of a lock file per program. The system releases the locks of a dead
+process.
 """
 
 from __future__ import annotations
@@ -42,8 +43,8 @@ class CompileLocks:
     def acquire(self, key: str) -> None:
         """Take the lock to compile a program, or wait until the process that holds the lock has finished.
 
-        A process that has waited does not take the lock. Ranks would otherwise compile one after the other what jax
-        does not cache, such as a program with callbacks.
+        A process that has waited does not take the lock. Ranks would otherwise compile, one after the other, any
+        program that jax does not cache, such as a program with callbacks.
         """
         offset = zlib.crc32(f"{socket.gethostname()} {key}".encode())  # machines may share the folder
         is_cached = (self._folder / f"{key}-cache").exists()

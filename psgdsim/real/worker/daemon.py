@@ -1,4 +1,4 @@
-"""A worker daemon: it joins one run after another, each in a new process.
+"""A worker daemon that joins one run after another, each in a new process.
 
 A new process picks up the currently installed code and plugins, and starts with all device memory free.
 """
@@ -25,7 +25,7 @@ MAX_BACKOFF: Final = 30.0
 class _WorkerDaemon:
     """Run worker processes one after another until a signal arrives.
 
-    Their output is printed, except for consecutive duplicate lines.
+    The workers' output is printed, except for consecutive duplicate lines.
     """
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class _WorkerDaemon:
         return await process.wait()
 
     async def _forward_output(self, process: AsyncProcess) -> None:
-        """Forward a process's output until it ends."""
+        """Forward a process's output until the stream ends."""
         while True:
             try:
                 data = await process.stdout.readline()

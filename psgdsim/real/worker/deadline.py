@@ -1,4 +1,4 @@
-"""A rank's side of `max_time` in lock step: no message is sent until a clock has reached it."""
+"""A rank's side of `max_time` in lock step: no message is sent until a clock has reached the limit."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ class WaitingNode(Protocol):
 class RankDeadline:
     """Decides whether a step is the last one, with the same answer on all ranks.
 
-    A rank passes steps freely until its clock, or that of another rank, reaches the limit. The coordinator then names
+    A rank passes steps freely until any rank's clock reaches the limit. The coordinator then names
     the first step that no rank has passed. The ranks answer from their event loops, so none waits for another's step.
 
     Args:
         post: sends a message to the coordinator.
 
     Attributes:
-        is_late: whether the coordinator is choosing the last step, or has chosen it.
+        is_late: whether the coordinator is choosing or has chosen the last step.
     """
 
     def __init__(self, post: Callable[[messages.ControlMessage], None]) -> None:
@@ -43,7 +43,7 @@ class RankDeadline:
         self._is_decided = asyncio.Event()
 
     def on_message(self, message: messages.TimeUp | messages.LastStep) -> None:
-        """Answer the coordinator's question, or take its decision."""
+        """Answer the coordinator's question, or accept the chosen last step."""
         self.is_late = True
         if isinstance(message, messages.TimeUp):
             self._post(messages.StepPassed(self._passed_step))

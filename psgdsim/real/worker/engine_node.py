@@ -1,8 +1,8 @@
 """A real node whose collectives go through torch.distributed; all other messages stay on TCP.
 
 A backend needs the collectives of a group in the same order on all members, and cannot tell a slow member from a lost
-one. So each collective begins over TCP: the members tell the lowest rank that they are ready, and it tells them all to
-go. Its order is the order of all. Until then, waits, losses and deadlocks are those of ordinary messages.
+member. So each collective begins over TCP: the members report ready to the lowest rank, which tells all members to
+start and thus fixes the order. Until then, waits, losses and deadlocks behave as for ordinary messages.
 NCCL also needs one order across groups, for which the members exchange a second pair of messages (`engine.order`).
 """
 
@@ -37,7 +37,7 @@ _ORDER_PREFIX: Final = 2 * _SETUP_PREFIX
 
 
 class _CollectiveReady(NamedTuple):
-    """A member's message to the lowest rank: its slot's token, its payload's description, the time [s], its GPU."""
+    """A member's message to the lowest rank: slot token, payload description, time [s] and GPU."""
 
     token: str
     description: Any
@@ -73,7 +73,7 @@ class EngineNode(RealNode):
         super().__init__(*arguments, **settings)
 
     def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
-        """Return a collective as a call of the engine; None if it stays on TCP."""
+        """Return a collective as a call of the engine; None if the collective stays on TCP."""
         for rank in exchange.ranks:
             if rank != self.rank:
                 self._check_peer(rank)
@@ -81,7 +81,7 @@ class EngineNode(RealNode):
         return None if operation is None else self._await_collective(operation, tag)
 
     async def _await_collective(self, operation: TorchCollective, tag: str) -> Any:
-        """Wait for a collective. It continues if the caller is cancelled, because the other members count on it."""
+        """Wait for a collective, which continues for the other members' sake if the caller is cancelled."""
         for member in operation.members:
             self._check_alive(member)
         slot = self._group_pool.slot_for(operation.members)
@@ -151,7 +151,7 @@ class EngineNode(RealNode):
         return latest
 
     def _send_control(self, dsts: Sequence[int], payload: Payload, tag: str) -> None:
-        """Queue a small message without waiting; its bytes are not counted as the program's."""
+        """Queue a small message without waiting; the bytes do not count as program traffic."""
         frame = wire.pack_parts(payload, src=self.rank, tag=tag, phase=self.phase)
         for dst in dsts:
             try:
@@ -183,7 +183,7 @@ class EngineNode(RealNode):
             self.log.add_event("receive", tag, start, peer=go.latest, nbytes=nbytes)
 
     def deliver(self, header: wire.FrameHeader, payload: Payload) -> None:
-        """Put a message into the mailbox; those before a collective are not traced."""
+        """Put a message into the mailbox; the setup messages of a collective are not traced."""
         if not header.tag.startswith(_SETUP_PREFIX):
             super().deliver(header, payload)
             return

@@ -1,4 +1,4 @@
-"""A rank's part of an evaluation: the first counting rank computes it, and may ask the workers for their models."""
+"""A rank's side of evaluation: the first counting rank evaluates, and may request the workers' models."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ class RankEvaluations:
         self._best: BestEvaluation | None = None
 
     def copy_personal(self, mesh: PeerMesh, saved: PersonalParams) -> None:
-        """Let the server of personal models keep copies of them, beginning with those of a checkpoint."""
+        """Let a server keep copies of the personal models, starting from the copies in a checkpoint."""
         if self._experiment.keeps_local and self._node.role == "server":
             self._node.personal_copies = PersonalCopies(self._request_models, lambda: mesh.lost, saved)
 
     async def warm_up(self) -> None:
-        """Compile the evaluation, and discard its result."""
+        """Compile the evaluation, and discard the result."""
         await asyncio.get_running_loop().run_in_executor(
             self._executor, lambda: self._task.evaluator.evaluate_all(self._experiment.initial_models(), {})
         )
@@ -66,7 +66,7 @@ class RankEvaluations:
         return await self._evaluate(0, models, {})
 
     async def evaluate(self, step: int, models: Sequence[Params]) -> EvalRows:
-        """Evaluate this rank's models of a step, together with the workers' latest ones if they are needed."""
+        """Evaluate this rank's models of a step, together with the workers' latest models if needed."""
         if self._needs_replicas and self._node.personal_copies is not None:
             personal = await self._node.personal_copies.collect()
             return await self._evaluate(step, models, self._experiment.personal_models(models, personal))
@@ -94,7 +94,7 @@ class RankEvaluations:
         return rows
 
     async def _request_models(self, rank: int) -> Sequence[Params]:
-        """Return a worker's models, or its local parameters; none if it is lost or has not ended a step yet."""
+        """Return a worker's models or local parameters; empty if the worker is lost or has finished no step."""
         try:
             await self._side_node.send(rank, None, tag=_REQUEST_TAG)
             answer = await self._side_node.recv(rank, tag=_REPLY_TAG)

@@ -1,4 +1,4 @@
-"""The heartbeats in which a worker tells the coordinator of its progress."""
+"""The heartbeats that report a worker's progress to the coordinator."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heartbeat:
 
 
 def _scalar(value: Array | float | None) -> float | None:
-    """Return a recorded value as a number; None unless it is exactly one."""
+    """Return a recorded value as a number; None unless the value has exactly one element."""
     numbers = trees.to_host(value)
     if numbers is None or getattr(numbers, "size", 1) != 1:
         return None

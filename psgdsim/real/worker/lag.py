@@ -1,4 +1,4 @@
-"""Detect that this machine cannot keep up with the machines it emulates."""
+"""Detect that this machine cannot keep up with the emulated machines."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from collections.abc import Callable
 from typing import Final
 
 TOLERANCE: Final = 0.1
-"""The fraction of its time that a process may lag."""
+"""The fraction of the elapsed time by which a process may lag."""
 
 MIN_REPORTED_LAG: Final = 0.25
 """A smaller total lag is not reported, because any machine stalls occasionally [s]."""
 
 
 class LagMonitor:
-    """The accumulated lag of a process; `on_late` is called once, when it exceeds the limit."""
+    """The accumulated lag of a process; `on_late` is called once, when the lag exceeds the limit."""
 
     def __init__(self, on_late: Callable[[str], None]) -> None:
         self._on_late = on_late

@@ -1,4 +1,4 @@
-"""One rank of a real run, worker or server, from its welcome to its report."""
+"""One rank of a real run, worker or server, from the welcome to the final report."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ BuildExperiment = Callable[[messages.Welcome], Experiment]
 
 
 class RankSession:
-    """One rank, from its welcome to its report.
+    """One rank, from the welcome to the final report.
 
     Args:
         listener: where other ranks connect.
@@ -76,8 +76,8 @@ class RankSession:
         describe: returns the message that says how this rank rounds, and on which device.
 
     Attributes:
-        should_rejoin: whether the run restarts, and this process should join it again.
-        ticket: lets this process reconnect after `CoordinatorLost`; None if it should end.
+        should_rejoin: whether the run restarts, and this process should rejoin.
+        ticket: lets this process reconnect after `CoordinatorLost`; None if the process should exit.
     """
 
     def __init__(
@@ -230,7 +230,7 @@ class RankSession:
             self._inbox.put_nowait(message)
 
     def _on_peer_lost(self, lost: messages.RankLost) -> None:
-        """Drop a lost peer, unless a new process has already replaced it."""
+        """Drop a lost peer, unless already replaced by a new process."""
         self._peer_lost.set()
         if self._mesh is None or self._connector is None:
             return
@@ -378,7 +378,7 @@ class RankSession:
                 raise PeerLost(self._mesh.rank, peer, cause)
 
     async def _finish(self, node: RealNode) -> None:
-        """Tell the coordinator that the program has ended, and send the results when it collects them."""
+        """Tell the coordinator that the program has ended, and send the results on request."""
         assert self._mesh is not None
         await self._channel.send(messages.ProgramFinished(self._clock(), self._mesh.lost, node.num_engine_calls))
         self._stage = "reporting"
@@ -405,7 +405,7 @@ class RankSession:
         return AsyncStop(schedule, self._deferred, meet)
 
     def _evaluates_while_timed(self, experiment: Experiment) -> bool:
-        """Whether this rank's clock would count the compilation of its first evaluation."""
+        """Whether this rank's clock would count the compilation of the first evaluation."""
         if experiment.strategy.is_lock_step:
             return (
                 experiment.may_server_lead
@@ -446,7 +446,7 @@ class RankSession:
         )
 
     def _warm_up_node(self, experiment: Experiment) -> RealNode:
-        """Return a node whose run has one step, its own clock, and no checkpoints."""
+        """Return a node whose run has one step, a separate clock, and no checkpoints."""
         assert self._mesh is not None
         schedule = dataclasses.replace(experiment.task.schedule, last_step=1)
         is_alone = self._incarnation > 1  # the others are training, and must not wait for its compilations

@@ -39,13 +39,13 @@ CONNECT_TIMEOUT: Final = 1800.0
 """How long a worker waits for a coordinator that does not listen yet [s]."""
 
 CHILD_CONNECT_TIMEOUT: Final = 60.0
-"""How long a worker that the coordinator has started tries to reach it [s]."""
+"""How long a worker started by the coordinator tries to connect [s]."""
 
 INTERRUPTED: Final = 130
 """The exit code after Ctrl-C."""
 
 STOP_TIMEOUT: Final = 5.0
-"""How long a process may take to exit after its run has ended [s]."""
+"""How long a process may take to exit after the run has ended [s]."""
 
 
 def build_experiment(welcome: messages.Welcome) -> Experiment:
@@ -71,7 +71,7 @@ async def join_run(
     is_started_by_hand: bool = True,
     is_alone: bool = False,
 ) -> int:
-    """Join a run as one rank, until it ends (see `RankSession.run`); join it again after a restart or an outage.
+    """Take part as one rank until the run ends (see `RankSession.run`); rejoin after a restart or an outage.
 
     Args:
         host: the coordinator's host.
@@ -175,7 +175,7 @@ def _listen(host: str, port: int, taken: int | None) -> TcpListener:
 
 
 def _describe_device(host: HostExecutor | None, *, is_alone: bool) -> messages.ProcessReady:
-    """Return this rank's device and how it rounds; ranks on the CPU of one machine round alike."""
+    """Return this rank's device and rounding behaviour; ranks on the CPU of one machine round alike."""
     backend = fingerprint.backend()
     if host is not None and host.device != "cpu":  # PyTorch has the accelerator, so jax need not
         return messages.ProcessReady(f"{fingerprint.fingerprint()} {host.device}", host.device)

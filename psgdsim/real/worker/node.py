@@ -1,4 +1,4 @@
-"""The `Node` of real mode: it executes a program's calls in real time over TCP."""
+"""The `Node` of real mode, which executes a program's calls in real time over TCP."""
 
 from __future__ import annotations
 
@@ -39,37 +39,37 @@ class RealNode(Node):
     """One rank over TCP.
 
     Args:
-        mesh: its connections.
+        mesh: the rank's connections.
         executor: one thread, which runs the kernels.
-        multicast: how the topology copies payloads; anything but `unicast` goes through the relay if there is one.
+        multicast: how the topology copies payloads; anything but `unicast` goes through the relay, if any.
         schedule: when the run ends.
         num_servers: how many of the ranks, the last, are servers.
         ends: decides whether to continue after a step; if None, only the schedule's last step ends the run, as in a
             warm-up.
         clock: returns the time since the start of training [s].
-        start_log: makes its log, given rank and clock.
+        start_log: creates the log, given rank and clock.
         phase: `WARM_UP` or `TRAINING`; frames of the other phase never reach this node.
         checkpoints: checkpoints this rank and restores its saved state; None if neither is needed.
         incarnation: 1 for the first process with this rank, and one more for each restart.
-        consult: returns the coordinator's answer about the members; None if they never change.
+        consult: returns the coordinator's answer about the members; None if membership is fixed.
 
     Attributes:
         log: the trace of this rank.
-        mailbox: the messages it has received.
+        mailbox: the received messages.
         models: the models of the last checkpoint.
-        is_between_views: whether it has asked for a new view, and has none yet.
+        is_between_views: whether the rank is waiting for a requested view.
         local: the argument of `keep_local`.
-        personal_copies: on a server whose workers have local parameters, its copies of them.
-        personal: the copies that belong to `models`; empty if they were not collected for that step.
+        personal_copies: a server's copies of the workers' local parameters, if any.
+        personal: the copies that belong to `models`; empty if not collected for that step.
         step_time: when the last step ended [s].
         jobs: the coroutines that the program spawned.
-        replica_sync: resynchronizes its models with those of rank 0 when machines round differently.
+        replica_sync: resynchronizes this rank's models with rank 0's when machines round differently.
         phase: the argument `phase`.
         incarnation: the argument `incarnation`.
         messages_sent: the number of messages sent so far, one per receiver.
         messages_received: the number of messages received so far.
         num_engine_calls: the number of collectives that went through torch.distributed.
-        modelled_nbytes: the amount that these collectives have sent, which no socket of psgdsim has counted [byte].
+        modelled_nbytes: the amount sent through torch.distributed, which no socket of psgdsim has counted [byte].
         on_message: called with each arriving message and its frame's header.
         on_first_message: called when the first message arrives.
         on_row: called when the row of a step is complete.
@@ -143,7 +143,7 @@ class RealNode(Node):
 
     @property
     def state(self) -> Literal["busy", "waiting", "meeting"]:
-        """Whether it is busy, blocked on a message (`waiting`) or blocked at a barrier (`at_barrier`)."""
+        """Whether the rank is `busy`, blocked on a message (`waiting`) or blocked at a barrier (`meeting`)."""
         if self._num_busy or not self.log.is_only_waiting:
             return "busy"
         return "meeting" if self._is_at_barrier else "waiting"
@@ -158,7 +158,7 @@ class RealNode(Node):
     # --- kernels --------------------------------------------------------------------------------------------
 
     async def compute(self, kernel: Kernel, *arguments: PyTree) -> PyTree:
-        """Run a kernel in the compute thread, one at a time; a concurrent one in another."""
+        """Run a kernel in the compute thread, one at a time; a concurrent kernel runs in another thread."""
         if self.replica_sync is not None:
             arguments = self.replica_sync.substitute(arguments)
         activity: Activity = "encode" if kernel.kind == "codec" else "compute"
@@ -176,7 +176,7 @@ class RealNode(Node):
         return result
 
     def _run_kernel(self, kernel: Kernel, arguments: tuple[PyTree, ...]) -> tuple[float, PyTree]:
-        """Run a kernel in this thread; return its start time [s], after the wait for the thread, and its result."""
+        """Run a kernel in this thread; return the start time [s], after waiting for the thread, and the result."""
         start = self._clock()
         function = kernel.function
         if kernel.donating is not None and not self._keeps_states:
@@ -227,7 +227,7 @@ class RealNode(Node):
             await self._send_copies(present, self._pack(payload, tag))
 
     def _copy_order(self, dsts: Sequence[int]) -> Sequence[int]:
-        """Return the receivers of a multicast in the order in which this rank sends their copies."""
+        """Return the receivers of a multicast in this rank's sending order."""
         return staggered_receivers(self.rank, dsts)
 
     async def _send_copies(self, dsts: Sequence[int], frame: PackedFrame) -> None:
@@ -254,7 +254,7 @@ class RealNode(Node):
         return frame
 
     def _start_send(self, dst: int, frame: PackedFrame, *, copies: int = 0) -> InFlightFrame:
-        """Reserve a frame's position in the queue to `dst` (with copies: the relay), even while it is being packed."""
+        """Reserve a frame's position in the queue to `dst` (with copies: the relay), even before packing ends."""
         try:
             if copies:
                 write = self._mesh.send_group(frame.parts, self.phase)
@@ -352,7 +352,7 @@ class RealNode(Node):
         self._arrivals[id(header)] = self._clock()
 
     def end(self) -> None:
-        """Note that a frame's body has arrived, or that it never will."""
+        """Record that a frame's body has arrived or will never arrive."""
         self.log.leave("transfer")
 
     def deliver(self, header: wire.FrameHeader, payload: Payload) -> None:
@@ -423,7 +423,7 @@ class RealNode(Node):
         return await self._stop_decider.should_continue(self, step)
 
     def keep_local(self, local: Mapping[str, Array]) -> None:
-        """Declare this worker's local parameters; its server asks for them when it needs them."""
+        """Declare this worker's local parameters, which the server requests when needed."""
         self.local = local
 
     def saved_local(self) -> Mapping[str, Array]:

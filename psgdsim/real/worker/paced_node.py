@@ -28,14 +28,14 @@ from psgdsim.scenario.cluster.coordinator import vote_latencies
 from psgdsim.scenario.experiment import Experiment
 
 TIMER_GRAIN: Final = 1e-3
-"""asyncio rounds its timeouts up to a multiple of this [s]."""
+"""asyncio rounds timeouts up to a multiple of this duration [s]."""
 
 WorkFuture = asyncio.Future[tuple[float, str]]
 """The end of emulated work by `perf_counter` [s], and the cause if a message's receiver is lost."""
 
 
 class PacedNode(RealNode):
-    """A `RealNode` whose kernels take at least the scenario's times, and which crashes when it is told to."""
+    """A `RealNode` whose kernels take at least the scenario's times, and which crashes on request."""
 
     def __init__(self, channel: ControlChannel, experiment: Experiment, *arguments: Any, **settings: Any) -> None:
         self._channel = channel
@@ -115,14 +115,14 @@ class PacedNode(RealNode):
         return result
 
     def _remove_last_event(self) -> None:
-        """Remove the event of the kernel that has just returned, because its emulated time is not over yet."""
+        """Remove the event of the kernel that has just returned but is still running in emulated time."""
         if self.log.dropped_events:
             self.log.dropped_events -= 1
         elif self.log.events:
             self.log.events.pop()
 
     def _emulated_work(self, kernel: Kernel, arguments: tuple[PyTree, ...]) -> emulation.WorkStarted | None:
-        """Return the work of a kernel on the emulated machine; None if it takes no time there."""
+        """Return the work of a kernel on the emulated machine; None if the kernel takes no time there."""
         if kernel.kind == "codec":
             device = self._codec_device
             if device is not None and kernel.timed != ():

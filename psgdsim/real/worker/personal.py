@@ -12,11 +12,12 @@ from psgdsim.real.net.tasks import gather
 class PersonalCopies:
     """A server's copies of its clients' local parameters, which `collect` brings up to date.
 
-    It asks only the clients that have sent a message since the last time. The others have not trained, or may hang.
+    The server asks only the clients that have sent a message since the last `collect`. Other clients have not trained,
+    or may hang.
 
     Args:
-        ask: `(rank) -> [local parameters]`, or `[]` if it has none; its messages are not counted as the program's.
-        lost: returns the ranks that are lost; their copies are dropped.
+        ask: `(rank) -> [local parameters]`, or `[]` if the rank has none; the messages do not count as program traffic.
+        lost: returns the lost ranks, whose copies are dropped.
         known: the copies in the checkpoint that the run resumes from.
 
     Attributes:

@@ -1,7 +1,7 @@
-"""Reconnect a worker to its coordinator after an outage, or find that the run is over.
+"""Reconnect a worker to the coordinator after an outage, or detect that the run is over.
 
-Silence may be an outage or a dead machine, so the worker waits as long as the run would wait for it. A refusal comes
-from a machine that is up, and soon means that the coordinator has ended.
+Silence may be an outage or a dead machine, so the worker waits as long as the run would wait for the worker. A refusal
+comes from a machine that is up, and soon means that the coordinator has ended.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from psgdsim.real.net.connection import Connection
 from psgdsim.real.net.tcp import ConnectRefused, NotThere
 
 REFUSAL_TIMEOUT: Final = 30.0
-"""How long the coordinator's port may be closed; it is between two attempts of a run, or while a tunnel reopens [s]."""
+"""How long the coordinator's port may be closed, as between two attempts or while a tunnel reopens [s]."""
 
 RETRY_INTERVAL: Final = 0.5
 """The time before each attempt to connect [s]."""
@@ -27,7 +27,7 @@ class CoordinatorLost(ProtocolError):
 
 
 class NotReconnected(ProtocolError):
-    """A worker has given up the run that it was cut off from."""
+    """A disconnected worker has given up rejoining the run."""
 
 
 async def reconnect(connect: Callable[[], Awaitable[Connection]], timeout: float) -> Connection:

@@ -21,13 +21,13 @@ from psgdsim.real.worker.views import MembershipAnswer
 from psgdsim.scenario.experiment import Experiment
 
 FLUSH_INTERVAL: Final = 0.25
-"""How long entries are buffered before they are sent [s]."""
+"""How long entries are buffered before sending [s]."""
 
 T = TypeVar("T")
 
 
 class RecordingNode(WrappedNode):
-    """A rank whose run can be replayed; its methods are those of `Node`.
+    """A rank whose run can be replayed; see `Node` for the methods.
 
     Args:
         node: executes the calls.
@@ -76,7 +76,7 @@ class RecordingNode(WrappedNode):
     async def record_call(
         self, call: CallKind, awaited: Awaitable[T], answer: Callable[[T], object] | None = None
     ) -> T:
-        """Await a call of the real node and record its outcome; `answer` converts the result for the record."""
+        """Await a call of the real node and record the outcome; `answer` converts the result for the record."""
         # A process may die at any time, so the entries that led to a message must be sent before the message.
         is_urgent = call == "send" and self._is_expendable
         if is_urgent or self._node.now - self._sent_at > FLUSH_INTERVAL:
@@ -143,7 +143,7 @@ class RecordingNode(WrappedNode):
         await self.record_call("send", self._node.multicast(dsts, payload, tag=tag))
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
-        """Wait for a message, and note which one it is."""
+        """Wait for a message, and record the message's identity."""
         return await self.record_call("recv", self._node.recv(src, tag=tag, timeout=timeout), self._message_id)
 
     async def sleep(self, seconds: float) -> None:
@@ -159,7 +159,7 @@ class RecordingNode(WrappedNode):
         return _RecordedJob(self, self._node.spawn(self._recording_start(coroutine)))
 
     async def restore(self, state: PyTree) -> PyTree:
-        """Return the initial state; a restored one is recorded in full, because its checkpoint will be deleted."""
+        """Return the initial state; a restored state is recorded in full, as the checkpoint will be deleted."""
 
         def as_recorded(restored: PyTree) -> bytes | None:
             if restored is state:
@@ -169,7 +169,7 @@ class RecordingNode(WrappedNode):
         return await self.record_call("restore", self._node.restore(state), as_recorded)
 
     def saved_local(self) -> Mapping[str, Array]:
-        """Return the local parameters to resume with; if there are any, they are recorded in full."""
+        """Return the local parameters to resume with, which are recorded in full unless empty."""
         saved = self._node.saved_local()
         if saved:
             self._add_entry("saved_local", 0, run_checkpoints.dumps(saved))
@@ -184,7 +184,7 @@ class RecordingNode(WrappedNode):
         return await self.record_call("is_last", self._node.is_last(step), bool)
 
     async def consult(self, request: MembershipRequest) -> MembershipAnswer:
-        """Return the coordinator's answer, and record it."""
+        """Record and return the coordinator's answer."""
         return await self.record_call("consult", self._node.consult(request), lambda answer: answer)
 
 
@@ -199,7 +199,7 @@ def _is_expendable(experiment: Experiment, rank: int) -> bool:
 
 
 def _serialize_error(error: BaseException) -> tuple[str, list[object]]:
-    """Return an exception as plain data; those that programs handle keep all their arguments."""
+    """Return an exception as plain data; exceptions that programs handle keep all arguments."""
     name = type(error).__name__
     if type(error) not in (PeerLost, RecvTimeout):
         return name, [str(error)]
@@ -213,7 +213,7 @@ def _serialize_error(error: BaseException) -> tuple[str, list[object]]:
 
 
 class _RecordedJob:
-    """A job whose cancellation is recorded at the point where its coroutine sees it."""
+    """A job whose cancellation is recorded on delivery to the coroutine."""
 
     def __init__(self, node: RecordingNode, job: Job) -> None:
         self._node = node

@@ -1,6 +1,6 @@
 """The relay process, which stands in for a network that replicates multicasts.
 
-A rank uploads one frame; the relay sends it to each member of the frame's group, whole and unchanged.
+A rank uploads one frame; the relay sends the frame to each member of the frame's group, whole and unchanged.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ OUTBOX_NBYTES: Final = 2**26
 """The queue limit per receiver, above which senders block [byte]; a single frame is always accepted."""
 
 RawFrame = tuple[bytearray, bytearray]
-"""A frame's header, and what follows it."""
+"""A frame's header and remaining bytes."""
 
 
 class RelayOutbox:
@@ -40,7 +40,7 @@ class RelayOutbox:
 
     Args:
         connection: the connection to the receiver.
-        on_copied: called with each frame's header once it is sent.
+        on_copied: called with the header of each sent frame.
     """
 
     def __init__(self, connection: Connection, on_copied: Callable[[wire.FrameHeader], None]) -> None:
@@ -92,7 +92,7 @@ class MulticastRelay:
 
     Args:
         max_frame: the largest frame to accept [byte].
-        timeout: how long ranks wait for a heartbeat before they consider the relay lost [s].
+        timeout: how long ranks wait for a heartbeat before considering the relay lost [s].
         on_failure: called with the cause when a rank violates the protocol.
 
     Attributes:
@@ -120,7 +120,7 @@ class MulticastRelay:
             self.is_complete.set()
 
     def close_replaced(self, rank: int) -> None:
-        """Close the connection to a rank's old process, which a new one has replaced."""
+        """Close the connection to a rank's replaced process."""
         if rank in self._outboxes:
             self._tasks.add(asyncio.create_task(self._outboxes.pop(rank).close()))
 
@@ -188,7 +188,7 @@ class MulticastRelay:
 
 
 async def run_relay(host: str, port: int, token: str) -> int:
-    """Be the relay of a run until it ends; returns the process's exit code."""
+    """Serve as the relay until the run ends; return the process's exit code."""
     secret = token.encode()
     connection = await connect(host, port, secret, IdentityClaim(ConnectionRole.RELAY))
     listener = TcpListener(connection.local_host, 0, level=logging.WARNING)
@@ -206,7 +206,7 @@ async def run_relay(host: str, port: int, token: str) -> int:
 
 
 class _RelaySession:
-    """The relay's side of the control channel: it starts the copying, and follows the coordinator's messages."""
+    """The relay's side of the control channel: starts the copying, and handles the coordinator's messages."""
 
     def __init__(self, channel: ControlChannel, listener: TcpListener, secret: bytes) -> None:
         self._channel = channel

@@ -1,4 +1,4 @@
-"""A worker's last messages to the coordinator: its failure, its report and the run's models."""
+"""A worker's last messages to the coordinator: a failure, the final report and the run's models."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.rows import send_rows
 
 FLUSH_TIMEOUT: Final = 1.0
-"""How long a rank waits for outgoing messages to drain before it reports [s]."""
+"""How long a rank waits for outgoing messages to drain before reporting [s]."""
 
 
 def failure_message(where: str, error: BaseException, mesh: PeerMesh | None) -> messages.ProcessFailed:
@@ -28,8 +28,8 @@ def failure_message(where: str, error: BaseException, mesh: PeerMesh | None) -> 
 
     Args:
         where: the rank's stage or step.
-        error: the error that stopped it.
-        mesh: its connections, once it has any.
+        error: the error that stopped the rank.
+        mesh: the rank's connections, once established.
     """
     lost_peer = error.peer if isinstance(error, PeerLost) else None
     silence = 0.0 if mesh is None or lost_peer is None else mesh.silence(lost_peer)
@@ -60,14 +60,14 @@ async def send_results(
     evaluate: Callable[[], Awaitable[None]],
     model_sender: ParcelSender | None,
 ) -> None:
-    """Send a rank's results, starting with those that were most expensive to compute.
+    """Send a rank's results, the most expensive to compute first.
 
     Args:
         channel: the channel to the coordinator.
         mesh: the rank's connections.
         node: the rank's node.
         evaluate: runs the deferred evaluations.
-        model_sender: sends its models, if they are the run's.
+        model_sender: sends the models, if this rank holds the run's final models.
     """
     with contextlib.suppress(TimeoutError):  # after a failure, a peer may have stopped reading
         async with asyncio.timeout(FLUSH_TIMEOUT):
@@ -83,7 +83,7 @@ async def send_results(
 
 
 async def send_models(parcels: ParcelSender, node: RealNode) -> None:
-    """Send a rank's models as those of the run; the node must no longer change."""
+    """Send a rank's models as the run's final models; the node must no longer change."""
     if node.personal:  # first, because the models complete a report
         await parcels.send("personal", node.personal)
     await parcels.send("models", list(node.models))

@@ -1,8 +1,8 @@
 """Resynchronize replicas on machines that round differently: all periodically adopt the models of rank 0.
 
-A program keeps its parameters in local variables, which cannot be changed from outside. But it computes only through
-its node, and arrays are immutable, so the node substitutes the adopted array in each kernel call that names the
-replaced one.
+A program keeps its parameters in local variables, which cannot be changed from outside. But the program computes only
+through the node, and arrays are immutable, so the node substitutes the adopted array in each kernel call that names the
+replaced array.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class ReplicaSync:
         return jax.tree.map(lambda leaf: self._adopted.get(id(leaf), leaf), tree)
 
     async def after_step(self, step: int, models: Sequence[Params]) -> PyTree:
-        """Return the models at the end of a step; on adoption, record their drift in the step's row."""
+        """Return the models at the end of a step; on adoption, record the drift in the step's row."""
         if step % self._period == 0:
             drift = await self._adopt(models)
             self._node.record(drift=drift)
@@ -67,7 +67,7 @@ class ReplicaSync:
         return self.substitute(models)
 
     async def _adopt(self, models: Sequence[Params]) -> float:
-        """Pass the models of rank 0 down a binary tree; return their largest difference to this rank's."""
+        """Pass rank 0's models down a binary tree; return the largest difference from this rank's models."""
         node = self._node
         local = [leaf for leaf in jax.tree.leaves(models) if hasattr(leaf, "dtype")]
         reference = local

@@ -1,4 +1,4 @@
-"""A rank's step rows on their way to the coordinator."""
+"""Send a rank's step rows to the coordinator."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ MAX_ROWS: Final = 256
 
 
 def send_rows(log: RankLog, post: Callable[[messages.ControlMessage], None], num_left: int = 0) -> None:
-    """Send the coordinator the rows that it lacks, until at most `num_left` are left."""
+    """Send new rows to the coordinator, until at most `num_left` remain unsent."""
     while log.num_new_rows > num_left:
         post(messages.NewRows(as_numbers(log.new_rows(MAX_ROWS))))
 

@@ -17,11 +17,11 @@ from psgdsim.real.worker.paced_node import PacedNode, WorkFuture
 from psgdsim.scenario.experiment import Experiment
 
 MAX_BACKDATING: Final = 5e-3
-"""A frame's send time is backdated by its sender's wake-up delay, up to this limit [s]."""
+"""A frame's send time is backdated by the sender's wake-up delay, up to this limit [s]."""
 
 
 class FrameLane(NamedTuple):
-    """A FIFO stream of frames, identified by its sender and by whether the frames are multicast."""
+    """A FIFO stream of frames, identified by the sender and by whether the frames are multicast."""
 
     src: int
     is_group: bool
@@ -30,7 +30,8 @@ class FrameLane(NamedTuple):
 class ShapedNode(PacedNode):
     """A paced rank whose frames take the time of the scenario's links, too.
 
-    A frame crosses the socket at once. The receiver holds it back, and the sender waits, until it would have arrived.
+    A frame crosses the socket at once. The receiver holds the frame back, and the sender waits, until the emulated
+    arrival time.
     """
 
     def __init__(self, channel: ControlChannel, experiment: Experiment, *arguments: Any, **settings: Any) -> None:

@@ -20,11 +20,11 @@ ConsultCoordinator = Callable[[MembershipRequest], Awaitable[MembershipAnswer]]
 
 
 VOTE_TIMEOUT: Final = 5.0
-"""How long a worker with a notice continues its local steps, so that they may still count in a vote [s]."""
+"""How long a worker with a notice continues local steps, which may still count in a vote [s]."""
 
 
 class ViewRequests:
-    """Matches the coordinator's replies with the requests of this process, and tells it of a notice."""
+    """Matches the coordinator's replies with this process's requests, and reports a preemption notice."""
 
     def __init__(self, channel: ControlChannel, clock: TrainingClock) -> None:
         self._channel = channel
@@ -35,11 +35,11 @@ class ViewRequests:
 
     @property
     def has_notice(self) -> bool:
-        """Whether this worker has been told that its machine will be taken away."""
+        """Whether this worker has received notice that the machine will be taken away."""
         return self._notice_time is not None
 
     def give_notice(self) -> None:
-        """Ask to leave. The coordinator ends the view at the next vote, and dismisses the worker when it regroups."""
+        """Ask to leave. The coordinator ends the view at the next vote, and dismisses the worker on regrouping."""
         logger.info("SIGTERM: this worker leaves the run at the next vote")
         self._notice_time = time.perf_counter()
         self._send_rows()
@@ -53,7 +53,7 @@ class ViewRequests:
                 return
 
     async def leave_if_due(self, view: View, step: int) -> None:
-        """Stop for good after a local step, if the worker has had its notice for `VOTE_TIMEOUT`."""
+        """Stop for good after a local step, if the notice is at least `VOTE_TIMEOUT` old."""
         if self._notice_time is None:
             return
         is_due = time.perf_counter() - self._notice_time >= VOTE_TIMEOUT
@@ -83,7 +83,7 @@ class ViewRequests:
         return reply.view
 
     def on_reply(self, reply: messages.QuorumReply) -> None:
-        """Take a reply; its request may have been cancelled."""
+        """Handle a reply, possibly to a cancelled request."""
         future = self._replies.get((reply.kind, reply.number))
         if future is not None and not future.done():
             future.set_result(reply)

@@ -16,7 +16,7 @@ from psgdsim.report.compare.table import RankedTable
 SCENARIO: Final = "scenario"
 
 MAX_LABEL_KEYS: Final = 6
-"""The runs of one scenario keep all their settings, unless they differ in more than this many."""
+"""The runs of one scenario keep all settings, unless more than this many settings differ."""
 
 MAX_LABEL_LENGTH: Final = 80
 """A longer label leaves no room for a plot [characters]."""
@@ -32,7 +32,7 @@ def shorten_row_labels(table: RankedTable) -> tuple[RankedTable, str]:
 
 
 def shorten_run_labels(reading: LoadedRuns, needed: Collection[str]) -> LoadedRuns:
-    """Drop settings if labels are too long; scaling runs keep all settings, to find their baseline."""
+    """Drop settings if labels are too long; scaling runs keep all settings for the baseline lookup."""
     if is_scaling(reading.runs) or all(
         len(group.name) <= MAX_LABEL_LENGTH for group in group_runs(reading.runs, *needed)
     ):

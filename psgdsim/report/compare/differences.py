@@ -1,4 +1,4 @@
-"""Find the settings that distinguish runs, from their folders alone. Runs with different fingerprints always differ."""
+"""Find the settings that distinguish runs, from run folders alone; distinct fingerprints always differ."""
 
 from __future__ import annotations
 
@@ -40,9 +40,9 @@ Settings = dict[str, str]
 
 
 def differences(results: Sequence[StoredRun], listed: Mapping[Path, Mapping[str, str]] | None = None) -> list[Settings]:
-    """Return for each run the settings in which it differs from some of the others.
+    """Return, for each run, the settings that differ from at least one other run.
 
-    `listed` has the settings that sweeps gave to some run folders, in place of those that the folders record.
+    `listed` maps run folders to settings given by sweeps, which replace the settings recorded in the folders.
     """
     identities = [read_identity(result.folder) for result in results]
     documents = _scripts_as_strategies(_scenario_documents(results, identities))
@@ -81,7 +81,7 @@ def _sweep_labels(
 ) -> list[Settings]:
     """Return the labels that sweeps gave to runs; all empty unless runs outside sweeps can be labelled too.
 
-    Such a run takes the names of the setting that it fits, or else the name of its scenario if that is new.
+    Such a run takes the names of the matching setting, or else the scenario name if that name is new.
     """
     labels = {
         i: {key: settings[key] for key in settings if is_label(key)}
@@ -142,7 +142,7 @@ def settings_after_resume(settings: Mapping[str, str], folder: Path) -> Settings
 def _add_unswept_settings(
     swept: Sequence[Settings], documents: Sequence[Any], sweeps: Sequence[object]
 ) -> list[Settings]:
-    """Return the swept settings as the sweeps spell them, plus all other settings in which the scenarios differ."""
+    """Return the swept settings in the sweeps' spelling, plus all other settings in which scenarios differ."""
     per_run = _keep_varying_keys(swept)
     names = [frozenset(item for item in settings.items() if item[0] != SEED) for settings in per_run]
     keys = [key for alike in _group_documents(documents, names) for key in _varying_keys(alike)]
@@ -227,7 +227,7 @@ def _scripts_as_strategies(documents: list[dict[str, Any]]) -> list[dict[str, An
 
 
 def _without_shared_args(per_run: list[Settings]) -> list[Settings]:
-    """Leave out the options that a script has in all runs, which are often most of them."""
+    """Omit the script options shared by all runs, which are often the majority."""
     if not all(ARGS in settings for settings in per_run):
         return per_run
     texts = [re.sub(r"""[][]|['"]|,(?= )""", "", settings[ARGS]) for settings in per_run]  # a list or a line
@@ -257,7 +257,7 @@ def _without_new_defaults(values: Sequence[Any], explicit: Sequence[Any]) -> lis
 
 
 def _environment_settings(results: Sequence[StoredRun], identities: Sequence[RunIdentity | None]) -> list[Settings]:
-    """Return the mode, the device and the versions of inputs, as far as they are known to differ."""
+    """Return the mode, the device and the input versions, where known to differ between runs."""
     known = [identity for identity in identities if identity is not None]
     versions: dict[str, set[str]] = {}
     for name, digest in (item for identity in known for item in identity.inputs.items()):

@@ -57,7 +57,7 @@ _NOTES: Final = {
     f"mean ± half-width of its {100 * CONFIDENCE:g} % confidence interval over seeds": "±",
     "a to b: the range of two seeds": r"\d to -?\d",
 }
-"""The notes below a LaTeX table, each with the pattern of the cells that it explains."""
+"""The notes below a LaTeX table, each with a pattern that matches the explained cells."""
 _LATEX_ESCAPES: Final = {
     **{character: f"\\{character}" for character in "&%$#_{}"},
     "\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "<": "$<$", ">": "$>$",
@@ -154,7 +154,7 @@ def as_cells(table: RankedTable, width: int | None = None, *, has_units_in_heade
 
 
 def setting_names(keys: Sequence[str]) -> dict[str, str]:
-    """Return the header of each key of a scenario: its last part, where that is clear."""
+    """Return the column header for each scenario key: the last component, where unambiguous."""
     ends = {key: key.rpartition(".")[2] for key in keys}
     counts = Counter(ends.values())
     return {key: end if counts[end] == 1 and end not in ("kind", "epsilon") else key for key, end in ends.items()}
@@ -214,9 +214,9 @@ def mean_text(name: str, value: Interval) -> str:
 
 
 def measure_text(name: str, value: Interval, size: float | None = None) -> str:
-    """Return the mean and the margin of a measure, in the unit that suits them, or as bare multiples of a `size`.
+    """Return the mean and the margin of a measure, in a suitable unit or as bare multiples of `size`.
 
-    Two values are shown as their range.
+    Two values are shown as a range.
 
     Example:
         >>> measure_text("sent [MB]", Interval(1.394e5, 2100, 3)), measure_text("waiting", Interval(0.25, 0, 3))
@@ -243,7 +243,7 @@ def value_range(value: Interval) -> tuple[float, float]:
 
 
 def _unit(name: str, mean: float) -> tuple[str, float]:
-    """Return the unit that suits a value of a measure, and its size in the measure's own unit."""
+    """Return a suitable display unit for a measure's value, and the unit's size in the measure's base unit."""
     if name.endswith(" [s]"):
         return time_unit(mean)
     if name == "sent [MB]" or name.startswith("MB to "):

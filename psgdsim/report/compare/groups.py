@@ -30,13 +30,13 @@ STATUS: Final = "status"
 _KIND_PREFIX: Final = "{kind: "
 
 Folder: TypeAlias = str | os.PathLike[str]
-"""The folder of a run, a sweep or a plan, or the result that has it."""
+"""The folder of a run, a sweep or a plan, or the corresponding result object."""
 
 Source: TypeAlias = "Folder | HasSources | Iterable[Source]"
 
 
 class LabelledRun(NamedTuple):
-    """A run and the settings that distinguish it from the others: scenario keys and their values, as YAML."""
+    """A run with its distinguishing settings: scenario keys mapped to YAML values."""
 
     result: StoredRun
     settings: Mapping[str, str]
@@ -84,7 +84,7 @@ def _describe_part(part: Any) -> str:
 
 
 def short_value(value: str) -> str:
-    """Return the value of a setting, a part without its braces and the word `kind`."""
+    """Return the value of a setting; for a part, strip the braces and the word `kind`."""
     return value[len(_KIND_PREFIX) : -1] if value.startswith(_KIND_PREFIX) else value
 
 
@@ -94,7 +94,7 @@ def without_keys(settings: Mapping[str, str], keys: Collection[str]) -> dict[str
 
 
 def ungroup_runs(seed_groups: Iterable[SeedGroup], *omitted: str) -> list[LabelledRun]:
-    """Return the runs of all groups, with the `omitted` keys removed from their settings."""
+    """Return the runs of all groups, with the `omitted` keys removed from the settings."""
     return [
         LabelledRun(result, without_keys(group.settings, omitted)) for group in seed_groups for result in group.runs
     ]
@@ -107,7 +107,7 @@ class LoadedRuns(NamedTuple):
         runs: the completed or stopped runs, without duplicate simulations; if there are none, the runs named
             explicitly.
         unfinished: the other runs: failed, killed or still running.
-        warnings: warnings about omitted runs, a mix of kinds of bytes, and those of `provenance`, one line each.
+        warnings: warnings about omitted runs and mixed kinds of bytes, plus the `provenance` warnings, one line each.
         provenance: the warnings about a mix of versions, and about emulations that fell behind.
         plan: the plan's question and answer, if the runs belong to a plan.
     """
@@ -127,7 +127,7 @@ class LoadedRuns(NamedTuple):
 
 @runtime_checkable
 class HasSources(Protocol):
-    """A result that stands for the folders that it was made of, such as a comparison."""
+    """A result, such as a comparison, that can be used in place of its source folders."""
 
     @property
     def sources(self) -> Sequence[Folder]:
@@ -161,7 +161,7 @@ def _sweeps_of_both_modes(folder: Path) -> list[Folder]:
 
 
 def read_runs(folders: Iterable[Source]) -> LoadedRuns:
-    """Load runs and sweeps, and find the settings that distinguish them.
+    """Load runs and sweeps, and find the settings that distinguish the runs.
 
     Raises:
         PsgdsimError: a folder is neither a run nor a sweep, or no run completed.
@@ -222,7 +222,7 @@ def read_named_runs(folders: Iterable[Source]) -> LoadedRuns:
 
 
 def _load_sweep_runs(sweep: StoredSweep, warnings: list[str]) -> Iterator[tuple[StoredRun, str]]:
-    """Yield each run in a sweep's table with its error; add a warning for runs without results, or with newer ones."""
+    """Yield (run, error) for each run in a sweep's table; warn about runs with missing or newer results."""
     folder, table = sweep.folder, sweep.table
     counts = Counter[str]()
     errors = table.get("error", table["status"]).tolist()
@@ -263,7 +263,7 @@ def _unfinished_warnings(all_runs: Sequence[tuple[LabelledRun, str]], used: Coll
 
 
 def _with_status(runs: Sequence[LabelledRun]) -> list[LabelledRun]:
-    """Keep runs that ended early apart from those that completed."""
+    """Keep runs that ended early apart from completed runs."""
     if len({run.result.summary["status"] for run in runs}) == 1:
         return list(runs)
     return [LabelledRun(result, {**settings, STATUS: result.summary["status"]}) for result, settings in runs]

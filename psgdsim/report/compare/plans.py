@@ -14,7 +14,7 @@ from psgdsim.runs.results import write_text
 from psgdsim.runs.sweeps import StoredSweep
 
 ANSWER_FILE: Final = "plan.txt"
-"""The file that tells the folder of a plan from that of another sweep."""
+"""The file that distinguishes a plan's folder from other sweep folders."""
 
 LISTING_FILE: Final = "answer.json"
 
@@ -25,7 +25,7 @@ PLAN_ORDER_NOTE: Final = "the order is the plan's, which may follow from longer 
 
 
 class PlanListing(NamedTuple):
-    """The question of a plan that has ended, and its answer.
+    """The question and the answer of a finished plan.
 
     Attributes:
         winners: the winner of each range, in words.
@@ -58,7 +58,7 @@ class PlanListing(NamedTuple):
 
 @runtime_checkable
 class HasListing(Protocol):
-    """A result that keeps the listing of its plan, whatever later plans write to its folder."""
+    """A result that retains a plan's listing, even if later plans write to the same folder."""
 
     @property
     def listing(self) -> PlanListing | None:
@@ -66,7 +66,7 @@ class HasListing(Protocol):
 
 
 def read_listing(folder: str | os.PathLike[str]) -> PlanListing | None:
-    """Return the listing in a folder; None unless it is that of a plan that has ended, since version 0.8."""
+    """Return a folder's listing; None unless the folder holds a finished plan of version 0.8 or later."""
     if isinstance(folder, HasListing):
         return folder.listing
     try:
@@ -98,7 +98,7 @@ def counted_runs(plan: StoredSweep, runs: Iterable[Path]) -> list[Path]:
 
 
 def plan_warnings(plan: StoredSweep, runs: Iterable[Path]) -> Iterator[str]:
-    """Yield a plan's answer, or else the reasons why its runs do not show it."""
+    """Yield a plan's answer, or else the reasons why the runs do not show the answer."""
     folder = plan.folder
     if listing := read_listing(plan):
         yield f"{folder} is a plan: each method is shown with its best candidate, which {folder / 'plan.csv'} names"

@@ -1,4 +1,4 @@
-"""Rank settings by one measure: each at its best value of a tuned key, and whether the seeds support the order."""
+"""Rank settings by one measure at the best value of a tuned key, and test if the seeds support the order."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class GroupRanking:
 
     Attributes:
         reading: the runs.
-        metric: the metric whose final value ranks them; None for `fallback_measure`.
+        metric: the metric whose final value ranks the runs; None for `fallback_measure`.
         target: rank by the time to this value of the metric instead.
         by_bytes: rank by the bytes until the target, not by the time.
     """
@@ -68,7 +68,7 @@ class GroupRanking:
 
     @cached_property
     def fallback_measure(self) -> str:
-        """The measure that ranks runs without a metric: a time, or their throughput if their work differs."""
+        """The measure that ranks runs without a metric: a time, or throughput if the amount of work differs."""
         results = [run.result for run in self.reading.runs]
         if all(map(is_untrained, results)):
             return ranking_measure(results)
@@ -93,7 +93,7 @@ class GroupRanking:
         return sorted(group_runs(self.reading.runs), key=self._sort_key)
 
     def measure(self, run: StoredRun) -> float:
-        """Return the number that ranks a run; it is not finite if the run missed the target or diverged."""
+        """Return the number that ranks a run; non-finite if the run missed the target or diverged."""
         if self.metric is None:
             return (MEASURES | STEP_MEASURES)[self.fallback_measure](run)
         if self.target is None:
@@ -101,7 +101,7 @@ class GroupRanking:
         return self.sent(run) if self.by_bytes else self.seconds(run)
 
     def seconds(self, run: StoredRun) -> float:
-        """Return the time until the target [s]; infinite if the run missed it."""
+        """Return the time until the target [s]; infinite if the run missed the target."""
         return self._target_measure("time")(run)
 
     def sent(self, run: StoredRun) -> float:
@@ -123,7 +123,7 @@ class GroupRanking:
         return self.measure(run) * (self._sign if self.target is None else 1)
 
     def _sort_key(self, group: SeedGroup) -> tuple[float, float, float]:
-        """Rank by the fraction of runs that have a value, then by their mean or how close they came, then by time."""
+        """Rank by the fraction of runs with a value, then by mean cost or else best metric value, then by time."""
         time, cost = (mean_interval(list(map(measure, group.runs))) for measure in (_TIME, self._cost))
         if cost.num:
             return -cost.num / (len(group.runs) + self.num_unfinished(group)), cost.mean, time.mean
@@ -174,7 +174,7 @@ class GroupRanking:
         return not any(has_value) or (is_worse and is_significant(_group_p_value(group, best, cost)))
 
     def _cost_lower_bound(self, run: StoredRun) -> float:
-        """Return a run's cost; if the run missed the target, its total time or bytes as a lower bound."""
+        """Return a run's cost; if the run missed the target, the total time or bytes as a lower bound."""
         cost = self._cost(run)
         if self.target is None or math.isfinite(cost):
             return cost
@@ -182,7 +182,7 @@ class GroupRanking:
 
 
 def _steps_and_samples(summary: Mapping[str, Any]) -> tuple[int | None, int | None]:
-    """Return a run's steps and their samples; a step that was repeated after a loss counts once."""
+    """Return a run's step and sample counts; a step that was repeated after a loss counts once."""
     return summary.get("steps"), summary.get("committed_samples", summary.get("samples"))
 
 

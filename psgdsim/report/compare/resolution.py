@@ -1,6 +1,6 @@
 """Whether evaluations are frequent enough to rank settings by the time to a target.
 
-A run reaches its target at some step between two evaluations, and only the second one notices it.
+A run crosses the target between two evaluations, and only the later evaluation detects the crossing.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from psgdsim.report.metrics import is_evaluated, metric_over
 from psgdsim.runs.results import StoredRun
 
 COARSE_FRACTION: Final = 0.1
-"""Evaluations are rare if they are further apart than one step, and than this fraction of the steps to the target."""
+"""Evaluations are rare if the interval exceeds both one step and this fraction of the steps to target."""
 
 ADVISED_EVALUATIONS: Final = 20
 """The number of evaluations before the target that a warning asks for."""
@@ -27,7 +27,7 @@ ADVISED_EVALUATIONS: Final = 20
 class _TargetCrossing(NamedTuple):
     """The step and time [s] of the evaluation that reached the target, and of the previous evaluation.
 
-    A run that missed the target has its end as both: it would have needed at least that long. `number` counts the
+    If the run missed the target, both are the end of the run, which is a lower bound. `number` counts the
     earlier evaluations.
     """
 
@@ -51,11 +51,11 @@ def is_unresolved(ranking: GroupRanking, group: SeedGroup, best: SeedGroup) -> b
 
 
 def resolution_warnings(ranking: GroupRanking, pairs: Sequence[tuple[SeedGroup, SeedGroup]]) -> Iterator[str]:
-    """Yield a warning if rare evaluations hide the order of settings, or else the spread of their seeds.
+    """Yield a warning if rare evaluations hide the order of settings, or else the spread across seeds.
 
     Args:
         ranking: the ranking.
-        pairs: each setting with the best one that it is ranked against.
+        pairs: each setting paired with the best competing setting.
     """
     unresolved = [side for group, best in pairs if is_unresolved(ranking, group, best) for side in (best, group)]
     tied = [group for group, _ in pairs if _are_tied(_target_crossings(ranking, group))]
@@ -92,7 +92,7 @@ def _remedy(ranking: GroupRanking, groups: Sequence[SeedGroup]) -> str:
 
 
 def _target_crossings(ranking: GroupRanking, group: SeedGroup) -> list[_TargetCrossing]:
-    """Return when each run crossed the target; empty unless a target of an evaluated metric ranks them."""
+    """Return when each run crossed the target; empty unless ranking by a target of an evaluated metric."""
     target, metric = ranking.target, ranking.metric
     if target is None or metric is None or not is_evaluated(group.runs, metric):
         return []

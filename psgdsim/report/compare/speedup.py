@@ -27,7 +27,7 @@ ScalingCurve = dict[int, Interval]
 
 
 def find_baseline(runs: Sequence[LabelledRun], among: Sequence[LabelledRun] = ()) -> SeedGroup:
-    """Return the fastest one-worker setting of the runs, or else the baseline that their sweep has added.
+    """Return the fastest one-worker setting of the runs, or else the baseline added by the sweep.
 
     If neither exists, the baseline comes from `among`, such as the runs of other panels.
 
@@ -69,9 +69,9 @@ def is_scaling(runs: Sequence[LabelledRun]) -> bool:
 
 
 def baselines_by_mode(runs: Sequence[LabelledRun], among: Sequence[LabelledRun] = ()) -> dict[str, SeedGroup]:
-    """Return the baseline of each mode; emulated and simulated runs have the same clock and may share it.
+    """Return each mode's baseline; emulated and simulated runs have the same clock and may share a baseline.
 
-    Calibrated simulations use the real baseline, so that two speed-ups differ only as their runs do.
+    Calibrated simulations use the real baseline, so that two speed-ups differ only as much as the underlying runs.
 
     Raises:
         PsgdsimError: no mode has a baseline.
@@ -91,7 +91,7 @@ def baselines_by_mode(runs: Sequence[LabelledRun], among: Sequence[LabelledRun] 
 
 
 def baseline_warnings(runs: Sequence[LabelledRun]) -> Iterator[str]:
-    """Yield a warning for a mode that has no baseline of its own, while the other one has."""
+    """Yield a warning if only one of the two modes has a baseline run."""
     if not all(runs_in_mode(runs, mode) for mode in _MODES):
         return
     try:
@@ -118,7 +118,7 @@ def runs_in_mode(runs: Sequence[LabelledRun], mode: str) -> list[LabelledRun]:
 
 
 def speedup_measure(units: dict[str, SeedGroup], *, all_models: bool = False) -> Callable[[StoredRun], float]:
-    """Return a measure of throughput relative to the baseline's run with the same seed, or else to its mean."""
+    """Return a measure of throughput relative to the same-seed baseline run, or else to the baseline mean."""
     means = {mode: mean_interval(list(map(model_throughput, group.runs))).mean for mode, group in units.items()}
     paired = {(mode, run.summary[SEED]): model_throughput(run) for mode, group in units.items() for run in group.runs}
 
@@ -135,7 +135,7 @@ def speedup_measure(units: dict[str, SeedGroup], *, all_models: bool = False) ->
 
 
 def scaling_curves(runs: Sequence[LabelledRun], measure: Callable[[StoredRun], float]) -> dict[str, ScalingCurve]:
-    """Return a measure over the number of workers for each setting, with its margin over seeds."""
+    """Return a measure over the number of workers for each setting, with the margin over seeds."""
     curves = {}
     for group in group_runs([run for run in runs if not math.isnan(measure(run.result))], WORLD_SIZE):
         by_size = group_pairs((run.summary[WORLD_SIZE], measure(run)) for run in group.runs)
@@ -152,7 +152,7 @@ def models_text(runs: Sequence[StoredRun]) -> str:
 
 
 def label_with_models(group: SeedGroup) -> str:
-    """Return the name of a setting, and the number of its models if there are several."""
+    """Return the name of a setting, with the number of models if there are several."""
     text = models_text(group.runs)
     if not group.settings:
         return text or group.name

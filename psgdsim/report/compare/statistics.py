@@ -18,7 +18,7 @@ CONFIDENCE: Final = 0.95
 _SIGNIFICANCE: Final = round(1 - CONFIDENCE, 9)
 
 _ROUNDING: Final = 1e-12
-"""Smaller relative differences count as zero: they come from summing in a different order."""
+"""Smaller relative differences come from summing in a different order, and count as zero."""
 
 
 class Interval(NamedTuple):
@@ -82,7 +82,7 @@ def is_significant(p_value: float) -> bool:
 
 
 def welch_p_value(values: Sequence[float], others: Sequence[float]) -> float:
-    """Return the two-sided p-value of Welch's t-test for equal means; NaN if it is undefined."""
+    """Return the two-sided p-value of Welch's t-test for equal means; NaN if undefined."""
     from scipy.stats import ttest_ind
 
     if min(len(values), len(others)) < 2 or not all(map(math.isfinite, (*values, *others))):
@@ -94,7 +94,7 @@ def welch_p_value(values: Sequence[float], others: Sequence[float]) -> float:
 
 
 def paired_p_value(values: Sequence[float], others: Sequence[float]) -> float:
-    """Return the two-sided p-value of the paired t-test for equal means; NaN if it is undefined."""
+    """Return the two-sided p-value of the paired t-test for equal means; NaN if undefined."""
     from scipy.special import stdtr
 
     if len(values) < 2 or not all(map(math.isfinite, (*values, *others))):
@@ -128,7 +128,7 @@ def model_throughput(result: StoredRun) -> float:
 
 
 def summary_number(result: StoredRun, key: str) -> float:
-    """Return a number in a run's summary; NaN if it has none."""
+    """Return a number from a run's summary; NaN if absent."""
     return _float_or_nan(result.summary.get(key))
 
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from psgdsim.strategies.capabilities import Steps
 
 _NEGLIGIBLE_FACTOR: Final = 1.5
-"""Factors up to this one, such as those of a few backup workers, are finer than a grid of learning rates."""
+"""Factors up to this value, as caused by a few backup workers, are finer than a learning rate grid."""
 
 
 class _StepSizeSetting(NamedTuple):
@@ -33,7 +33,7 @@ class _StepSizeSetting(NamedTuple):
 
     @classmethod
     def from_group(cls, group: SeedGroup) -> _StepSizeSetting | None:
-        """Return the setting of a group, or None if its updates per step are unknown."""
+        """Return the setting of a group, or None if the number of updates per step is unknown."""
         scenario = scenario_data(group.runs[0].folder)
         known = [num for run in group.runs if (num := updates_per_step(run.summary, scenario))]
         rate = (scenario.get("optimizer") or {}).get("learning_rate")
@@ -46,14 +46,14 @@ class _StepSizeSetting(NamedTuple):
 
     @property
     def conditions(self) -> str:
-        """The settings that make a comparison of strategies look fair if they are equal."""
+        """The settings that, when equal, make a comparison of strategies look fair."""
         strategy = self.scenario.get("strategy") or {}
         common = [self.scenario.get(key) for key in ("optimizer", WORLD_SIZE, "batch_size", "global_batch_size")]
         return repr([*common, strategy.get("full_batch", False), self.server_optimizer])
 
     @property
     def server_optimizer(self) -> Mapping[str, Any] | None:
-        """The server's optimizer, or None if it just adds the mean update."""
+        """The server's optimizer, or None if the server just adds the mean update."""
         optimizer = (self.scenario.get("strategy") or {}).get("server_optimizer") or {}
         used = {key: value for key, value in optimizer.items() if value}
         return None if used in ({}, {"kind": "sgd", "learning_rate": 1}) else used
@@ -110,7 +110,7 @@ def _distance_from_synchronous(setting: _StepSizeSetting) -> float:
 
 
 def _advice(setting: _StepSizeSetting, rows: Sequence[_StepSizeSetting]) -> str | None:
-    """Say how a setting differs from the comparable row that is most like synchronous SGD; None if they are alike."""
+    """Describe how a setting differs from the comparable row closest to synchronous SGD; None if negligibly."""
     comparable = [row for row in rows if row.conditions == setting.conditions]
     reference = min(comparable, key=_distance_from_synchronous)
     factor = setting.num_updates / reference.num_updates

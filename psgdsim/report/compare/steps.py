@@ -1,4 +1,4 @@
-"""The measures of runs that train nothing: the time of a step, and the share of it in which workers compute."""
+"""The measures of runs that train nothing: the step time, and the share that workers spend computing."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def _step_statistic(run: StoredRun, key: str) -> float:
 
 
 def _steady_speedup(run: StoredRun) -> float:
-    """Return how many times as fast a run's steady step is as its mean step."""
+    """Return the ratio of a run's mean step time to the steady step time."""
     seconds = run.summary.get("step_s")
     return float(run.summary["time_s"] / run.summary["steps"] / seconds) if seconds else 1.0
 
@@ -59,7 +59,7 @@ STEP_MEASURES: Final[dict[str, Callable[[StoredRun], float]]] = {
 
 
 def ranking_measure(runs: Sequence[StoredRun]) -> str:
-    """Return the measure that ranks untrained runs: the time of a step, or the throughput if their steps differ."""
+    """Return the measure that ranks untrained runs: step time, or throughput if samples per step differ."""
     summaries = [run.summary for run in runs if run.summary["steps"]]
     sizes = {summary.get("committed_samples", summary.get("samples", 0)) / summary["steps"] for summary in summaries}
     if len(sizes) <= 1:

@@ -53,11 +53,11 @@ CLOSEST: Final = "closest value"
 """The measure for the best value that the metric of a target had during a run."""
 
 FAULT_MEASURES: Final = {"efficiency": "efficiency", "lost steps": "lost_steps"}
-"""The measures of runs that are elastic or may restart, and their keys in a summary."""
+"""The summary key of each measure for runs that are elastic or may restart."""
 
 MODELS: Final = "models"
 ALL_MODELS_SPEEDUP: Final = "speed-up of all models"
-"""The measures of runs that train several models at once; `speed-up` and `rows/s` are those of one."""
+"""The measures of runs that train several models at once; `speed-up` and `rows/s` are per model."""
 
 PRINTED_NAMES: Final = {"rows/s": "samples/s", "rows/s ±": "samples/s ±", "chance": "p-value"}
 
@@ -75,8 +75,8 @@ class Row(NamedTuple):
         settings: the settings that distinguish this row.
         num: the number of runs, one per seed.
         measures: name -> mean and margin. A measure's `num` is smaller if some runs lack the value, such as the time to
-            an accuracy that they never reach.
-        chance: the p-value of the difference from the best row, in the measure that orders the rows; NaN if it is
+            an accuracy that is never reached.
+        chance: the p-value of the difference from the best row, in the measure that orders the rows; NaN if
             undefined. Runs are paired by seed if both rows have the same seeds.
     """
 
@@ -109,7 +109,7 @@ class RankedTable:
         return os.fspath(self.sources[0])
 
     def notes(self) -> list[str]:
-        """Return the remarks as they are printed."""
+        """Return the `remarks`, formatted for printing."""
         return [remark.prefixed("note: ") for remark in with_code("unfair-comparison", self.remarks)]
 
     @property
@@ -119,7 +119,7 @@ class RankedTable:
         return [list(part) for _, part in itertools.groupby(range(len(values)), key=values.__getitem__)]
 
     def to_pandas(self) -> pd.DataFrame:
-        """Return the rows as a data frame: the settings, then of each measure its mean, margin and number of runs.
+        """Return the rows as a data frame: the settings, then each measure's mean, margin and number of runs.
 
         `rows/s` and `chance` are repeated under their printed names, `samples/s` and `p-value`.
         """
@@ -151,16 +151,16 @@ def compare(
     """Rank runs and sweeps; runs that differ only in their seed are one row.
 
     Args:
-        folders: runs, sweeps and plans, or their folders, or lists of these.
+        folders: runs, sweeps and plans, as results, as folders, or as lists of either.
         target: rank by the time to this test accuracy; by default, by the final test accuracy, or else test loss.
-            Personal models have the mean of their clients' scores instead. Runs that train nothing are ranked by the
+            Personal models use the mean score over clients instead. Runs that train nothing are ranked by the
             time of a steady step.
         best_of: a key such as `optimizer.learning_rate`; each setting is shown only with its best value of this key.
             Separate several keys with commas, also in `by`.
         target_loss: rank by the time to this test loss; without test samples, to this training loss.
         metric: a column of `evals.csv` or `steps.csv` to use instead of the test accuracy. A column of `steps.csv` is
             averaged over ranks and steps, and smaller values rank first.
-        by: a key such as `topology.bandwidth`; the settings are ranked separately for each of its values.
+        by: a key such as `topology.bandwidth`; the settings are ranked separately for each value of this key.
 
     Raises:
         PsgdsimError: a folder has no run that completed, no run differs in `best_of` or `by`, or a target does not
@@ -242,7 +242,7 @@ def _epsilon_warnings(parts: Sequence[Sequence[groups.SeedGroup]]) -> Iterator[s
 
 
 def _late_divergences(ranking: GroupRanking, shown: Sequence[groups.SeedGroup]) -> Iterator[str]:
-    """Yield a warning for each setting whose time to the target hides that it diverged afterwards."""
+    """Yield a warning for each setting whose time to the target hides a later divergence."""
     if ranking.target is None:
         return
     for group in shown:
@@ -267,7 +267,7 @@ def _scaling_measures(runs: Sequence[groups.LabelledRun]) -> dict[str, Measure]:
 def parse_grouping_keys(
     runs: Sequence[groups.LabelledRun], best_of: str | None, by: str | None
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the keys of `best_of` and of `by`; raise `PsgdsimError` if they do not fit the runs or each other."""
+    """Return the keys of `best_of` and `by`; raise `PsgdsimError` if the keys overlap or do not fit the runs."""
     tuned, within = varying_keys(runs, "best_of", best_of), varying_keys(runs, "by", by)
     if both := {*tuned} & {*within}:
         raise PsgdsimError(f"by: expected other keys than those of best_of; got {both.pop()!r} for both")

@@ -1,7 +1,7 @@
 """The bottlenecks of a run, and predictions for other settings.
 
 `records` reads a run's timeline, or simulates one. `critical_path` finds the events that the run waited for,
-`causes` attributes them to links, ranks or codecs, and `explanation` sums the time per cause. `remedies` adds
+`causes` attributes the events to links, ranks or codecs, and `explanation` sums the time per cause. `remedies` adds
 advice that fits the scenario. Read `explanation` first.
 """
 
@@ -37,8 +37,8 @@ class WhatIf(NamedTuple):
     """A run with other settings, simulated.
 
     Attributes:
-        seconds: its duration, exactly as `psgdsim.run` would report it.
-        steps: its number of steps.
+        seconds: the new duration, exactly as `psgdsim.run` would report.
+        steps: the new number of steps.
         seconds_before: the duration with the original settings; also simulated if the run was real.
         steps_before: the number of steps with the original settings.
         explanation: the new bottlenecks; None if there are too many ranks to record a trace.
@@ -76,7 +76,7 @@ class WhatIf(NamedTuple):
 
 
 class _ElasticWhatIf(WhatIf):
-    """A `WhatIf` with mean worker counts. More tuple fields would break callers that unpack it."""
+    """A `WhatIf` with mean worker counts. More tuple fields would break callers that unpack the tuple."""
 
     workers: float
     workers_before: float
@@ -93,7 +93,7 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
         folder: a simulated or a real run, or its folder.
 
     Raises:
-        PsgdsimError: there is no run, or it has no timeline.
+        PsgdsimError: there is no run, or the run has no timeline.
 
     Example:
         >>> import psgdsim.explanations
@@ -117,12 +117,12 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
 def what_if(
     folder: str | os.PathLike[str], changes: Overrides, *, model: Model | None = None, data: Data | None = None
 ) -> WhatIf:
-    """Simulate a run again with other settings, skipping the training when timing does not depend on it.
+    """Simulate a run again with other settings, skipping any training that does not affect timing.
 
     Args:
         folder: the run folder, of a simulated or a real run.
         changes: such as `{"topology.bandwidth": "1 Gbit/s"}`; see `overrides` in `psgdsim.run`.
-        model: the object that the run was given, if that cannot be imported.
+        model: the model object passed to the run, if not importable.
         data: likewise.
 
     Raises:

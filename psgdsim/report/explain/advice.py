@@ -16,7 +16,7 @@ from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.remarks import read_remarks
 
 RISING_THRESHOLD: Final = 0.01
-"""Test accuracy has not levelled off if it rose by more than this between the last two evaluations."""
+"""A larger rise between the last two evaluations means that test accuracy has not levelled off."""
 
 
 class ReportFinding(NamedTuple):
@@ -47,7 +47,7 @@ class _FindingKind(NamedTuple):
 
 
 def findings(groups: Sequence[SeedGroup]) -> Iterator[ReportFinding]:
-    """Yield the findings and warnings of each setting, merging those that several settings share."""
+    """Yield the findings and warnings of each setting, merging duplicates across settings."""
     for kind in _KINDS:
         symptoms = [(group.name, detected) for group in groups if (detected := kind.detect(group.runs[0])) is not None]
         if len(groups) == 1 and symptoms:

@@ -53,11 +53,11 @@ TIED_UTILISATION: Final = 0.99
 
 
 class BottleneckCause(NamedTuple):
-    """The bottleneck of a run during some interval.
+    """The bottleneck of a run during an interval.
 
     Args:
         kind: a constant such as `LINK`, or the name of a kernel.
-        owner: the rank, as `rank 3`, the link, or the relay's host; empty if it does not matter which.
+        owner: the rank, as `rank 3`, the link, or the relay's host; empty if the owner is irrelevant.
     """
 
     kind: str
@@ -79,7 +79,7 @@ def advice_text(goal: str, remedies: Sequence[str] = ()) -> str:
 
 
 class NetworkAttribution:
-    """Attributes the time of messages to the latency and links of a simulated network, by their utilisation."""
+    """Attributes message time to the latency and links of a simulated network, based on link utilisation."""
 
     def __init__(self, topology: Topology, utilisation: Mapping[str, float]) -> None:
         self._topology, self._utilisation = topology, utilisation
@@ -100,7 +100,7 @@ class NetworkAttribution:
 
     @cached_property
     def relay_links(self) -> dict[str, str]:
-        """The name of the relay's host, by the name of each of its links; empty if the relay is in the network."""
+        """The relay host's name, keyed by the name of each attached link; empty if the relay is in the network."""
         if self._topology.relay_host is None:
             return {}
         host = self._topology.hosts[self._topology.relay_host]
@@ -173,7 +173,7 @@ def split_by_cause(
 def split_redundancy(gradients: CauseInterval, usual: int, redundancy: float) -> Iterator[CauseInterval]:
     """Split an interval of gradient computation into a redundant share and the rest.
 
-    The time beyond the `usual` one [ns] stays with the rank, because a straggler's delay need not shrink with its load.
+    The time beyond `usual` [ns] stays with the rank, because a straggler's delay need not shrink with the load.
     """
     start, end, _ = gradients
     middle = end - int(min(end - start, usual) * (1 - 1 / redundancy))

@@ -1,8 +1,8 @@
-"""The critical path of a run: the chain of events that its end waited for.
+"""The critical path of a run: the chain of events that determined the end time.
 
-The search walks backwards from the end to the rank's previous event. After a message, it continues at the sender, at
-the time of sending. After a computation, it continues at the time when the CPU started it. Each moment of the run thus
-belongs to one computation or one message; all other events have slack.
+The search walks backwards from the end to the rank's previous event. After a message, the search continues at the
+sender, at the time of sending. After a computation, the search continues at the computation's start on the CPU. Each
+moment of the run thus belongs to one computation or one message; all other events have slack.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class PathSegment(NamedTuple):
         rank: the rank that computed, sent or idled.
         event: the event; None if the timeline has none for this interval.
         dst: the receiver of a message; -1 for a multicast or if this is not a message.
-        copying: for a multicast, how long its receiver was taking copies meanwhile, this one and others [ns].
+        copying: for a multicast, the time that the receiver spent meanwhile receiving this and other copies [ns].
     """
 
     start: int
@@ -60,11 +60,11 @@ class _TimedEvent(NamedTuple):
 
 
 class _RankTimeline:
-    """The events of one rank, sorted by end time, without those of zero duration.
+    """The events of one rank, sorted by end time, excluding events of zero duration.
 
     Attributes:
         ends: the events' end times, ascending [ns].
-        first_start: when its first event began [ns]; infinite if it has none.
+        first_start: the start of the first event [ns]; infinite if there are no events.
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:
@@ -74,7 +74,7 @@ class _RankTimeline:
         self.first_start = nanoseconds(min(event.start for event in events)) if events else math.inf
 
     def last_events(self, time: int) -> list[_TimedEvent]:
-        """Return the last event that ended by `time`, or several if they ended together."""
+        """Return the last event that ended by `time`, or several events in case of a tie."""
         stop = bisect_right(self.ends, time + TICK)
         start = stop
         while start and self.ends[start - 1] >= self.ends[stop - 1] - TICK:
@@ -82,7 +82,7 @@ class _RankTimeline:
         return self._slots[start:stop]
 
     def receive_time(self, start: int, end: int) -> int:
-        """Return the time [ns] spent in an interval receiving the messages that end within it."""
+        """Return the time [ns] spent in an interval receiving the messages that end in that interval."""
         slots = self._slots[bisect_right(self.ends, start) : bisect_right(self.ends, end)]
         total = sum(slot.end - max(slot.start, start) for slot in slots if slot.event.kind == "receive")
         return min(total, end - start)
@@ -183,7 +183,7 @@ class CriticalPath:
         return PathSegment(slowest.end, slot.end, slowest.rank, slot.event._replace(kind="pause", name=LATENCY_EVENT))
 
     def _message_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
-        """Return a message's segment from its send time; for a multicast, from the send to the relay."""
+        """Return a message's segment, starting at the send; for a multicast, at the send to the relay."""
         piece = PathSegment(slot.start, slot.end, slot.event.peer, slot.event, rank)
         for dst in (rank, -1):
             starts = self._send_starts.get((slot.event.peer, dst, slot.event.name), [])

@@ -1,4 +1,4 @@
-"""The bottlenecks of a run, each with its share of the time and the number of steps that it dominated."""
+"""The bottlenecks of a run, each with a share of the time and the number of steps dominated."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ MIN_SEPARATE_SHARE: Final = 0.25
 """A rank or link is named separately if its share of a common cause exceeds this fraction."""
 
 SLOW_RATIO: Final = 1.1
-"""Gradients count as slow if they take at least this multiple of the mean time."""
+"""Gradients that take at least this multiple of the mean time count as slow."""
 
 SKEWED_MEAN_RATIO: Final = 1.02
-"""A slow rank is compared with the other ranks' median if the mean of all exceeds this multiple of it."""
+"""A slow rank is compared with the other ranks' median if overall mean / median exceeds this ratio."""
 
 MAX_LATER_STEP_RATIO: Final = 1.5
-"""The first steps do not stand for a run whose later steps take more than this multiple of their mean time."""
+"""The first steps are unrepresentative if later steps exceed this multiple of the first steps' mean time."""
 
 ROUNDING: Final = 1e-9
 """The end of an event in `trace.json` may be this much too early [s]."""
@@ -84,17 +84,17 @@ class RunTrace:
     """The recorded events and steps of a run.
 
     Args:
-        events: of each rank.
+        events: the events of each rank.
         steps: the ends of all steps.
-        network: the network; None if it is unknown, as in real mode.
+        network: the network; None if unknown, as in real mode.
         is_cut: whether the trace was truncated and covers only the start of the run.
         begin: the time at which the events start [s]; above 0 in a resumed real run.
-        end: the run's `time_s`; later steps did not contribute to its model.
+        end: the run's `time_s`; later steps did not contribute to the final model.
         servers: the ranks of the servers.
         recoveries: the start and end of each wait for a new set of workers [s].
         advice: returns the advice for one of the goals in `causes`.
-        num_steps: the run's number of steps; 0 to count them in `steps`.
-        is_full: whether the run recorded as many events as it can, so that `trace: full` would add none.
+        num_steps: the run's number of steps; 0 to derive the number from `steps`.
+        is_full: whether the run recorded the maximum number of events, so that `trace: full` would add none.
         redundancy: the mean number of workers that compute each sample.
         relay: the machine of the relay, in a real run between machines.
     """
@@ -119,9 +119,9 @@ class Bound(NamedTuple):
 
     Args:
         what: a short description.
-        part: its fraction of the run's time.
-        rounds: the number of rounds that it dominated.
-        advice: what to try; empty if nothing helps but quicker machines.
+        part: the bottleneck's fraction of the run's time.
+        rounds: the number of rounds that the bottleneck dominated.
+        advice: the suggested remedy; empty if nothing helps but quicker machines.
     """
 
     what: str
@@ -135,7 +135,7 @@ class Explanation(DisplayableResult):
     """The bottlenecks of a run: prints like `psgdsim explain`, and is accepted as the run's folder.
 
     Args:
-        seconds: how much of the run is explained, from its beginning or from where a real run was resumed.
+        seconds: how much of the run is explained, from the beginning or from where a real run was resumed.
         rounds: the number of rounds in that time: the steps of a server, or else of the worker that made the most.
         bounds: the largest part first; the parts add up to 1.
         marks: the start [ns], end [ns] and bottleneck of each interval.
@@ -144,9 +144,9 @@ class Explanation(DisplayableResult):
         later_rounds: the number of rounds after the end of the timeline, which are not explained.
         later_seconds: the duration of the unexplained rounds.
         is_full: whether `trace: full` would explain no more rounds.
-        waits: the lines of a script that the ranks have waited for, the longest first. If its run has no timeline,
-            they are all there is, and there are no bounds.
-        other_traffic: a remark on traffic that is in no timeline, if there was much of it.
+        waits: the lines of a script that the ranks have waited for, the longest first. If the run has no timeline,
+            there are only waits and no bounds.
+        other_traffic: a note on any substantial traffic that is in no timeline.
     """
 
     seconds: float
@@ -189,7 +189,7 @@ class Explanation(DisplayableResult):
         return f"the first {self.rounds} of {self.rounds + self.later_rounds} steps, {seconds} s of {whole} s"
 
     def caveats(self) -> Iterator[str]:
-        """Yield notes on gaps in the timeline and how to fill them; nothing if all steps are explained."""
+        """Yield notes on gaps in the timeline, with remedies; nothing if all steps are explained."""
         if self.other_traffic:
             yield f"Besides, {self.other_traffic}. Try a longer checkpoint.every."
         if self.waits and not self.bounds:
@@ -208,7 +208,7 @@ class Explanation(DisplayableResult):
             yield f"To explain all steps, run it again with {setting_advice('trace', 'full')}."
 
     def tables(self) -> Iterator[TextTable]:
-        """Yield the bounds, and for a script its lines."""
+        """Yield the table of bounds and, for a script, the table of waits by line."""
         if self.bounds:
             yield self.table()
         if self.waits:
@@ -224,7 +224,7 @@ class Explanation(DisplayableResult):
 
     @property
     def limit(self) -> Bound | None:
-        """The largest group of bounds that share their advice, merged into one.
+        """The largest group of bounds with the same advice, merged into a single bound.
 
         None if only faster machines help, or if the bounds do not stand for the whole run.
         """
@@ -314,7 +314,7 @@ def _last_step(record: RunTrace) -> StepEnd:
 
 
 def _round_ends(record: RunTrace, last: StepEnd) -> list[int]:
-    """Return when the rounds ended [ns]; a worker's own steps are no measure if it takes part in only some rounds."""
+    """Return when the rounds ended [ns]; the steps of a worker that skips rounds would be misleading."""
     ends = defaultdict[int, list[int]](list)
     for step in record.steps:
         if step.time <= last.time:

@@ -71,7 +71,7 @@ def _link_bottleneck(run: StoredRun, name: str, part: float) -> Bound:
 def _estimate_bottlenecks(run: StoredRun) -> list[Bound]:
     """Divide the time in which workers compute nothing new: the busiest link takes its share first.
 
-    The `advice` of each bound is only its goal.
+    The `advice` of each bound holds only the goal of the advice.
     """
     summary, seconds = run.summary, worker_seconds(run)
     total = sum(seconds.values()) or 1.0

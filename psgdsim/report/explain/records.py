@@ -1,4 +1,4 @@
-"""Build the record of a run from its run folder, or from a time-only simulation."""
+"""Build a `RunTrace` from a run folder, or from a time-only simulation."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class SimulatedTiming(NamedTuple):
     Args:
         seconds: the run's duration.
         steps: the number of steps.
-        record: the trace's events; None if there are too many ranks to record them.
+        record: the trace's events; None if there are too many ranks to record a trace.
         world_size: the number of workers.
         membership: as in `summary.json`; None unless the run is elastic.
     """
@@ -59,7 +59,7 @@ class SimulatedTiming(NamedTuple):
 
 
 def read_run_trace(run: StoredRun) -> RunTrace:
-    """Read the record of a run from its folder.
+    """Read a run's trace from the run folder.
 
     Raises:
         PsgdsimError: a real run has no timeline, or no step has ended.
@@ -182,7 +182,7 @@ def _scenario_as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, An
 
 
 def stored_network(run: StoredRun, utilisation: Mapping[str, float]) -> NetworkAttribution | None:
-    """Build the network of a run and no other part of it; None if that needs a plugin or a file that is missing."""
+    """Build only the network of a run; None if a required plugin or file is missing."""
     data, num_servers = scenario_data(run.folder), run.summary.get("num_servers", 0)
     with suppress(PsgdsimError, ValueError):
         if data["topology"]["kind"] not in FAMILIES["topologies"] and (identity := read_identity(run.folder)):

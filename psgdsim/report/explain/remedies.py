@@ -1,6 +1,7 @@
 """Advice that fits a scenario: new settings that the strategy, the codec and the network accept.
 
-The remedies follow from the strategy's declarations and parameters. Each is checked by validating the scenario with it.
+The remedies follow from the strategy's declarations and parameters. Each remedy is checked by validating the changed
+scenario.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _STAND_INS: Final = {
     "optimizer": ("optimizers", {"kind": "sgd", "learning_rate": 0.1}),
     "topology": ("topologies", {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"}),
 }
-"""The family of each key whose part may be missing here, and the part that replaces it then."""
+"""The family and the fallback part for each key whose part may be unavailable here."""
 
 _MODEL_CODECS: Final = ("{kind: cast}",)
 _UPDATE_CODECS: Final = ("{kind: qsgd}", "{kind: error_feedback, codec: {kind: power_sgd}}", *_MODEL_CODECS)
@@ -62,11 +63,11 @@ _SCRIPT_REMEDIES: Final = {
     SEND_LESS: ("16-bit or compressed gradients (register_comm_hook in DDP)", _ACCUMULATION, "faster links"),
     SEND_LESS_OFTEN: ("fewer and larger collectives (bucket_cap_mb in DDP)", _ACCUMULATION, "links with less latency"),
 }
-"""The remedies that a script's author has; its scenario cannot change the method."""
+"""The remedies available to a script's author; the scenario cannot change a script's method."""
 
 
 class ScenarioRemedy(NamedTuple):
-    """A suggestion in words, and the overrides that apply it, such as `strategy.period=16`."""
+    """A suggestion in words, and the corresponding overrides, such as `strategy.period=16`."""
 
     text: str
     changes: tuple[str, ...]
@@ -81,12 +82,12 @@ def _remedy(text: str, *changes: str) -> ScenarioRemedy:
 
 @dataclass(eq=False)
 class RemedyAdvisor:
-    """Gives the advice for one scenario; it is general if the strategy is a plugin that has not been imported.
+    """Gives advice for one scenario, or generic advice if the strategy's plugin has not been imported.
 
     Args:
         data: the scenario as plain data.
-        network: the scenario's network; None if the run did not use it.
-        step_seconds: the mean time of its steps [s].
+        network: the scenario's network; None if unused by the run.
+        step_seconds: the mean step time [s].
         detect_seconds: in a real run without emulation, the longest time that a loss took to show [s].
         redundancy: the mean number of workers that compute each sample.
     """
@@ -115,7 +116,7 @@ class RemedyAdvisor:
 
 
 class _AdviceContext:
-    """The part of a scenario that advice depends on; raises `ScenarioError` if its strategy is unknown."""
+    """The part of a scenario that advice depends on; raises `ScenarioError` for an unknown strategy."""
 
     def __init__(self, run: RemedyAdvisor) -> None:
         self.run = run
@@ -134,19 +135,19 @@ class _AdviceContext:
 
     @property
     def has_silent_losses(self) -> bool:
-        """Whether a shorter `real.heartbeat_timeout` shows some loss sooner; a crash shows at once."""
+        """Whether a shorter `real.heartbeat_timeout` would detect a loss sooner; a crash is detected at once."""
         faults = [spec.build() for spec in self.scenario.faults]
         has_waited = self.run.detect_seconds > self.scenario.real.heartbeat_timeout / 2
         return has_waited or any(fault.effect(SuspendEffect) or fault.effect(DisconnectEffect) for fault in faults)
 
     @property
     def is_federated(self) -> bool:
-        """Whether the workers are clients that train on their own data, which rules out the other strategies."""
+        """Whether the workers are clients that train on local data, which rules out the other strategies."""
         return self.strategy.steps.has_epochs
 
     @property
     def is_replaceable(self) -> bool:
-        """Whether the strategy only averages one model's gradients in each step, so that another can take its place."""
+        """Whether the strategy only averages one model's gradients in each step, and so can be replaced."""
         strategy = self.strategy
         is_plain = strategy.is_lock_step and strategy.steps.period == 1 and strategy.models.is_replicated
         has_one_model = _num_models(self.scenario) == 1
@@ -158,7 +159,7 @@ class _AdviceContext:
         return islice(filter(self._accepts, remedies), 1)
 
     def remedy_if_valid(self, text: str, *changes: str) -> Iterator[ScenarioRemedy]:
-        """Yield a remedy if the scenario is valid with it."""
+        """Yield a remedy if the changed scenario is valid."""
         return self.first_valid([ScenarioRemedy(text, changes)])
 
     def _accepts(self, remedy: ScenarioRemedy) -> bool:
@@ -260,7 +261,7 @@ def _compute_less(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
 
 
 def _lower_parameter(text: str, key: str, value: object, lowest: int = 1) -> Iterator[ScenarioRemedy]:
-    """Yield a strategy's parameter at half its value, and then at its lowest, because codes refuse some values."""
+    """Yield remedies that halve a strategy parameter, then set `lowest`, because codes refuse some values."""
     if isinstance(value, int) and value > lowest:
         yield from (_remedy(text, f"strategy.{key}={lower}") for lower in (value // 2, lowest))
 
@@ -286,7 +287,7 @@ def _suggest_hierarchy(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
 
 
 def _suggest_variant(setup: _AdviceContext, text: str, kind: str, **parameters: object) -> Iterator[ScenarioRemedy]:
-    """Yield a remedy that sets `parameters`, switching to the strategy `kind` if the current one lacks them."""
+    """Yield a remedy that sets `parameters`, switching to `kind` if the current strategy lacks a parameter."""
     if parameters.keys() <= setup.parameters.keys() and setup.has_known_codec:
         yield from setup.remedy_if_valid(text, *(f"strategy.{name}={value}" for name, value in parameters.items()))
     elif setup.is_replaceable:

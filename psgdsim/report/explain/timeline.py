@@ -1,4 +1,4 @@
-"""Read the timeline in a run folder, and mark the critical path on it."""
+"""Read the timeline in a run folder, and mark the critical path."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def read_timeline(folder: Path) -> tuple[dict[int, list[TraceEvent]], bool]:
     """Return each rank's events without the faults, and whether the trace was truncated.
 
     Raises:
-        PsgdsimError: there is no timeline, or it is damaged.
+        PsgdsimError: the timeline is missing or damaged.
     """
     try:
         timeline = msgspec.json.decode((folder / TRACE_FILE).read_bytes(), type=_TraceDocument)

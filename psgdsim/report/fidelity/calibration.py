@@ -1,4 +1,4 @@
-"""Measure the machine parameters that the simulator needs, and write them to a file that scenarios can include."""
+"""Measure the machine parameters that the simulator needs, and write a file that scenarios can include."""
 
 from __future__ import annotations
 
@@ -270,7 +270,7 @@ def _server_overrides(resolved: Scenario) -> list[str]:
 
 
 def _shrink_to_hosts(resolved: Scenario, hosts: HostsFile) -> Scenario:
-    """Return the scenario with the largest number of workers, up to its own, that fits on the hosts."""
+    """Return the scenario with the largest number of workers, up to `world_size`, that fits on the hosts."""
     for size in range(min(resolved.world_size, sum(host.num_slots for host in hosts.hosts)), 0, -1):
         with suppress(ScenarioError):  # its strategy refuses this size
             if not hosts.is_pinned and ranks_fit(smaller := scenario.read(resolved, [f"world_size={size}"]), hosts):
@@ -309,9 +309,9 @@ def _num_steps(resolved: Scenario, timings: ProbeTimings, bandwidth: float) -> i
 def fit_workers(
     resolved: Scenario, real: StoredRun, *, are_alike: bool, speeds: Sequence[float] = ()
 ) -> tuple[Quartiles, Quartiles | None, list[float]]:
-    """Return a run's batch time, codec rate and, unless `are_alike`, the speeds of its workers if not given.
+    """Return a run's batch time, codec rate and, unless `are_alike`, the workers' speeds if not given.
 
-    The batches and bytes processed in each step come from a simulation in which each takes one second.
+    The batches and bytes processed in each step come from a simulation in which a batch or a byte takes one second.
     """
     unit = f"compute={{kind: constant, time: 1 s, rows: {_worker_batch_size(resolved)}}}"
     per_batch = _seconds_per_unit(
@@ -337,7 +337,7 @@ def fit_workers(
 
 
 def fit_servers(resolved: Scenario, real: StoredRun, speed: float = 1.0) -> Quartiles | None:
-    """Return the rate of a run's servers, like `fit_workers`, given their host's speed; None without any."""
+    """Return a run's server rate, like `fit_workers`, given the server host's speed; None without servers."""
     if resolved.num_ranks == resolved.world_size:
         return None
     unit = _simulate_ideal(resolved, "compute={kind: constant, time: 1 s}", "server_rate=1 GB/s")

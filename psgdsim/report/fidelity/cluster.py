@@ -1,4 +1,4 @@
-"""The measured machines of a hosts file, and the `hosts` and `topology` that stand for them in a scenario."""
+"""The measured machines of a hosts file, and the equivalent `hosts` and `topology` of a scenario."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from psgdsim.scenario.yaml.writer import write_flow
 from psgdsim.topologies.roles import RELAY, WORKER
 
 RATE_TOLERANCE: Final = 0.04
-"""A link within this share of the usual one gets no key of its own, so that `topology.bandwidth` still changes it."""
+"""A link within this share of the usual rate gets no separate key, so `topology.bandwidth` still applies."""
 
 SATURATED_SHARE: Final = 0.9
-"""A stream with this share of all other machines' rates together was limited by them."""
+"""A stream that reaches this share of the other machines' combined rate was limited by that rate."""
 
 MAX_RECEIVERS: Final = 3
 
@@ -45,12 +45,12 @@ class MeasuredCluster:
     """Several machines with their links.
 
     Attributes:
-        hosts: the machines in the order of their ranks. A machine is repeated if its ranks are not consecutive.
+        hosts: the machines in rank order. A machine is repeated if its ranks are not consecutive.
         links: the measured link of each machine, by name.
-        loopback: the link between two ranks of one machine; None if each has one rank.
+        loopback: the link between two ranks of one machine; None if each machine has one rank.
         speeds: the relative compute speed of each machine that takes ranks, by name.
-        burst: how far apart a sender's simultaneous messages have ended [byte]; 0 if that is unknown.
-        sample_time: the gradient time per additional sample, at speed 1 [s]; None if that is unknown.
+        burst: how far apart a sender's simultaneous messages have ended [byte]; 0 if unknown.
+        sample_time: the gradient time per additional sample, at speed 1 [s]; None if unknown.
     """
 
     hosts: HostsFile
@@ -75,7 +75,7 @@ class MeasuredCluster:
         return median_high(self.rate(host.name, direction) for host in self.hosts.with_role(WORKER))
 
     def rate(self, name: str, direction: str) -> float:
-        """Return a machine's rate [bit/s]; the faster direction's if its peers could not saturate the link."""
+        """Return a machine's rate [bit/s]; use the faster direction if the peers could not saturate the link."""
         link = self.links[name]
         is_open = len(self.links) > 2 and self._is_lower_bound(name, direction)
         return max(link.uplink, link.downlink) if is_open else float(getattr(link, direction))
@@ -93,7 +93,7 @@ class MeasuredCluster:
         return [sender, *receivers[:MAX_RECEIVERS]]
 
     def socket_keys(self) -> dict[str, str]:
-        """Return the keys of the section `network` that describe the hosts' sockets, as far as they were measured."""
+        """Return the keys of the section `network` for the measured properties of the hosts' sockets."""
         sizes = {
             "burst": min(self.burst, MAX_BURST),
             "send_buffer": max(link.send_buffer for link in self.links.values()),
@@ -148,7 +148,7 @@ class MeasuredCluster:
 
 
 def measure_cluster(resolved: Scenario, hosts: HostsFile) -> MeasuredCluster | None:
-    """Measure the links of a hosts file; None if no message would cross one, or if the scenario emulates its own."""
+    """Measure the links of a hosts file; None if no message would cross a link, or if links are emulated."""
     if resolved.real.relay is not None:
         raise ScenarioError(
             f"real.relay: expected null; got local. To measure this machine's link, add it to {hosts.source} with the "

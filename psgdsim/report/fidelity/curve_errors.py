@@ -69,7 +69,7 @@ class CurvePoint(NamedTuple):
 
 @dataclass(frozen=True, repr=False)
 class CurveComparison(DisplayableResult):
-    """A simulated sweep beside a measured one. It prints as a table of errors.
+    """A comparison of a simulated and a measured sweep, which prints as a table of errors.
 
     Attributes:
         folder: the folder with both sweeps, the calibrations, the table and the plot.
@@ -160,7 +160,7 @@ class CurveComparison(DisplayableResult):
         }
 
     def plot(self, *, title: str | None = None) -> Axes:
-        """Draw the simulated curves with the measured points, and the errors below them."""
+        """Draw the simulated curves with the measured points, and the errors underneath."""
         import matplotlib.pyplot as plt
 
         return self._draw(plt.figure(layout="constrained"), title)

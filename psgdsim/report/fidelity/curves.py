@@ -1,4 +1,4 @@
-"""A sweep in both modes: calibrate the machines of a hosts file, simulate all sizes, and measure those that fit."""
+"""A sweep in both modes: calibrate a hosts file's machines, simulate all sizes, measure sizes that fit."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _NO_EMULATION: Final = (
     "changes=[]",
     *(f"{key}=null" for key in NULL_IN_REAL_MODE),
 )
-"""The settings with which both modes describe the machines as they are."""
+"""The settings with which both modes describe the actual machines."""
 
 
 @pins_digests
@@ -68,7 +68,7 @@ def compare_curves(
         source: as for `psgdsim.sweep`.
         settings: likewise, such as `{"world_size": "2..16"}`.
         hosts: a file with the machines.
-        model: as for `psgdsim.run`; the machines must be able to import it.
+        model: as for `psgdsim.run`; must be importable on the machines.
         data: likewise.
         seeds: the number of seeds for each setting.
         overrides: changes for all runs.
@@ -125,7 +125,7 @@ def _without_measured_keys(jobs: Sequence[SweepJob]) -> list[Setting]:
 
 
 def _jobs_that_fit(source: SourceWithObjects, jobs: Sequence[SweepJob], hosts: HostsFile) -> list[SweepJob]:
-    """Return the jobs that fit on the machines; raise any error that would fail their real runs."""
+    """Return the jobs that fit on the machines; raise any error that would fail the real runs."""
     for job in jobs:
         refuse_script(job.resolved)
         preflight.check(job.resolved, "real", None)

@@ -1,7 +1,7 @@
 """A program that measures the uplink and the downlink of each machine.
 
-One machine at a time streams to all others at once, and then receives from all of them. So a slow machine holds up no
-other, and no acknowledgement queues behind data. Its ranks are started like those of `probe`.
+One machine at a time streams to all others at once, and then receives from all others. So a slow machine holds up no
+other, and no acknowledgement queues behind data. The ranks are started as in `probe`.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ CHUNK_NBYTES: Final = (2**13, 2**22)
 """The first and the largest size of a chunk [byte]."""
 
 IN_FLIGHT: Final = 4
-"""The number of chunks on their way to or from each peer."""
+"""The number of chunks in flight to or from each peer."""
 
 QUEUE_DELAY: Final = 0.05
-"""Chunks grow until they queue for this long, which shows that the link is full [s]."""
+"""Chunks grow until the queueing delay reaches this value, which shows that the link is full [s]."""
 
 PINGS: Final = 9
 
 MAX_BURST: Final = 2**16
-"""The most that Linux hands a link at once [byte]. Longer gaps are those of new connections, and do not last."""
+"""The largest burst Linux hands a link [byte]. Longer gaps come from new connections and do not last."""
 
 STALL_SHARE: Final = 0.1
 """A stream has stalled if nothing arrived for this share of its time, beyond the gaps between bursts."""
@@ -158,7 +158,7 @@ def steady_rate(arrivals: Sequence[tuple[float, int]]) -> StreamRate:
 
 
 async def _measure_send_buffer(node: Node, peer: int) -> int:
-    """Return the largest size tried for which most of a message's time came after its send had returned."""
+    """Return the largest size tried for which most of a message's time came after `send` had returned."""
     size, largest = CHUNK_NBYTES
     buffered, seconds = 0, 0.0
     while size <= largest and seconds < MIN_SECONDS / 2:
@@ -198,7 +198,7 @@ async def program(node: Node, task: Task) -> None:
 
 
 def measure_links(resolved: Scenario, hosts: HostsFile) -> dict[str, HostLink]:
-    """Return the link of each machine by its name; of the scenario, only the settings of real mode matter."""
+    """Return each machine's link, keyed by name; only the scenario's real-mode settings matter."""
     one_each = replace(hosts, hosts=tuple(with_workers(host, 1) for host in hosts.hosts))
     return dict(zip((host.name for host in hosts.hosts), _measure(resolved, one_each), strict=True))
 

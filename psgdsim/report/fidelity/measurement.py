@@ -8,7 +8,7 @@ from importlib.resources import files
 from typing import Any, Final, NamedTuple
 
 LINUX_TCP: Final[Mapping[str, Any]] = {"window": "3 MiB", "slow_start": True, "mtu": 9001}
-"""A connection with the defaults of Linux and the packets of AWS; NCCL opens 16 of them there."""
+"""A connection with Linux defaults and the packet size of AWS, where NCCL opens 16 connections."""
 
 NCCL: Final[Mapping[str, Any]] = {
     "strategy": {"kind": "all_reduce", "algorithm": "ring", "channels": 2, "chunk": "1 MiB"},
@@ -40,7 +40,7 @@ class Outcome(NamedTuple):
     """A measurement beside its simulation.
 
     Args:
-        measurement: as given; if it has `steps`, with the fitted scenario instead.
+        measurement: the given measurement, with the fitted scenario substituted if `steps` is set.
         simulated: how long the scenario takes [s].
     """
 

@@ -72,10 +72,10 @@ class Comparison:
 
     Attributes:
         emulation: how the real runs were emulated.
-        quantities: of the whole run, by name: `step, median`, `time`, `bytes`, ...
-        ranks: for each rank, its seconds by activity.
-        distances: of `loss against seconds` and the `staleness distribution`.
-        is_lock_step: whether ranks finish every step together; if not, their messages may depend on the order of
+        quantities: the quantities of the whole run, by name: `step, median`, `time`, `bytes`, ...
+        ranks: each rank's seconds by activity.
+        distances: the distances for `loss against seconds` and the `staleness distribution`.
+        is_lock_step: whether ranks finish every step together; if not, messages may depend on the order of
             arrival.
         remarks: warnings of the real runs, such as that the machine was too slow.
     """
@@ -103,7 +103,7 @@ def compare(
     Args:
         source: as for `psgdsim.run`.
         repeat: the number of real runs.
-        emulate: `none` takes the machines as they are. By default what the scenario asks for, else `user`, but `none`
+        emulate: `none` uses the machines without emulation. By default the scenario's setting, else `user`, but `none`
             with hosts.
         overrides: changes of settings.
         hosts: a file with the machines of the real runs.
@@ -183,7 +183,7 @@ def _activity_seconds(result: StoredRun, rank: int, activity: str) -> float:
 
 
 def _common_accuracy(results: Sequence[StoredRun]) -> float | None:
-    """Return a test accuracy that all runs reach before they level off; None if they do not classify."""
+    """Return a test accuracy that all runs reach before levelling off; None if the models do not classify."""
     finals = [result.summary["final"]["test_accuracy"] for result in results]
     return None if None in finals else math.floor(90 * min(finals)) / 100
 

@@ -1,6 +1,6 @@
 """A program that times messages and gradients through the same `Node` calls that strategies use.
 
-It is no strategy that a scenario could name: its ranks are started as `python -m psgdsim.report.fidelity.probe
+A scenario cannot name the probe as a strategy: the ranks are started as `python -m psgdsim.report.fidelity.probe
 HOST:PORT`.
 """
 
@@ -44,7 +44,7 @@ FAN_OUTS: Final = 6
 """How often the gap between simultaneous messages is timed."""
 
 IDLE_SECONDS: Final = 0.25
-"""The pause before each fan-out, after which TCP starts anew, as it does between two steps [s]."""
+"""The pause before each fan-out, after which TCP starts anew, as between two steps [s]."""
 
 
 class Quartiles(NamedTuple):
@@ -85,7 +85,7 @@ class ProbeTimings(NamedTuple):
 
 
 async def _time_repeatedly(node: Node, name: str, act: Callable[[], Awaitable[float | None]]) -> None:
-    """Repeat `act` as often as rank 0 decides, and record its duration or the time that it returns."""
+    """Repeat `act` as often as rank 0 decides; record the duration, or the time that `act` returns."""
 
     async def seconds() -> float:
         start = node.now

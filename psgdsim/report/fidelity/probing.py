@@ -37,9 +37,9 @@ def run_probe(
 
     Args:
         program: the program of each rank.
-        command: a module that calls `serve_probe` with that program, and its arguments.
+        command: a module that calls `serve_probe` with that program, followed by the module's arguments.
         plain: the scenario.
-        hosts: the machines; None for this one.
+        hosts: the machines; None for this machine.
 
     Raises:
         PsgdsimError: the run failed.

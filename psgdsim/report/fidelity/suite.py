@@ -35,7 +35,7 @@ WHAT_IF: Final = "topology.bandwidth=20 Mbit/s"
 
 
 class Cell(NamedTuple):
-    """One scenario of the suite; `loopback` is this machine as it is, calibrated, the other networks are emulated."""
+    """One scenario of the suite; `loopback` is this machine, calibrated; the other networks are emulated."""
 
     strategy: str
     workers: int
@@ -94,7 +94,7 @@ class Cell(NamedTuple):
 
 
 def cells(emulate: Emulation | None = None) -> list[Cell]:
-    """Return each strategy on each network, with sizes and stragglers in turn; or only those of one emulation."""
+    """Return each strategy on each network, with sizes and stragglers in turn; `emulate` selects a subset."""
     star = [Cell(name, SIZES[(i + 2) % 3], "star", i % 2 == 0) for i, name in enumerate(STRATEGIES)]
     wan = [Cell(name, SIZES[i % 3], "wan", i % 2 == 1) for i, name in enumerate(STRATEGIES)]
     raw = [
@@ -109,7 +109,7 @@ def cells(emulate: Emulation | None = None) -> list[Cell]:
 def compare_cells(
     chosen: Iterable[Cell], emulate: Emulation, repeat: int, out: str | os.PathLike[str] | None = None
 ) -> Iterator[tuple[Cell, Comparison]]:
-    """Compare one cell after the other; the arguments are those of `compare`."""
+    """Compare one cell after the other; see `compare` for the arguments."""
     with folder_for(out) as folder, ensure_fork_server():
         for cell in chosen:
             yield cell, _compare(cell, emulate, repeat, folder / cell.name)

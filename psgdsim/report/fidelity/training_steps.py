@@ -43,14 +43,14 @@ MPT_SHAPES: Final = {
     "125m": (12, 768), "350m": (24, 1024), "760m": (24, 1536), "1b": (24, 2048), "3b": (32, 2560), "7b": (32, 4096),
     "13b": (40, 5120), "30b": (48, 7168), "70b": (80, 8192),
 }  # fmt: skip
-"""The layers and the width of each MPT model; they give its published number of parameters."""
+"""The layers and the width of each MPT model, which yield the published number of parameters."""
 
 NVLINK: Final = {"a100": "300 GB/s", "h100": "450 GB/s"}
 """Per GPU and direction."""
 
 
 def training_steps() -> Iterator[Measurement]:
-    """Yield the measurements of all these sources."""
+    """Yield the measurements of all sources in this module."""
     yield from _ddp_measurements(read_bundled_table("adaptdl"))
     yield from map(_diloco_measurement, read_bundled_table("ft_diloco"))
     yield from map(_slow_fsdp_measurement, read_bundled_table("fsdp_slow_links"))

@@ -1,4 +1,4 @@
-"""The headline of a report: the winner, if the seeds support one, and its convergence, time and bytes sent."""
+"""The headline of a report: any winner that the seeds support, with convergence, time and bytes sent."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _MAX_BUDGETS: Final = 8
 
 
 class HeadlineNumber(NamedTuple):
-    """A number with its unit, and its label."""
+    """A number with a unit, and a label."""
 
     number: str
     label: str
@@ -122,7 +122,7 @@ def _multi_seed_verdict(table: RankedTable, part: Sequence[int], names: Sequence
 
 
 def _is_better_but_unfinished(table: RankedTable, row: int) -> bool:
-    """Whether a row ranks behind the first only because some of its runs have failed or not ended."""
+    """Whether a row ranks behind the first row only because of failed or unfinished runs."""
     return bool(table.unfinished[row]) and is_significant(table.rows[row].chance) and not table.behind[row]
 
 

@@ -49,7 +49,7 @@ class DashboardPages:
     def page(self, path: str, query: Mapping[str, Sequence[str]] | None = None) -> str | None:
         """Return the page at a URL path, or None. Only listed runs and sweeps are served.
 
-        In the query, `filter` has the words that listed runs must match, and `run` the names of those to overlay.
+        In the query, `filter` has the words that listed runs must match, and `run` the names of the runs to overlay.
         """
         folders, query = index.find_folders(self._root), query or {}
         words = " ".join(query.get("filter", ())).lower().split()

@@ -69,7 +69,7 @@ _MAX_WORKERS: Final = 100
 
 
 class ReportPlot(NamedTuple):
-    """A plot with its heading, and the styles of its curves by name if it has its own legend."""
+    """A plot with a heading and, if the plot has a separate legend, the curve styles by name."""
 
     heading: str
     figure: Figure
@@ -102,7 +102,7 @@ def run_plots(run: StoredRun) -> Iterator[ReportPlot]:
 
 
 def _extra_metrics(runs: Sequence[StoredRun]) -> list[str]:
-    """Return the metrics that scenarios have added, and the values that strategies record, if they have numbers."""
+    """Return the metrics added by scenarios or recorded by strategies, except metrics without numbers."""
     added = added_metrics(runs)
     means = {
         name.removesuffix(STATISTIC_SUFFIXES[1]) + STATISTIC_SUFFIXES[0]
@@ -144,7 +144,7 @@ def comparison_plots(
 
 
 def overlay_plots(seed_groups: Sequence[SeedGroup]) -> Iterator[ReportPlot]:
-    """Yield the plots of runs that may still be running: their first metric and their training loss."""
+    """Yield the plots of the first metric and the training loss, for runs that may still be running."""
     if metric := first_metric([group.runs[0] for group in seed_groups]):
         yield ReportPlot(f"{METRICS[metric].capitalize()} over time", _metric_figure(seed_groups, metric, "time"))
         yield ReportPlot(f"{METRICS[metric].capitalize()} over steps", _metric_figure(seed_groups, metric, "step"))
@@ -255,7 +255,7 @@ def speedup_plots(runs: Sequence[LabelledRun], among: Sequence[LabelledRun]) -> 
 
 
 def _speedup_curves(runs: Sequence[LabelledRun]) -> dict[str, dict[int, Interval]]:
-    """Return the speed-up of each setting over its number of ranks; nothing without a baseline."""
+    """Return the speed-up of each setting over the number of ranks; empty without a baseline."""
     sizes = {run.result.summary["world_size"] for run in runs}
     with suppress(PsgdsimError):  # the baseline is missing, has failed, or has not run yet
         return series.speedup_curves(runs) if len(sizes) > 1 else {}
@@ -316,7 +316,7 @@ def _metric_figure(
 
 
 def _workers_figure(run: StoredRun, metric: str) -> Figure:
-    """Draw a metric of each worker faintly, and its statistics over all workers."""
+    """Draw a metric faintly for each worker, together with the statistics over all workers."""
     times, scores, statistics = series.worker_curves(run, metric)
     figure = new_figure(series.AXIS_LABELS["time"], escape_markup(in_words(metric_label(metric, [run]))))
     for worker in range(0, scores.shape[1], math.ceil(scores.shape[1] / _MAX_WORKERS)):

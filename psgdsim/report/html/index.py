@@ -32,12 +32,12 @@ class FolderProgress(NamedTuple):
     """The progress of a run or a sweep.
 
     Args:
-        status: as in `summary.json`, or `unreadable` if its files are damaged.
+        status: as in `summary.json`, or `unreadable` if the files are damaged.
         what: a short description.
         detail: the number of runs, the stage or the error.
         part: how much is done, 0 to 1, or None if unknown.
         left: estimated seconds until the end, or None if unknown.
-        accuracy: the latest test accuracy; of a sweep, the best one.
+        accuracy: the latest test accuracy; for a sweep, the best accuracy.
         changed: time of the last change [s since 1970].
         scenario: the name of a run's scenario; empty for a sweep.
         seconds: a run's training time so far [s], or None.
@@ -57,14 +57,14 @@ class FolderProgress(NamedTuple):
 
 
 def find_folders(folder: Path) -> dict[str, Path]:
-    """Return the runs and sweeps in a folder, by their paths relative to it; links are not followed."""
+    """Return the runs and sweeps in a folder, keyed by relative path; links are not followed."""
     if is_sweep(folder) or _is_run(folder):
         return {folder.resolve().name or "run": folder}
     return dict(_walk_folders(folder, "", MAX_DEPTH))
 
 
 def sweep_run_folders(sweep: Path) -> dict[str, Path]:
-    """Return the run folders of a sweep by their names."""
+    """Return the run folders of a sweep, keyed by name."""
     return dict(_walk_folders(sweep, "", 1))
 
 
@@ -81,7 +81,7 @@ def _walk_folders(folder: Path, prefix: str, depth: int) -> Iterator[tuple[str, 
 
 
 def is_sweep(folder: Path) -> bool:
-    """Whether a folder is that of a sweep."""
+    """Whether a folder holds a sweep."""
     return (folder / TABLE_FILE).is_file()
 
 
@@ -127,7 +127,7 @@ def _run_progress(folder: Path, changed: float) -> FolderProgress:
 
 
 def run_labels(folders: Mapping[str, Path], states: Mapping[str, FolderProgress]) -> dict[str, str]:
-    """Return a label for each run: the scenario and the settings that distinguish it from the other runs."""
+    """Return a label for each run: the scenario name and the distinguishing settings."""
     by_scenario = group_pairs((progress.scenario, name) for name, progress in states.items() if progress.scenario)
     labels: dict[str, str] = {}
     for scenario, names in by_scenario.items():

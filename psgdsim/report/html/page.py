@@ -25,16 +25,16 @@ def save_report(
     best_of: str | None = None,
     by: str | None = None,
 ) -> Path:
-    """Write an HTML report on runs and sweeps, with interactive plots; it works offline.
+    """Write an HTML report on runs and sweeps, with interactive plots; the page works offline.
 
     Args:
-        folders: runs, sweeps and plans, or their folders, or lists of these.
+        folders: runs, sweeps and plans, as results, as folders, or as lists of either.
         out: the page to write.
-        target: a test accuracy, as in `compare`. Without it, the report also shows the time to the scenario's target,
+        target: a test accuracy, as in `compare`. If omitted, the report also shows the time to the scenario's target,
             or else to 95 % of the best final accuracy, in whole percent.
         title: the heading; by default the name of the scenario, or of the first folder if there are several scenarios.
         metric: the metric to use instead of the test accuracy, as in `compare`.
-        best_of: as in `compare`; by default the learning rate, if it is swept for several methods.
+        best_of: as in `compare`; by default the learning rate, if swept for several methods.
         by: as in `compare`; by default the swept keys that describe the machines, such as the bandwidth.
 
     Returns:

@@ -54,7 +54,7 @@ def legend_symbol(style: Style) -> str:
 
 
 def new_figure(x: str, y: str, **layout: Any) -> Figure:
-    """Return an empty figure with the labels of its axes, and more of plotly's layout."""
+    """Return an empty figure with axis labels and further plotly layout options."""
     from plotly import graph_objects as go
 
     figure = go.Figure()

@@ -71,7 +71,7 @@ def _describe_run(summary: dict[str, Any]) -> str:
 
 
 def overlay_sections(seed_groups: Sequence[SeedGroup]) -> Iterator[str]:
-    """Yield the plots of some settings or single runs, which may still be running."""
+    """Yield the plots of the given settings or single runs, which may still be running."""
     shown = seed_groups[:MAX_CURVES]
     if len(shown) < len(seed_groups):
         yield f"<p>Only the first {len(shown)} of {len(seed_groups)} curves are shown.</p>"
@@ -79,7 +79,7 @@ def overlay_sections(seed_groups: Sequence[SeedGroup]) -> Iterator[str]:
 
 
 def _comparison_sections(reading: LoadedRuns, asked: ReportOptions) -> Iterator[str]:
-    """Yield the sections on several runs. The verdict is that of `compare`, whatever target the report chooses."""
+    """Yield the sections on several runs. The verdict matches `compare`, whatever target the report chooses."""
     reading = shorten_run_labels(reading, [*split_keys(asked.best_of or LEARNING_RATE_KEY), *split_keys(asked.by)])
     runs, timed = reading.runs, asked.with_defaults(reading.runs)
     question = timed._replace(target=asked.target, metric=asked.metric)
@@ -148,7 +148,7 @@ def _measure_in_words(table: RankedTable) -> str:
 
 
 def _headline(table: RankedTable, ranked: Sequence[SeedGroup], question: ReportOptions) -> Iterator[str]:
-    """Yield the verdict with its numbers, or a table of them with one row for each value of `by`."""
+    """Yield the verdict with the headline numbers, or a table with one verdict for each value of `by`."""
     names = [setting_in_words(SeedGroup(without_keys(group.settings, table.within), ()).name) for group in ranked]
     keys = [key for key in swept_keys(ungroup_runs(ranked)) if key not in split_keys(question.best_of)]
     if len(table.parts) > 1:
@@ -212,7 +212,7 @@ def _findings_html(entries: Iterable[ReportFinding]) -> Iterator[str]:
 
 
 def _plots_html(plots: Iterable[figures.ReportPlot], tag: str, styles: Mapping[str, Style] | None = None) -> str:
-    """Return plots side by side, under their shared legend."""
+    """Return plots side by side, under a shared legend."""
     parts = [_legend_html(styles)]
     for heading, figure, legend in plots:
         data = f"<script type='application/json'>{figure.to_json()}</script>"  # in which plotly has escaped all markup
@@ -229,7 +229,7 @@ def _legend_html(styles: Mapping[str, Style] | None) -> str:
 
 
 def _scenario_html(run: StoredRun, heading: str) -> Iterator[str]:
-    """Yield the keys that are not at their defaults, and the whole scenario folded below them."""
+    """Yield the non-default keys, followed by the whole scenario in a collapsed section."""
     whole = f"<pre>{html.escape((run.folder / 'scenario.yaml').read_text(encoding='utf-8'))}</pre>"
     if (identity := read_identity(run.folder)) is not None:
         keys = [key for key in scenario_data(run.folder) if key in identity.settings]

@@ -1,4 +1,4 @@
-"""A small read-only web server for one user, with a secret token in its URL."""
+"""A small read-only web server for one user, with a secret token in the URL."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _HEADERS: Final = {
 
 
 class DashboardServer(ThreadingTCPServer):
-    """Serves the dashboard of a folder to any client that has its token; port 0 takes a free one.
+    """Serves the dashboard of a folder to any client that has the token; port 0 selects a free port.
 
     Raises:
         PsgdsimError: the address cannot be bound, or plotly is not installed.
@@ -102,7 +102,7 @@ class _DashboardHandler(BaseHTTPRequestHandler):
             self._respond(HTTPStatus.OK, *content)
 
     def _has_valid_host(self) -> bool:
-        """Whether the Host header names this host, rather than another site that resolves to it (DNS rebinding)."""
+        """Whether the Host header names this host, not another site resolving to this host (DNS rebinding)."""
         name = ""
         with suppress(ValueError):
             name = urlsplit(f"//{self.headers.get('Host', '')}").hostname or ""

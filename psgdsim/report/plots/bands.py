@@ -1,4 +1,4 @@
-"""A metric over time, steps, samples or bytes: the mean over the seeds, in a band of their range."""
+"""A metric over time, steps, samples or bytes: the mean over seeds, with a band for the range."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ def plot_bands(
     title: str | None = None,
     ax: Axes | None = None,
 ) -> Axes:
-    """Draw a curve for each setting, with a band if it has several runs.
+    """Draw a curve for each setting, with a band for settings that have several runs.
 
-    `log` names the logarithmic axes, and `until` is the end of the x axis in its default unit. With `is_scaled`, long
+    `log` names the logarithmic axes, and `until` is the end of the x axis in the default unit. With `is_scaled`, long
     times and many bytes get a larger unit than s and MB.
     """
     if x == "epsilon":
@@ -71,7 +71,7 @@ def plot_bands(
 
 
 def _x_axis_unit(x: Quantity, end: float) -> tuple[str, float]:
-    """Return the label of the x axis, and the size of its unit in the default unit."""
+    """Return the label of the x axis, and the axis unit as a multiple of the default unit."""
     if end < _LARGER_UNIT_FROM or x not in ("time", "bytes"):
         return AXIS_LABELS[x], 1
     unit, size = time_unit(end) if x == "time" else bytes_unit(1e6 * end)

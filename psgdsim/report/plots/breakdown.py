@@ -63,7 +63,7 @@ def plot_staleness(
         results: name -> runs, whose gradients are counted together.
         ax: where to draw; by default on a new figure.
         title: above the axes.
-        styles: name -> matplotlib's keywords with the `color` of its bars; by default they follow from the names.
+        styles: name -> matplotlib's keywords with the `color` of the bars; by default derived from the names.
 
     Raises:
         PsgdsimError: none of the runs has stale gradients.

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def plot_codecs(points: Mapping[str, tuple[float, float]], *, ax: Axes | None = None) -> Axes:
-    """Draw the relative error of codecs against their bits per value, both logarithmic.
+    """Draw the relative error of codecs against bits per value, on logarithmic axes.
 
     Lossless codecs appear on the lower edge.
 

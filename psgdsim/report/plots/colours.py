@@ -53,15 +53,15 @@ _SHADES: Final = (0, -0.5, 0.45, -0.8, 0.25)
 
 
 def method_styles(names: Iterable[str], results: Iterable[StoredRun] = ()) -> dict[str, Style]:
-    """Return the style of each curve of a figure, chosen by the curve's method and not by its position.
+    """Return the style of each curve of a figure, chosen by method and not by position.
 
-    A common method has a fixed colour, however its name is spelled. Its variants, such as `top-k` and `top-k 1 %`,
-    differ in marker and line; in a figure without other methods, also in shade. Any other name gets a colour that is
-    free in all figures of its sweep.
+    A common method has a fixed colour, however the name is spelled. Variants of a method, such as `top-k` and `top-k 1
+    %`, differ in marker and line; in a figure without other methods, also in shade. Any other name gets a colour that
+    is free in all figures of the same sweep.
 
     Args:
         names: the labels of all curves.
-        results: a run of each curve. The name that a sweep gave the run is its method, whatever the label says.
+        results: a run of each curve. The name that a sweep gave the run determines the method, whatever the label says.
 
     Example:
         >>> method_styles(["DiLoCo", "all-reduce"])["DiLoCo"] == method_styles(["diloco, period 8"])["diloco, period 8"]
@@ -74,7 +74,7 @@ def method_styles(names: Iterable[str], results: Iterable[StoredRun] = ()) -> di
 
 
 def _method_titles(names: Sequence[str], folders: Sequence[Path]) -> tuple[dict[str, str], set[str]]:
-    """Return the text that names each curve's method, and the names that only other runs of their sweeps have."""
+    """Return the title of each curve's method, and the names that only other runs of the same sweeps have."""
     named = [_swept_name(folder) for folder in folders]
     if named and all(named) and len({*named}) >= min(2, len(names)):
         sweeps = {folder.resolve().parent for folder in folders}
@@ -104,7 +104,7 @@ def _assign_styles(curves: Sequence[_Curve]) -> dict[_Curve, Style]:
 def group_styles(seed_groups: Sequence[SeedGroup], among: Sequence[LabelledRun] = ()) -> dict[str, Style]:
     """Return the style of each seed group, by group name.
 
-    Colour and marker belong to the method, so they are the same in all plots of the runs `among` (default: these
+    Colour and marker belong to the method, and so are the same in all plots of the runs `among` (default: the given
     settings). Curves of one method, on other machines or at other learning rates, differ in line and fill.
     """
     methods = _group_by_method(among or ungroup_runs(seed_groups))
@@ -160,7 +160,7 @@ def _default_title(folder: Path) -> str:
 
 
 def _method_words(part: Any) -> list[str]:
-    """Return the words of a part that name a method: its kind, `async`, and the kinds of the codecs that it wraps."""
+    """Return the words of a part that name a method: the kind, `async`, and the kinds of wrapped codecs."""
     if not isinstance(part, dict) or part.get("kind") in (None, "identity"):
         return []
     words = [part["kind"]]

@@ -1,6 +1,6 @@
 """Plots of runs, drawn with matplotlib on new axes or on the caller's.
 
-A curve's method determines its colour, marker and line style (see `colours`), and its name appears at its end.
+A curve's method determines the colour, marker and line style (see `colours`). Names appear at the curves' ends.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def plot_speedup(
         margins: name -> (world size -> half-width of the confidence interval), drawn as a band around the curve.
         ax: where to draw; by default on a new figure.
         title: above the axes.
-        styles: name -> matplotlib's keywords for the curve, with its `color`; by default they follow from the names.
+        styles: name -> matplotlib's keywords for the curve, including `color`; by default derived from the names.
         measured: name -> (world size -> speed-up in real mode), drawn as rings in the colour of that name's curve.
         has_legend: whether to use a legend even if the names would fit at the ends of the curves.
     """
@@ -94,7 +94,7 @@ def plot_speedup(
 
 
 def _draw_measured(axes: Axes, measured: _Curves, curves: _Curves, styles: Mapping[str, Style]) -> None:
-    """Draw the points of real runs; only those without a simulated curve get their own entry in the legend."""
+    """Draw the points of real runs; only settings without a simulated curve get a separate legend entry."""
     for name, points in measured.items():
         label = None if name in curves else f"{as_label(name)}, real"
         axes.plot(list(points), list(points.values()), color=styles[name]["color"], label=label, **MEASURED_STYLE)
@@ -113,7 +113,7 @@ def _clip_bands(axes: Axes, curves: _Curves, margins: _Curves, colours: Mapping[
 
 
 def _draw_band(axes: Axes, curve: Mapping[int, float], margins: Mapping[int, float], colour: str) -> None:
-    """Draw a curve's confidence band, where it is known."""
+    """Draw a curve's confidence band where the margin is known."""
     sizes = [size for size in curve if margins.get(size, math.nan) >= 0]
     low, high = ([curve[size] + sign * margins[size] for size in sizes] for sign in (-1, 1))
     axes.fill_between(sizes, [max(value, 1e-3) for value in low], high, color=colour, alpha=0.2, linewidth=0)
@@ -134,7 +134,8 @@ def plot_accuracy(
         x: `time` (virtual or wall seconds), `bytes` (sent by all ranks so far), `step`, `samples` or `epsilon`.
         ax: where to draw; by default on a new figure.
         title: above the axes.
-        legend: whether a legend names the curves; otherwise their names stand at their ends, where there must be room.
+        legend: whether a legend names the curves; otherwise the names appear at the curves' ends, where there must be
+            room.
 
     Raises:
         PsgdsimError: there is no such quantity.
@@ -150,7 +151,7 @@ def plot_loss(
     title: str | None = None,
     legend: bool = False,
 ) -> Axes:
-    """Draw the test loss, or without test samples the training loss; the arguments are those of `plot_accuracy`."""
+    """Draw the test loss, or without test samples the training loss; see `plot_accuracy` for the arguments."""
     metric = metrics.first_metric(results.values(), metrics.LOSSES) or "test_loss"
     return finish(_plot_metric(results, metric, x, ax, legend=legend), title)
 
@@ -206,7 +207,7 @@ def label_metric(axes: Axes, metric: str, runs: Sequence[StoredRun]) -> None:
 
 
 def label_logarithmic(axis: Axis) -> None:
-    """Label a logarithmic axis with plain numbers, and with enough of them also within a factor of ten."""
+    """Label a logarithmic axis with plain numbers, with enough ticks even within a factor of ten."""
     from matplotlib.ticker import LogLocator, MaxNLocator, NullFormatter
 
     low, high = axis.get_view_interval()
@@ -219,10 +220,10 @@ def label_logarithmic(axis: Axis) -> None:
 def plot_timeline(
     result: StoredRun, *, until: float | None = None, ax: Axes | None = None, title: str | None = None
 ) -> Axes:
-    """Draw what each rank computes, sends and receives over time, from `trace.json`; faults lie behind, hatched.
+    """Draw each rank's compute, send and receive events from `trace.json`, with faults hatched behind.
 
-    Network events get their own row below the ranks. For a run without events whose workers change, the plot shows
-    when each worker trains. If the timeline ends before the run, the time after it is grey.
+    Network events get a separate row below the ranks. For a run without events whose workers change, the plot shows
+    when each worker trains. If the timeline ends before the run, the remaining time is grey.
 
     Args:
         result: the run.
@@ -306,7 +307,7 @@ def _named_rows(num: int) -> list[int]:
 
 
 def _shade_unrecorded(axes: Axes, cut: float, whole: float, scale: float) -> None:
-    """Shade the time after the last recorded activity, so that the ranks do not look idle in it."""
+    """Shade the time after the last recorded activity, so that the ranks do not look idle."""
     right = axes.get_xlim()[1]
     if cut / scale >= right:
         return
@@ -323,7 +324,7 @@ def _draw_disturbances(axes: Axes, events: Sequence[Mapping[str, Any]], micros: 
 
 
 def _name_disturbances(axes: Axes, events: Sequence[Mapping[str, Any]], micros: float) -> None:
-    """Name the faults and changes whose names end before the next one in their row begins."""
+    """Label each fault or change whose label fits before the next event in the same row."""
     from matplotlib.patheffects import withStroke
 
     size, right = 8, axes.get_xlim()[1]
@@ -369,7 +370,7 @@ def _format_ratio(value: float) -> str:
 
 
 def _label_curve_ends(axes: Axes, ends: Mapping[str, tuple[float, float]], colours: Mapping[str, str]) -> None:
-    """Write each curve's name to the right of its end, moved up where it would stand on another name."""
+    """Write each name to the right of the curve's end, moved up if needed to avoid another name."""
     size, pixel = 9.0, 72 / axes.figure.dpi
     points = {name: pixel * axes.transData.transform(end) for name, end in ends.items()}
     placed: list[tuple[float, float, float]] = []
@@ -393,7 +394,7 @@ def _label_curve_ends(axes: Axes, ends: Mapping[str, tuple[float, float]], colou
 
 
 def finish(axes: Axes, title: str | None) -> Axes:
-    """Give axes their title and a light grid."""
+    """Add a title and a light grid to the axes."""
     axes.set_title(title or "", loc="left", fontsize="medium")
     axes.spines[["top", "right"]].set_visible(False)
     axes.grid(color="0.92", linewidth=0.8)

@@ -76,30 +76,32 @@ def plot(
     """Draw runs and sweeps.
 
     Args:
-        folders: runs, sweeps, plans and comparisons, or their folders, or lists of these.
+        folders: runs, sweeps, plans and comparisons, as results, as folders, or as lists of either.
         kind: `speedup` over ranks with a band of 95 % confidence over seeds, `accuracy` over time, `bytes` (accuracy
             over bytes), `loss` over time, `loss-bytes`, `target` (time to a test accuracy), `throughput` (samples
             per second), `breakdown` of worker time, `staleness`, or of a single run `timeline`, `utilisation` or
             `workers` (a metric for each worker). By default the metric if there is an `x`, else `target` if there is
-            one, else `speedup` if a method has several sizes and there is no `y` or `best_of`, else the metric.
-            For a plan, the default is the time to its target, over its setting. With simulated and real runs,
-            `speedup` draws the real ones as points on the simulated curves.
-        target: a test accuracy, or a value of `y`. `accuracy` and `bytes` have a line at it.
+            a target, else `speedup` if a method has several sizes and there is no `y` or `best_of`, else the metric.
+            For a plan, the default is the time to the plan's target, over the varied setting. With simulated and real
+            runs, `speedup` draws the real runs as points on the simulated curves.
+        target: a test accuracy, or a value of `y`. `accuracy` and `bytes` mark the target with a line.
         over: the key of a setting such as `topology.bandwidth`, over whose values `target` and `throughput` are drawn;
-            by default the number of ranks. Without a `kind` and a `target`, it draws the time to the scenario's target.
+            by default the number of ranks. Without a `kind` and a `target`, the plot shows the time to the scenario's
+            target.
         title: above the axes.
         ax: where to draw; by default on a new figure.
         y: a column of `evals.csv` or `steps.csv`, drawn instead of the accuracy or the loss.
         x: `time`, `steps`, `samples`, `bytes` or `epsilon`. With `x`, `y`, `best_of` or `by`, a curve is the mean over
-            the seeds in a band of their range; without, it is the median run.
+            the seeds with a band for the range; otherwise, a curve is the median run.
         best_of: a key such as `optimizer.learning_rate`; each setting is drawn at its best value of this key, by the
-            time to the target, or to the one that ends the runs, or else by the final value of the metric.
-        by: a key such as `topology.bandwidth`; each of its values gets a panel.
+            time to the target, or to the target that ends the runs, or else by the final value of the metric.
+        by: a key such as `topology.bandwidth`; each value gets a panel.
         log: the logarithmic axes of a metric's curves: `x`, `y` or `xy`.
         until: the end of the time axis, such as `"2 s"`; a number is in seconds.
         size: `column` or `page`, the widths in a paper of two columns, with fonts to match.
         csv: a file for the plotted numbers.
-        all_models: whether `speedup` adds up the samples of all models that a run trains; by default it is that of one.
+        all_models: whether `speedup` adds up the samples of all models that a run trains; by default only one model
+            counts.
         out: a file for the plot: `.svg`, `.pdf` or `.png`.
 
     Returns:
@@ -199,7 +201,7 @@ def default_kind(
 
 
 def _speedup_panels(parts: dict[str, list[SeedGroup]], runs: Sequence[LabelledRun]) -> dict[str, list[SeedGroup]]:
-    """Return the panels that have more than a baseline, and say how real runs differ from their curves."""
+    """Return the panels that have more than a baseline; log how real runs differ from the simulated curves."""
     if keys := real_run_differences(runs):
         text = f"the real runs are drawn on the simulated curves, although they differ in {', '.join(keys)}"
         logger.info(Diagnostic("unfair-comparison", text))

@@ -35,7 +35,7 @@ CURVE_KINDS: Final[Mapping[str, Quantity]] = {
     "bytes": "bytes",
     "loss-bytes": "bytes",
 }
-"""The kinds that draw a metric, and their x axes."""
+"""The x axis of each plot kind that draws a metric."""
 
 PlotPoints = Iterator[tuple[str, dict[str, Any]]]
 """The plotted points, each with the name of its curve."""
@@ -46,7 +46,7 @@ _COLUMNS: Final = {"time": ("time_s", 1), "bytes": ("bytes", 1e6)}
 
 
 class PlotOptions(NamedTuple):
-    """The options of `plot` that all panels share; `runs` are those of all panels."""
+    """The options of `plot` that all panels share; `runs` holds the runs of all panels."""
 
     metric: str | None
     x: Quantity
@@ -64,8 +64,8 @@ class PlotKind(NamedTuple):
 
     Args:
         draw: draws runs with a title, on the given axes or on a new figure.
-        numbers: yields the plotted numbers; None if the run folder already has them as a table.
-        shares_y_axis: whether panels share their y axis.
+        numbers: yields the plotted numbers; None if the run folder already has such a table.
+        shares_y_axis: whether panels share the y axis.
         is_stacked: whether panels need the whole width.
     """
 
@@ -83,7 +83,7 @@ def write_numbers(
     tuned: Sequence[str],
     within: Sequence[str],
 ) -> None:
-    """Write the plotted numbers as CSV: one row per point, with its curve, its panel and the values of tuned keys."""
+    """Write the plotted numbers as CSV: one row per point, with the curve, the panel and the tuned values."""
     assert kind.numbers is not None
     rows = []
     omitted = [*tuned, *within, *(mode_specific_keys(request.runs) if kind is KINDS["speedup"] else ())]

@@ -1,4 +1,4 @@
-"""Legends below the axes, where they cover no data, and marks on intervals that the axes cut."""
+"""Legends placed below the axes to avoid covering data, and marks on intervals that the axes clip."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def is_unnamed(labels: Sequence[str]) -> bool:
 
 
 def legend_below(axes: Axes, *, owns_figure: bool) -> None:
-    """Put the legend below the x label. With `owns_figure` the figure grows; else it keeps its size."""
+    """Put the legend below the x label. The figure grows only with `owns_figure`."""
     figure: Any = axes.figure
     handles, labels = axes.get_legend_handles_labels()
     if is_unnamed(labels):
@@ -47,7 +47,7 @@ def legend_below(axes: Axes, *, owns_figure: bool) -> None:
 
 
 def merge_legends(figure: Any) -> None:
-    """Replace the legends of a figure's panels with one below them all, for which the figure grows."""
+    """Replace the panels' legends with a single legend at the bottom, and enlarge the figure to fit."""
     entries: dict[str, Any] = {}
     for legend in filter(None, [axes.get_legend() for axes in figure.axes]):
         labels = [text.get_text().replace("\n", " ") for text in legend.get_texts()]
@@ -59,7 +59,7 @@ def merge_legends(figure: Any) -> None:
 
 
 def _fit_legend(place: Callable[..., Legend], entries: Mapping[str, Any], width: float) -> float:
-    """Place a legend with as many columns as fit into a width [inch], and return its height [inch]."""
+    """Place a legend with as many columns as fit into `width` [inch]; return the legend's height [inch]."""
 
     def legend_width(labels: Sequence[str], columns: int) -> float:
         legend = place(entries.values(), labels, ncols=columns, **_LEGEND_STYLE)

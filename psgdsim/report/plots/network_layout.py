@@ -112,7 +112,7 @@ def _circle_layout(names: Sequence[str], radius: float) -> dict[str, Point]:
 
 
 def _levels(topology: Topology, near: Mapping[str, list[str]]) -> list[list[str]]:
-    """Return the nodes by their distance from the nearest host; level 0 has the hosts."""
+    """Group the nodes by distance from the nearest host; level 0 has the hosts."""
     level = dict.fromkeys(topology.hosts, 0)
     queue = deque(topology.hosts)
     while queue:
@@ -130,7 +130,7 @@ def _levels(topology: Topology, near: Mapping[str, list[str]]) -> list[list[str]
 
 
 def _star_layout(levels: Sequence[list[str]], near: Mapping[str, list[str]]) -> dict[str, Point]:
-    """Place the switches on a circle, or a single switch in the middle, with their hosts around them."""
+    """Place the switches on a circle, or a single switch in the middle, with hosts around each switch."""
     hosts, switches = levels
     hosts_by_switch = {switch: [name for name in near[switch] if name in set(hosts)] for switch in switches}
     radius = max(1.0, max(len(group) for group in hosts_by_switch.values()) / 6)

@@ -72,7 +72,7 @@ def draw_over_setting(
 ) -> None:
     """Draw a measure over the values of a setting, a curve for each combination of the others.
 
-    `among` has the runs of all panels, which share their styles.
+    `among` has the runs of all panels, which share the same styles.
 
     Raises:
         PsgdsimError: the runs do not differ in that setting.
@@ -94,7 +94,7 @@ def draw_over_setting(
 def curves_over_setting(
     runs: Sequence[LabelledRun], key: str, measure: Callable[[Sequence[StoredRun]], SettingResult]
 ) -> tuple[dict[str, float], dict[str, dict[str, SettingResult]]]:
-    """Return the axis position of each value of a setting, and for each curve the measure at those values."""
+    """Return the axis position of each value of a setting, and each curve's measure at each value."""
     places = axis_positions(_setting_value(run, key) for run in runs)
     if len(places) < 2:
         keys = dict.fromkeys(name for run in runs for name in run.settings if name != SEED)
@@ -107,7 +107,7 @@ def curves_over_setting(
 
 
 def needs_log_scale(numbers: Collection[float]) -> bool:
-    """Whether numbers span so wide a range that they need a logarithmic axis."""
+    """Whether the range of the numbers is wide enough to need a logarithmic axis."""
     return 0 < _LOG_SCALE_RATIO * min(numbers, default=0) <= max(numbers, default=0)
 
 

@@ -1,4 +1,4 @@
-"""The figure around a plot: its panels, and the sizes for a paper."""
+"""The figure around a plot: panels, and sizes for a paper."""
 
 from __future__ import annotations
 

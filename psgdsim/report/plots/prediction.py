@@ -41,7 +41,7 @@ def plot_prediction(figure: Figure, simulated: _Curves, measured: _Curves, error
 
 
 def _zoom_to_curves(axes: Axes, speedups: Sequence[float]) -> None:
-    """Leave out the ideal line if it is far above all curves, whose differences it would hide."""
+    """Omit an ideal line that is far above all curves and would hide the differences between curves."""
     ideal = axes.lines[0]
     low, high = min(1, *speedups) / 1.1, max(1, *speedups) * 1.1
     if 2 * high > axes.get_ylim()[1]:

@@ -44,7 +44,7 @@ def draw_presence(axes: Axes, summary: Mapping[str, Any], until: float | None) -
 
 
 def _spans_by_rank_block(spans: Sequence[_Span], size: int) -> dict[tuple[int, int], list[tuple[float, float]]]:
-    """Return the times of each block of consecutive ranks [s], by its first rank and its number of ranks."""
+    """Return the times of each block of consecutive ranks [s], keyed by first rank and number of ranks."""
     if size <= MAX_ROWS:
         return {(rank, 1): [(start, stop) for start, stop, ranks in spans if rank in ranks] for rank in range(size)}
     blocks = defaultdict(list)

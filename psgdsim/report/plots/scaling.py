@@ -1,4 +1,4 @@
-"""The speed-up plot of runs: simulated curves, and the points that real runs have measured on them."""
+"""The speed-up plot of runs: simulated curves, overlaid with the points measured by real runs."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def _follows_mode(key: str, modes: Sequence[Sequence[LabelledRun]]) -> bool:
 
 
 def real_run_differences(runs: Sequence[LabelledRun]) -> list[str]:
-    """Return the settings in which the real runs differ from the curves that they are drawn on."""
+    """Return the settings in which the real runs differ from the corresponding simulated curves."""
     return [key for key in mode_specific_keys(runs) if key.partition(".")[0] not in _REAL_MODE_KEYS]
 
 

@@ -34,8 +34,9 @@ def plot_target(
 ) -> Axes:
     """Draw the time to a metric's value with a margin of 95 % confidence over seeds.
 
-    Over a setting, or over ranks if the runs differ in their number; else a line for each setting, the quickest first.
-    Runs that miss the target are marked at their end. `among` has the runs of all panels, which share their styles.
+    Over a setting, or over ranks if the number of ranks varies; else a line for each setting, the quickest first.
+    Runs that miss the target are marked at their end time. `among` has the runs of all panels, which share the same
+    styles.
 
     Raises:
         PsgdsimError: the models of the runs do not classify, or no run has the metric.

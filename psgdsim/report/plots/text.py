@@ -17,7 +17,7 @@ _WORDS: Final = {
 }  # fmt: skip
 
 _METHOD_TITLES: Final = {method.kind: method.title for method in METHODS if method.kind}
-"""The names of common strategies and codecs in their papers."""
+"""The published names of common strategies and codecs."""
 
 _PART: Final = re.compile(r"\{kind: (\w+)(?:, ([^{}]*))?\}")
 
@@ -41,7 +41,7 @@ def in_words(name: str) -> str:
 
 
 def setting_in_words(name: str) -> str:
-    """Return the name of a setting with its keys and parts in words; the user's own names stay as they are.
+    """Return a setting's name with keys and parts in words; user-defined names are unchanged.
 
     Example:
         >>> setting_in_words("my_method, world_size=4")
@@ -68,7 +68,7 @@ def _part_in_words(part: re.Match[str]) -> str:
 
 
 def _without_wrapper(text: str) -> str:
-    """Name error feedback after the codec that it wraps, and a cast by its type."""
+    """Name error feedback after the wrapped codec, and a cast after the target type."""
     text = re.sub(r"\berror_feedback, codec: ([^,(]+(\(.*\))?)", r"\1 with error feedback", text)
     return re.sub(r"\bcast, dtype: ", "", text)
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 MAX_LABELLED = 80
-"""Hosts and switches of a larger network are drawn without their names."""
+"""Hosts and switches of a larger network are drawn without names."""
 
 _MAX_KINDS = 12
 _MAX_SPACIOUS = 12
@@ -81,13 +81,13 @@ def format_link(bandwidth: float, latency: float) -> str:
 def plot_topology(
     topology: Topology, num_ranks: int | None = None, *, ax: Axes | None = None, title: str | None = None
 ) -> Axes:
-    """Draw a network: hosts as squares with their ranks on them, switches as circles, cables coloured by their kind.
+    """Draw a network: hosts as squares labelled with ranks, switches as circles, cables coloured by kind.
 
-    A cable is a straight line if both its directions are alike, else an arrow for each direction.
+    A cable is a straight line if both directions are alike, else an arrow for each direction.
 
     Args:
         topology: the network.
-        num_ranks: how many ranks live on its hosts; by default one on each host.
+        num_ranks: the number of ranks on the hosts; by default one per host.
         ax: where to draw; by default on axes of a new figure.
         title: of the axes.
 
@@ -147,7 +147,7 @@ def _draw_cables(axes: Axes, topology: Topology, points: Mapping[str, Point]) ->
 
 
 def _arc_curvature(cable: DrawnCable) -> float:
-    """Return how far the arc of a cable that is not drawn straight swings out, as a part of its length."""
+    """Return how far the arc of a curved cable swings out, as a fraction of the cable's length."""
     return (0.12 if cable.is_one_way else 0.25) + 0.15 * cable.lane
 
 
@@ -163,7 +163,7 @@ def _label_cable(axes: Axes, cable: DrawnCable, points: Mapping[str, Point], col
 
 
 def _link_text(bandwidth: float, latency: float) -> str:
-    """Return a link's bandwidth, and its latency if it has any."""
+    """Return a link's bandwidth, and the latency if nonzero."""
     rate, _, delay = format_link(bandwidth, latency).partition(", ")
     return f"{rate}, latency {delay}" if latency else rate
 
@@ -211,7 +211,7 @@ def _draw_arc(axes: Axes, start: Point, end: Point, style: Mapping[str, Any], be
 
 
 def _draw_medium(axes: Axes, topology: Topology, name: str, points: Mapping[str, Point]) -> None:
-    """Draw a medium that all hosts share as a bar with a stub to each of them."""
+    """Draw a medium that all hosts share as a bar with a stub to each host."""
     y = points[name][1]
     ends = [points[host] for host in topology.hosts]
     left, right = min(end[0] for end in ends), max(end[0] for end in ends)
@@ -244,7 +244,7 @@ def _draw_switches(axes: Axes, topology: Topology, points: Mapping[str, Point]) 
 
 
 def _label_switch(axes: Axes, topology: Topology, name: str, points: Mapping[str, Point]) -> None:
-    """Write a switch's name beside it, away from its hosts; above it by default."""
+    """Label a switch on the side away from the attached hosts; above the switch by default."""
     x, y = points[name]
     ends = [points[cable.src] for cable in cables(topology) if cable.dst == name and cable.src in topology.hosts]
     right, up = (sum(end[axis] - here for end in ends) / max(1, len(ends)) for axis, here in ((0, x), (1, y)))
@@ -264,7 +264,7 @@ def _label_switch(axes: Axes, topology: Topology, name: str, points: Mapping[str
 
 
 def _draw_hosts(axes: Axes, topology: Topology, points: Mapping[str, Point], num_ranks: int) -> None:
-    """Draw the hosts, one colour for full speed and greys for others, and write their ranks on them."""
+    """Draw the hosts, labelled with ranks, in one colour for full speed and in greys for other speeds."""
     ranks: dict[int, list[int]] = defaultdict(list)
     for rank in range(num_ranks):
         ranks[topology.host_of(rank)].append(rank)

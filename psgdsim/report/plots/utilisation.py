@@ -30,18 +30,18 @@ def plot_utilisation(
 ) -> Axes:
     """Draw how much the busiest links of a simulated run were used over time, and the mean of all others.
 
-    Each link has a row as high as its capacity, with its mean over the run at the end; the time has the unit of
+    Each link has a row as high as its capacity, with the mean over the run at the end; the time has the unit of
     `plot_timeline`, so that the two plots can be stacked.
 
     Args:
         result: the run.
-        num_links: how many links have a row of their own.
+        num_links: the number of links that get a separate row.
         until: the end of the plot [s]; by default the end of the run.
         ax: where to draw; by default on a new figure.
         title: above the axes.
 
     Raises:
-        PsgdsimError: the run has no links, as those in mode `real`, or took no time.
+        PsgdsimError: the run has no links, as in mode `real`, or took no time.
     """
     if not result.link_series["end"].max(initial=0.0):
         path, mode = result.folder / "link_series.csv", result.summary["mode"]

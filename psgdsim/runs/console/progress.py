@@ -16,7 +16,7 @@ from psgdsim.runs.console.screens import LineDisplay, open_line_display
 REFRESH_SECONDS: Final = 0.1
 
 FIRST_INTERVAL: Final = 1.0
-"""The delay before the first line is written to a file; it doubles after each line [s]."""
+"""The delay before the first line is written to a file, doubled after each line [s]."""
 
 MAX_INTERVAL: Final = 600.0
 """The maximum interval between two lines [s]."""
@@ -26,10 +26,10 @@ MAX_RANK_PROBLEMS: Final = 3
 
 
 class ProgressLine:
-    """Show the stage and the progress of a run, or a line about a sweep.
+    """A context manager that shows the stage and the progress of a run, or a line about a sweep.
 
-    Use it as a context manager. On a terminal or in a notebook it updates one line, which disappears at the end. If
-    standard error is a file or a pipe, it appends lines at growing intervals.
+    On a terminal or in a notebook, one line is updated in place and disappears at the end. If standard error is a
+    file or a pipe, lines are appended at growing intervals.
     """
 
     def __init__(self) -> None:
@@ -63,7 +63,7 @@ class ProgressLine:
             self._screen = None
 
     def show(self, line: str) -> None:
-        """Show a line of progress, such as that of a sweep, until the next one."""
+        """Show a progress line, for example a sweep's, until the next line is shown."""
         self._line = line
         self._has_clock = True
         # A notebook drops messages beyond 1,000 per second.
@@ -142,7 +142,7 @@ def progress_line(
 ) -> str:
     """Format the progress line: run time, step, loss, accuracy, bytes and remaining wall time.
 
-    The arguments are those of `Progress`, the wall time `left` [s], and the last test accuracy.
+    Takes the same arguments as `ProgressCallback`, plus the wall time `left` [s], and the last test accuracy.
     """
     steps = f"step {step}/{int(last_step)}" if math.isfinite(last_step) else f"step {step}"
     parts = [f"time {time:.3f} s", steps]

@@ -17,7 +17,7 @@ from psgdsim.scenario.experiment import Experiment
 
 
 def group_factory(experiment: Experiment, *, has_hosts: bool) -> Callable[..., ProcessGroup]:
-    """Return the constructor of a real run's process group, emulated or not, for all its attempts.
+    """Return the process group constructor, emulated or not, for all attempts of a real run.
 
     Raises:
         ScenarioError: the scenario cannot be emulated as `real.emulate` requests.

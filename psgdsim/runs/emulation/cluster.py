@@ -1,4 +1,4 @@
-"""The simulated cluster behind an emulated run: its ranks mirror the actions that the real ranks report."""
+"""The simulated cluster behind an emulated run, mirroring the actions that the real ranks report."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
 
 OnNotice = Callable[[int, emulation.Notice, float], None]
-"""A callback that receives a rank, a notice for it, and the time when the notice was due [s]."""
+"""A callback that receives the destination rank, a notice, and the notice's due time [s]."""
 
 _GROUP, _SINGLE = "group", "single"
 
@@ -40,7 +40,7 @@ class MirrorNode(SimNode):
         self._computation: Job | None = None
 
     def frame_sizes(self, payload: Any) -> tuple[int, int]:
-        """Return the frame and payload sizes; the payload is its own byte count."""
+        """Return the frame and payload sizes; `payload` is already a byte count."""
         return payload, payload
 
     def mirror(self, notice: emulation.Notice) -> None:
@@ -112,14 +112,14 @@ class _MirrorPrograms(ProgramSupervisor):
 
 
 class SimulatedCluster(Simulation):
-    """The machines, links, changes and faults of an experiment, without its programs; the caller advances its clock.
+    """An experiment's machines, links, changes and faults, without programs; the caller advances the clock.
 
     Args:
-        step_faults: the time [s], rank and step of each fault at a step that has struck; the cluster adds to it. After
-            a restart, they strike at those times, and not when the ranks repeat the steps.
+        step_faults: the time [s], rank and step of each step-triggered fault so far; the cluster appends to this
+            list. After a restart, the listed faults occur at the recorded times, not when the ranks repeat the steps.
 
     Attributes:
-        finished: the ranks whose real programs have ended, so that they no longer crash.
+        finished: the ranks whose real programs have ended; a finished rank no longer crashes.
     """
 
     programs_type = _MirrorPrograms
@@ -146,7 +146,7 @@ class SimulatedCluster(Simulation):
         self._listener(rank, notice, self.env.now)
 
     def start(self, on_notice: OnNotice, at: float = 0.0) -> None:
-        """Start at time `at` [s]; earlier faults are reported only if they are still active."""
+        """Start at time `at` [s]; earlier faults are reported only if still active."""
         if not at:
             self._listener = on_notice
         self.begin()
@@ -158,7 +158,7 @@ class SimulatedCluster(Simulation):
             self._resume()
 
     def _resume(self) -> None:
-        """Connect the new processes of a resumed run, and stop those that should be down or frozen."""
+        """Connect the new processes of a resumed run, and stop the ranks that should be down or frozen."""
         for node in self.nodes:
             if node.is_up:
                 self.cluster.transport.restart(node.rank)
@@ -174,7 +174,7 @@ class SimulatedCluster(Simulation):
         self.faults.begin_step(rank, step)
 
     def run_until_up(self, now: float, num: int, among: Collection[int], limit: float) -> float:
-        """Run on from `now` until `num` of these ranks are up; return that time, infinite if `limit` passes [s]."""
+        """Run from `now` until `num` ranks in `among` are up; return that time, or infinity after `limit` [s]."""
         self._listener, end = lambda _rank, _notice, _due: None, now + limit
         while now <= end:
             next_time = self.advance(now)

@@ -28,7 +28,7 @@ _LONGEST_WAIT = 0.1
 
 
 class DelayLine:
-    """A device in the namespace of the calling thread, and a thread that serves it.
+    """A TUN device in the calling thread's namespace, served by a background thread.
 
     Args:
         name: the device's name.

@@ -16,7 +16,7 @@ from psgdsim.runs.emulation.pacer import RealTimePacer
 
 
 class FaultInjector(Supervisor):
-    """A supervisor that also carries out the scenario's faults; the other arguments are those of `Supervisor`.
+    """A supervisor that also injects the scenario's faults; see `Supervisor` for the other arguments.
 
     Attributes:
         killed: the members that were told to crash and are not known to be lost yet.
@@ -77,7 +77,7 @@ class FaultInjector(Supervisor):
             self._allow_rejoin(member.rank)
 
     def outage(self, now: float) -> ScheduledOutage | None:
-        """Return when the scenario's faults leave enough ranks up again, if they have taken any down."""
+        """Return when enough ranks are up again, or None if the scenario's faults have taken no rank down."""
         layout, cluster = self.membership.layout, self._cluster
         if not self._has_injected:
             return None
@@ -98,7 +98,7 @@ class FaultInjector(Supervisor):
         return self.membership.on_rejoin is not None
 
     def recover(self, left: MemberLeft, *, is_needed: bool) -> RejoinDecision:
-        """Restart a rank immediately after a planned crash, so that its process is ready when it is due back."""
+        """Restart a rank immediately after a planned crash, so that the process is ready in time to rejoin."""
         crash = self.killed.pop(left.member, None)
         if (freeze := self._frozen.pop(left.member, None)) is not None:
             crash = emulation.CrashRank(left.cause, freeze.returns)
@@ -114,7 +114,7 @@ class FaultInjector(Supervisor):
         return RejoinDecision(crash.returns, crash.at_step)
 
     async def next_event(self) -> MessageReceived | MemberLeft:
-        """Return the next event; a restarted rank's `ProcessReady` is held back until the scenario lets it rejoin."""
+        """Return the next event; a restarted rank's `ProcessReady` is held back until the scheduled rejoin."""
         while True:
             event = await super().next_event()
             rank, message = event.member.rank, event.message if isinstance(event, MessageReceived) else None

@@ -1,4 +1,4 @@
-"""The process group of an emulated run: the cluster's clock, and the kernel's links if the scenario uses them."""
+"""The process group of an emulated run, with the cluster's clock and optional kernel links."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ TOO_SLOW_ADVICE: Final = (
 
 
 class EmulatedGroup(ProcessGroup):
-    """A process group on an emulated cluster; the other arguments are those of `ProcessGroup`."""
+    """A process group on an emulated cluster; see `ProcessGroup` for the other arguments."""
 
     supervisor: FaultInjector
 
@@ -45,7 +45,7 @@ class EmulatedGroup(ProcessGroup):
     # --- the network of the kernel ----------------------------------------------------------------------------
 
     async def start(self, commands: LaunchCommands, on_wait: Callable[[int], None] = lambda _: None) -> None:
-        """Create the kernel's links if the scenario uses them, and start the processes."""
+        """Create the kernel's links if `real.emulate` is `kernel`, and start the processes."""
         if self._layout.settings.emulate == "kernel":
             loop = asyncio.get_running_loop()
 

@@ -23,7 +23,7 @@ from psgdsim.runs.emulation.delay_line import DelayLine
 from psgdsim.topologies.base import Topology
 
 COORDINATOR_ADDRESS: Final = "198.18.0.1"
-"""The router's address, from the benchmarking range (RFC 2544); traffic to it crosses no emulated link."""
+"""The router's address, from the benchmarking range (RFC 2544); reached over no emulated link."""
 
 MTU: Final = 9000
 """Packets are large because each one passes through Python in the delay line [byte]."""
@@ -70,7 +70,7 @@ def routes_of(topology: Topology, num_ranks: int) -> Routes:
 
 
 def routing_commands(topology: Topology, routes: Routes) -> Iterator[str]:
-    """Yield the `ip` commands that send packets along their routes; the main table then delivers them."""
+    """Yield the `ip` commands that send packets along `routes`; the main table does the final delivery."""
     tables: dict[tuple[int, str], int] = {}
     for (src, dst), route in routes.items():
         hops = [(f"in{link}", f"out{link}") for link in route]
@@ -86,7 +86,7 @@ def routing_commands(topology: Topology, routes: Routes) -> Iterator[str]:
 
 
 def qdisc_spec(bandwidth: float) -> str:
-    """Return the queueing discipline of a link, as `tc` takes it."""
+    """Return the queueing discipline of a link in `tc` syntax."""
     if bandwidth in {0, math.inf}:
         return f"bfifo limit {QUEUE_NBYTES if bandwidth else 0}"
     burst = round(MTU + 2 * ETHERNET_OVERHEAD + BURST * bandwidth / 8)

@@ -15,7 +15,7 @@ MAX_KERNEL_RANKS: Final = 64
 
 
 def check(scenario: Scenario, *, has_hosts: bool, alternative: str = "") -> None:
-    """Raise `ScenarioError` if a scenario cannot be emulated here as its `real.emulate` says.
+    """Raise `ScenarioError` if a scenario cannot be emulated here as `real.emulate` requests.
 
     `alternative` is advised where the kernel's links cannot be used; by default, emulation in user space.
     """

@@ -1,4 +1,4 @@
-"""Train small models on the GPUs of this machine, and compare them with the CPU (`psgdsim doctor --gpu`).
+"""Train small models on this machine's GPUs, and compare with CPU results (`psgdsim doctor --gpu`).
 
 `checks` chooses the trials, `trials` runs each in a subprocess, and `checks` compares the trained parameters.
 Read `checks` first.

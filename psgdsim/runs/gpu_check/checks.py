@@ -1,4 +1,4 @@
-"""The list of GPU trials, and the comparison of their results with the CPU's."""
+"""The list of GPU trials, and the comparison of GPU results with CPU results."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ class GpuCheckResult(NamedTuple):
     """The result of one check.
 
     Attributes:
-        name: what was checked.
-        status: its result in one word.
+        name: the name of the check.
+        status: the result in one word.
         detail: the devices and the difference from the CPU, or else the cause.
         advice: the fix; empty if there is nothing to do.
     """
@@ -60,7 +60,7 @@ def trials_on(device: str, engine: str) -> list[GpuTrial]:
 
 
 def check_trials(trials: list[GpuTrial], num_gpus: int) -> Iterator[GpuCheckResult]:
-    """Run trials side by side, and yield their verdicts in order.
+    """Run trials in parallel, and yield the results in order.
 
     A simulation on the CPU is the reference for all of a library's trials, because real mode has the same bits there.
     """
@@ -106,7 +106,7 @@ def _trial_result(trial: GpuTrial, run: Future[TrainedParams], reference: Future
 
 
 def compare(trial: GpuTrial, actual: TrainedParams, expected: TrainedParams | None) -> GpuCheckResult:
-    """Return the verdict on a trial that has completed; one without a reference has checked its own results."""
+    """Return the result of a completed trial; a trial without a reference is self-checking."""
     if trial.device != "cpu" and "cpu" in actual.devices:
         return GpuCheckResult(trial.name, "fails", "it has computed on the CPU", _advice(trial, "jax"))
     where = ", ".join(actual.devices)

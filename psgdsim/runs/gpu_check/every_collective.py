@@ -21,7 +21,7 @@ LENGTHS: Final = (1, 7, 4099)
 
 
 class _CollectiveCase(NamedTuple):
-    """A collective, with one rank's contribution and its right result."""
+    """A collective, with one rank's contribution and expected result."""
 
     collective: Callable[..., Awaitable[Any]]
     contribution: Payload
@@ -45,7 +45,7 @@ def every_collective() -> Strategy:
 
 
 def _cases(rank: int, world_size: int, length: int) -> list[_CollectiveCase]:
-    """Return a rank's cases; their numbers are small integers, whose sums are exact in any order."""
+    """Return a rank's test cases; the values are small integers, whose sums are exact in any order."""
     matrices = np.arange(world_size * world_size * length, dtype=np.float32).reshape(world_size, world_size, length)
     vectors = matrices[:, -1]
     local, total = vectors[rank], vectors.sum(axis=0)
@@ -88,7 +88,7 @@ def _on_device(payload: Payload) -> Payload:
 
 
 def _are_equal(result: Payload, expected: Payload) -> bool:
-    """Compare on the device, because only a kernel notices a buffer that it cannot read."""
+    """Compare on the device, because only a kernel detects an unreadable buffer."""
     return bool(jax.tree.all(jax.tree.map(jnp.array_equal, result, expected)))
 
 

@@ -1,4 +1,4 @@
-"""The plugin with the PyTorch model of the check; its convolution needs cuDNN."""
+"""The plugin with the GPU check's PyTorch model, whose convolution needs cuDNN."""
 
 from __future__ import annotations
 

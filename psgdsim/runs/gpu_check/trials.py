@@ -1,6 +1,6 @@
-"""Short runs in fresh processes, so that a crash or a hang in a driver ends only one of them.
+"""Short runs in fresh processes, so that a crash or a hang in a driver ends only one trial.
 
-Run as a module, this is such a process.
+This module is also the entry point of each trial process.
 """
 
 from __future__ import annotations
@@ -92,14 +92,14 @@ class UnusableDeviceError(PsgdsimError):
 
 
 class TrainedParams(NamedTuple):
-    """The final parameters of a trial, and the devices that have computed them."""
+    """The final parameters of a trial, and the devices used for training."""
 
     params: Params
     devices: list[str]
 
 
 def train(trial: GpuTrial, folder: Path) -> TrainedParams:
-    """Run a trial with its files in a new folder.
+    """Run a trial in a new folder.
 
     Raises:
         PsgdsimError: the trial has failed, crashed or hung; the message has the cause.
@@ -121,7 +121,7 @@ def train(trial: GpuTrial, folder: Path) -> TrainedParams:
 
 
 def _wait_or_kill(process: subprocess.Popen[str]) -> int:
-    """Return the exit code of a process, which is killed if it hangs; its ranks end with it."""
+    """Return the exit code of a process; a hung process is killed, which also ends its ranks."""
     try:
         return process.wait(TIMEOUT)
     except subprocess.TimeoutExpired:
@@ -132,7 +132,7 @@ def _wait_or_kill(process: subprocess.Popen[str]) -> int:
 
 
 def _failure_cause(code: int, output: str) -> str:
-    """Return the last line of a failed run's output, with the signal that has killed it, if any."""
+    """Return the last line of a failed run's output, with the fatal signal, if any."""
     lines = [line.strip() for line in output.splitlines() if line.strip()]
     death = [f"killed by {signals.signal_name(-code)}"] if code < 0 else []
     return "; ".join([*death, *lines[-1:]]) or f"exit code {code}"

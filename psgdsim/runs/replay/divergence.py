@@ -1,4 +1,4 @@
-"""Detect where a replay first differs from its record."""
+"""Detect where a replay first differs from the recorded run."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from psgdsim.real import record_format
 
 
 class Divergence(PsgdsimError):
-    """A replay's results or actions differ from those of the recorded run."""
+    """A replay's results or actions differ from the record."""
 
 
 def hash_mismatch(tree: Any, recorded: Sequence[int]) -> str | None:

@@ -13,7 +13,7 @@ from psgdsim.core.node import Message
 class MessageStore:
     """Frames by sender, receiver and tag.
 
-    Frames are matched by checksum, not by order: the real run may have lost some with a process, and a multicast may
+    Frames are matched by checksum, not by order: the real run may have lost frames with a process, and a multicast may
     have overtaken a send. Equal frames are interchangeable.
     """
 
@@ -21,7 +21,7 @@ class MessageStore:
         self._frames: dict[tuple[int, int, str], list[bytes]] = {}
 
     def put(self, src: int, dsts: Iterable[int], tag: str, payload: Any) -> None:
-        """Send a payload; it is packed, so that receivers get the types that they got over TCP."""
+        """Pack and send a payload, so that receivers get the same types as over TCP."""
         frame = wire.pack(payload, src=src, tag=tag)
         for dst in dsts:
             self._frames.setdefault((src, int(dst), tag), []).append(frame)
@@ -31,7 +31,7 @@ class MessageStore:
         return (src, dst, tag) in self._frames
 
     def take(self, src: int, dst: int, tag: str, group: int, checksum: int) -> Message | None:
-        """Take the message with this checksum and multicast group (0 for unicast); None if it is not sent yet."""
+        """Take the message with this checksum and multicast group (0 for unicast); None if not yet sent."""
         frames = self._frames.get((src, dst, tag), [])
         frame = next((frame for frame in frames if _checksum(frame, group) == checksum), None)
         if frame is None:

@@ -1,4 +1,4 @@
-"""The node of a replay: each call blocks until its entry in the record supplies the result.
+"""The node of a replay: each call blocks until the matching record entry supplies the result.
 
 The record alone decides scheduling, timeouts and cancellation. Calls are numbered as in `real.worker.recorder`.
 """
@@ -32,12 +32,12 @@ MAX_CANCELS: Final = 100
 _RECORDED_ERRORS: Final[dict[str, type[BaseException]]] = {
     kind.__name__: kind for kind in (CancelledError, PeerLost, RecvTimeout, CodecError, ProgramError)
 }
-"""Exceptions that are rebuilt from the record. Others come from programs and kernels, which raise them again."""
+"""Exceptions that are rebuilt from the record. Programs and kernels raise all other exceptions again."""
 
 
 @dataclass
 class AwaitedCall:
-    """A call that waits for its entry; `detail` is its tag or its kernel."""
+    """A call that waits for a record entry; `detail` is the message tag or the kernel name."""
 
     call: CallKind
     detail: str = ""
@@ -51,7 +51,7 @@ class AwaitedCall:
 
 @dataclass
 class ReplayTask:
-    """A `Job` for one coroutine: the program itself, or a coroutine that it spawned or gathers."""
+    """A `Job` for one coroutine: the main program, or a spawned or gathered coroutine."""
 
     coroutine: Coroutine[Any, Any, Any]
     pending: AwaitedCall
@@ -85,7 +85,7 @@ class ReplayTask:
 
 
 async def _await_entry(call: CallKind, detail: str = "", tasks: Sequence[ReplayTask] = ()) -> Any:
-    """Wait for a call's entry; return its answer or raise its error, which may come from one of `tasks`."""
+    """Wait for a call's entry; return the answer or raise the error, which may come from one of `tasks`."""
     entry = await AwaitedCall(call, detail)
     if entry.error is None:
         return entry.answer
@@ -100,13 +100,13 @@ class ReplayNode(Node):
     Args:
         experiment: the recorded experiment.
         rank: the rank of the process.
-        incarnation: the number of this process among those with the same rank.
+        incarnation: the number of this process among the processes with the same rank.
         entries: the record of the process, after `begin`.
         store: the in-flight messages of all ranks.
 
     Attributes:
         next_entry: the next entry; None at the end of the record.
-        waiting: the coroutines that have not ended, by the number of the call in which they wait.
+        waiting: the coroutines that have not ended, by the number of the awaited call.
         step: the last finished step.
         models: the models last passed to `checkpoint`.
         state: the state last passed to `checkpoint`.
@@ -157,7 +157,7 @@ class ReplayNode(Node):
     # --- the record -------------------------------------------------------------------------------------------
 
     def advance(self) -> bool:
-        """Execute the next entry; return False if it needs a message that is not sent yet.
+        """Execute the next entry; return False if a required message has not been sent yet.
 
         Raises:
             Divergence: the program's actions or results differ from the record.
@@ -235,7 +235,7 @@ class ReplayNode(Node):
         return entry.time
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        """Run a kernel, unless it was cancelled, and compare its result if there are hashes."""
+        """Run a kernel unless the call was cancelled, and compare the result with any recorded hashes."""
         if kernel.is_pure is not False:
             arguments = snapshot(arguments)
         entry = await AwaitedCall("compute", kernel.name)
@@ -261,7 +261,7 @@ class ReplayNode(Node):
         await self.multicast([dst], payload, tag=tag)
 
     async def multicast(self, dsts: Sequence[int], payload: Any, *, tag: str) -> None:
-        """Send to several ranks; their records say whether it arrived."""
+        """Send to several ranks; each receiver's record says whether the message arrived."""
         with contextlib.suppress(CodecError):  # the error is in the record
             self._messages.put(self.rank, dsts, tag, payload)
         await _await_entry("send", tag)

@@ -1,4 +1,4 @@
-"""Replay a run: the entries of all processes in the order of their times, each message sent before it is received."""
+"""Replay a run: execute the entries of all processes in time order, with sends before receives."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.stored import legacy_overrides
 
 QueueItem = tuple[float, int, ReplayNode]
-"""The time of a rank's next entry, the rank, and its process."""
+"""The time of a rank's next entry, the rank, and the rank's process."""
 
 
 @dataclass(frozen=True)
 class Replay:
-    """The state of a run at the point where its replay stopped.
+    """The state of a run at the point where the replay stopped.
 
     Attributes:
         step: the last step of the first counting rank.
@@ -45,11 +45,11 @@ class Replay:
         is_complete: whether this is the end of a completed run; the parameters are then the run's, bit for bit.
         kernels: the number of calls of each kernel, by name.
         num_hashed: the number of kernel results that were compared with recorded hashes; all were equal.
-        num_messages: the number of messages received; all had their recorded checksums.
+        num_messages: the number of messages received; all matched the recorded checksums.
         metrics: an evaluation of each model.
         models: the parameters of the first counting rank, as pytrees of numpy arrays.
         processes: each with `rank`, `incarnation`, `status`, `step`, `state` and `waits`.
-        unread: by rank, the messages that were sent to it and not received.
+        unread: the messages that were sent but not received, by destination rank.
     """
 
     step: int
@@ -69,14 +69,14 @@ def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Repla
     """Replay a recorded real run in this process, in the same order and bit for bit.
 
     Args:
-        folder: the run folder of a run with `real.record`; nothing in it is changed.
+        folder: the run folder of a run with `real.record`; the folder is only read.
         until: stop when the first counting rank has finished this step; by default at the end of the record.
 
     Returns:
         The state of the run at that point.
 
     Raises:
-        PsgdsimError: there is no record, it is damaged or has no such step, or the replay differs from it.
+        PsgdsimError: the record is missing, is damaged or has no such step, or the replay differs from the record.
     """
     run = load_run(folder)
     experiment, store = _recorded_experiment(run), MessageStore()
@@ -145,7 +145,7 @@ def _check_step(until: object, first: int, run: StoredRun) -> None:
 
 @contextlib.contextmanager
 def _open_nodes(run: StoredRun, experiment: Experiment, store: MessageStore) -> Iterator[list[ReplayNode]]:
-    """Create a node for each process, and close their programs on exit."""
+    """Create a node for each process, and close the nodes' programs on exit."""
     nodes = []
     try:
         for (rank, incarnation), path in record_format.files(run.folder).items():
@@ -190,7 +190,7 @@ def _play_entries(nodes: Sequence[ReplayNode], should_stop: Callable[[], bool]) 
 
 
 def _stuck_reason(stuck: Sequence[ReplayNode], nodes: Sequence[ReplayNode], store: MessageStore) -> str:
-    """Describe what the record lacks, if anything; raise `Divergence` if a message has the wrong checksum."""
+    """Describe any gap in the record; raise `Divergence` if a message has the wrong checksum."""
     intact = {node.rank for node in nodes if node.next_entry is not None or node.has_ended}
     wanted = [(node, *node.awaited_message) for node in stuck]
     cut_short = [(node, src, tag) for node, src, tag in wanted if src not in intact]  # others may wait for these

@@ -29,8 +29,8 @@ class ProcessSnapshot(NamedTuple):
 
     Attributes:
         rank: the rank of the process.
-        incarnation: the number of this process among those with the same rank, starting at 1.
-        status: `running`, `ended`, `not started`, `record ends` (it was lost or stopped), or `failed: ` and why.
+        incarnation: the number of this process among the processes with the same rank, starting at 1.
+        status: `running`, `ended`, `not started`, `record ends` (lost or stopped), or `failed: ` and the reason.
         step: the last finished step.
         state: the state last passed to `Node.checkpoint`, if any.
         waits: the waiting coroutines.

@@ -63,11 +63,11 @@ def write_outcome(
 
     Args:
         folder: the run folder.
-        summary: the content of `summary.json`. If a file cannot be written, the summary is updated to name it and to
-            mark the run as failed.
+        summary: the content of `summary.json`. If a file cannot be written, the summary is updated to name the file and
+            to mark the run as failed.
         outcome: the driver's result.
         log: the lines of `log.txt`.
-        on_written: called with the name of each file once it is written.
+        on_written: called with the name of each completed file.
         meaning: the model's metadata before the run.
 
     Returns:

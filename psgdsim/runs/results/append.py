@@ -1,4 +1,4 @@
-"""Files that can be read while they are written, and that show whether their writer is alive."""
+"""Files that can be read while being written, and that show whether the writer is alive."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class AppendOnlyFile:
     Flushed lines survive a crash of this process; the file is not synced to disk.
 
     Attributes:
-        error: the `errno` with which the last `flush` failed; None if it wrote all lines.
+        error: the `errno` with which the last `flush` failed; None if all lines were written.
     """
 
     def __init__(self, path: Path) -> None:
@@ -33,7 +33,7 @@ class AppendOnlyFile:
         self._size, self._buffer = 0, b""
 
     def add(self, text: str) -> None:
-        """Add lines; they are in the file after the next `flush`."""
+        """Buffer lines until the next `flush`."""
         self._buffer += text.encode("utf-8")
 
     def flush(self) -> None:
@@ -44,7 +44,7 @@ class AppendOnlyFile:
             self.error = error.errno
 
     def _append(self) -> bool:
-        """Write all buffered lines or none; return whether they fitted."""
+        """Write all buffered lines or none; return whether the lines fitted."""
         written = os.write(self._handle, self._buffer)
         if written < len(self._buffer):
             os.ftruncate(self._handle, self._size)
@@ -68,7 +68,7 @@ class AppendOnlyFile:
 class StatusFile:
     """A new short text file that is overwritten in place, which needs no new disk space and no sync.
 
-    Other processes can check whether its writer is alive (see `liveness.is_alive`).
+    Other processes can check whether the file's writer is alive (see `liveness.is_alive`).
     """
 
     def __init__(self, path: Path, text: str) -> None:
@@ -115,7 +115,7 @@ class AppendOnlyTable(AppendOnlyFile):
         self.add(text.partition("\n")[2])
 
     def _add_columns(self, columns: list[str]) -> None:
-        """Rewrite the file with empty cells for the new columns; leave it unchanged if the disk is full."""
+        """Rewrite the file with empty cells for the new columns, unless the disk is full."""
         rows = (self.path.read_bytes() + self._buffer).partition(b"\n")[2]
         end = b"," * (len(columns) - len(self._columns)) + b"\n"
         text = rows_to_csv(columns, []).encode("utf-8") + rows.replace(b"\n", end)

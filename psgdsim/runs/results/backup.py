@@ -1,7 +1,7 @@
-"""Back up a run's results while it resumes; they are replaced only by results with more progress.
+"""Back up a run's results during a resume; only results with more progress replace the backup.
 
-The process may be killed between any two changes. They are ordered so that `recover` can always tell which files belong
-to which attempt.
+The process may be killed between any two changes. The changes are ordered so that `recover` can always tell which files
+belong to which attempt.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ SUMMARY: Final = "summary.json"
 SCENARIO: Final = "scenario.yaml"
 
 SETTINGS_FILES: Final = (SCENARIO, identity.AS_WRITTEN, identity.FILE)
-"""The files that describe an attempt; `scenario.yaml` marks its existence, so is written last and removed first."""
+"""An attempt's settings files; `scenario.yaml` marks an attempt, so is written last and removed first."""
 
 RESULT_FILES: Final = (
     *(SUMMARY, "live", "steps.csv", "evals.csv", "worker_evals.csv", "links.csv", "link_series.csv", "trace.json"),
@@ -46,13 +46,13 @@ _BACKUP_MARKER: Final = ".psgdsim"
 """A marker file that distinguishes psgdsim's `before/` from a user's folder of that name."""
 
 _MOVING_MARKER: Final = ".psgdsim-moving"
-"""A marker file in `before/` while the files of one attempt are split between it and the run folder."""
+"""A marker file in `before/` while an attempt's files are split between `before/` and the run folder."""
 
 
 def back_up_results(folder: Path) -> None:
-    """Move the results of a run, but not its checkpoints, to `before/`.
+    """Move a run's results, except checkpoints, to `before/`.
 
-    If an earlier resume was killed, the existing backup is kept, and so are the stop rules that it had set.
+    If an earlier resume was killed, the existing backup is kept, and so are the stop rules set by that resume.
 
     Raises:
         PsgdsimError: the user has a folder of this name, or a file cannot be moved; nothing has changed then.
@@ -80,7 +80,7 @@ def continue_output(folder: Path) -> None:
 
 
 def recover(folder: Path) -> None:
-    """Undo or complete the moves of a process that was killed just before or just after it resumed a run."""
+    """Undo or complete the moves of a process that was killed just before or just after resuming a run."""
     backup = folder / BACKUP_FOLDER
     if (backup / _MOVING_MARKER).exists():
         _restore(folder)
@@ -129,7 +129,7 @@ def _loses_progress(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
 
 
 def read_summary(folder: Path) -> dict[str, Any]:
-    """Return the summary in a folder; empty if it is missing or damaged."""
+    """Return the summary in a folder; empty if the file is missing or damaged."""
     return read_json_object(folder / SUMMARY)
 
 
@@ -150,7 +150,7 @@ def _move(source: Path, target: Path, names: tuple[str, ...]) -> None:
 
 
 def _remove(folder: Path) -> None:
-    """Remove a folder of results, unless the user has files in it, too."""
+    """Remove a folder of results, unless the folder also contains user files."""
     with suppress(OSError):
         _clear(folder)
         files.remove(folder / _BACKUP_MARKER)

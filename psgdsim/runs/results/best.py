@@ -1,6 +1,6 @@
 """The best evaluated model of a run: `checkpoints/best.safetensors`.
 
-The file's metadata says which model it holds, so a resumed run replaces it only by a better one.
+The file's metadata identifies the saved model, so a resumed run overwrites the file only with a better model.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class BestModelWriter:
         self._is_resumed = self._best is not None
 
     def save_if_better(self, best: BestEvaluation, params: Params) -> None:
-        """Save a model if it beats the saved one; if that fails, warn and continue."""
+        """Save a model that beats the saved model; if saving fails, warn and continue."""
         if not best.beats(self._best):
             return
         try:

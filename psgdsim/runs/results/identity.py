@@ -1,4 +1,4 @@
-"""The fingerprint of a run: its settings, the content of its inputs, its mode and its kind of device.
+"""The fingerprint of a run: settings, input contents, mode and device kind.
 
 Settings at their defaults are left out, so a key that a later version adds does not change a fingerprint.
 """
@@ -37,7 +37,7 @@ from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_mode
 FILE: Final = "fingerprint.json"
 
 AS_WRITTEN: Final = "as_written.yaml"
-"""The scenario with its overrides and includes, but without any default filled in."""
+"""The scenario with overrides and includes applied, but without any default filled in."""
 
 OBJECT_PREFIX: Final = "the object given as "
 """The prefix of the input name of a Python object; `model` or `data` follows."""
@@ -54,14 +54,14 @@ class RunIdentity:
     """Everything that the results of a run depend on.
 
     Attributes:
-        settings: the scenario without its defaults.
-        inputs: a hash of each file, folder, plugin, object and local part, by its name in the scenario.
+        settings: the scenario without default values.
+        inputs: a hash of each file, folder, plugin, object and local part, keyed by the name used in the scenario.
         mode: `sim` or `real`.
         device: the kinds of device that computed; empty while unknown.
         derived: settings that were replaced when the run began, such as a measured `compute`; not in the fingerprint.
         plugin_folders: where each plugin or other module with a part was found; not in the fingerprint.
         version: the version of psgdsim that began the run, which resuming keeps; not in the fingerprint.
-        job: the torchrun job that has last run it, if any; not in the fingerprint.
+        job: the run's most recent torchrun job, if any; not in the fingerprint.
     """
 
     settings: Mapping[str, Any]
@@ -89,13 +89,13 @@ class RunIdentity:
         write_atomically(folder / FILE, lambda file: file.write(text.encode("utf-8")))
 
     def import_plugins(self) -> None:
-        """Import the run's plugins, including those next to its scenario file; warn if a local part differs."""
+        """Import the run's plugins, also from next to the scenario file; warn if a local part differs."""
         self._import_modules()
         for line in (*self._missing_parts(), *self.changed_parts()):
             warn("changed-input", line)
 
     def require_parts(self) -> None:
-        """Import the run's plugins, and raise `ScenarioError` if one of its local parts is not defined."""
+        """Import the run's plugins, and raise `ScenarioError` if a local part of the run is not defined."""
         self._import_modules()
         if missing := self._missing_parts():
             raise ScenarioError("\n".join(missing))
@@ -138,7 +138,7 @@ class RunIdentity:
 
 
 def identify(scenario: Scenario, mode: str) -> RunIdentity:
-    """Return the identity of a run that is about to start; this reads all its inputs."""
+    """Read all inputs of a run that is about to start, and return the run's identity."""
     inputs = {name: content_hash(files) for name, files in input_files(scenario).items()}
     inputs |= {f"{OBJECT_PREFIX}{key}": obj.digest for key, obj in objects_of(scenario).items()}
     inputs |= {f"{LOCAL_PART_PREFIX}{part.family} {part.name!r}": code_digest(part) for part in local_parts(scenario)}
@@ -147,7 +147,7 @@ def identify(scenario: Scenario, mode: str) -> RunIdentity:
 
 
 def read_identity(folder: Path) -> RunIdentity | None:
-    """Return the identity of the run in a folder, or None if it has none (releases before 7c463f5)."""
+    """Return the identity stored in a run folder, or None if absent (releases before 7c463f5)."""
     try:
         stored = {"version": FIRST_VERSION, "job": {}, **json.loads((folder / FILE).read_bytes())}
         return RunIdentity(**{spec.name: stored[spec.name] for spec in fields(RunIdentity)})
@@ -156,7 +156,7 @@ def read_identity(folder: Path) -> RunIdentity | None:
 
 
 def device_kinds(devices: Iterable[str]) -> str:
-    """Return the kinds of the devices, without their numbers.
+    """Return the kinds of the devices, without device numbers.
 
     Example:
         >>> device_kinds(["gpu 0 (NVIDIA A100)", "gpu 1 (NVIDIA A100)", "cpu"])
@@ -168,7 +168,7 @@ def device_kinds(devices: Iterable[str]) -> str:
 
 
 def settings_of(scenario: Scenario) -> dict[str, Any]:
-    """Return a scenario as plain data, without its defaults and the keys that have no effect."""
+    """Return a scenario as plain data, omitting default values and keys that have no effect."""
     settings = _without_defaults(scenario, scenario.model_dump(mode="json"))
     return {key: value for key, value in settings.items() if key not in NO_EFFECT_KEYS}
 

@@ -1,4 +1,4 @@
-"""The partial results of an active run: `live/` in its run folder.
+"""The partial results of an active run: `live/` in the run folder.
 
 Steps, evaluations and log lines are appended to separate files, and `status.json` holds the progress, so the process
 can be killed at any time. Writing takes at most 1 % of the run's time. If writing every step would take longer, only
@@ -58,7 +58,7 @@ MAX_DENSE_STEPS: Final = 20_000
 """Beyond this step, each doubling of the steps halves the share that is written, so the table stays quick to read."""
 
 MAX_EVALS_PER_WRITE: Final = 10_000
-"""The most rows of evaluations in one write; a long run that resumes catches up between its heartbeats."""
+"""The maximum number of evaluation rows per write; a long resumed run catches up between heartbeats."""
 
 
 class LiveResultsWriter:
@@ -66,7 +66,7 @@ class LiveResultsWriter:
 
     Args:
         folder: the run folder.
-        facts: the entries of `summary.json` that are known at the start; `wall_s` is that of earlier commands.
+        facts: the entries of `summary.json` that are known at the start; `wall_s` covers earlier commands.
         stage: called with the name of each stage.
         num_checkpoints: the number of checkpoints to keep.
 
@@ -167,7 +167,7 @@ class LiveResultsWriter:
 
     @property
     def is_due(self) -> bool:
-        """Whether it is time to write something."""
+        """Whether the next write is due."""
         return monotonic() >= self._next_write
 
     def write(self, findings: PartialResults) -> None:
@@ -233,7 +233,7 @@ class LiveResultsWriter:
         self.rewind()
 
     def rewind(self) -> None:
-        """Empty the tables, because a run that restarts reports all its steps and evaluations again."""
+        """Empty the tables, because a restarted run reports all steps and evaluations again."""
         self._num_evals = 0
         for name in ("steps.csv", "evals.csv", "worker_evals.csv"):
             self.release(name)
@@ -265,7 +265,7 @@ class LiveResultsWriter:
             remove(file.path)
 
     def end(self) -> None:
-        """Close the remaining files, and remove `live/` if the final results supersede all of it."""
+        """Close the remaining files, and remove `live/` if the final results supersede every live file."""
         for file in self._files.values():
             file.flush()
             file.close()

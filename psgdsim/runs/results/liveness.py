@@ -27,7 +27,7 @@ HEARTBEAT_TIMEOUT: Final = 60.0
 
 
 class FileHeartbeat:
-    """A thread that touches a file until it is stopped."""
+    """A thread that periodically touches a file until `stop` is called."""
 
     def __init__(self, path: Path) -> None:
         self._path, self._stopped = path.absolute(), Event()
@@ -46,7 +46,7 @@ class FileHeartbeat:
 
 
 def is_alive(path: Path) -> bool:
-    """Whether the process that a file names (`live/status.json`, or the lock of a sweep) still holds it."""
+    """Whether the process named in a file (`live/status.json`, or a sweep's lock) still holds the file."""
     try:
         with path.open("rb") as file:
             is_free = try_lock(file, is_shared=True)
@@ -86,7 +86,7 @@ def confirm_dead(path: Path, *, has_locks: bool | None = None) -> bool:
 
 
 def _read_writer(path: Path) -> Mapping[str, Any] | None:
-    """Return the description of the process in a file, or None if it has none."""
+    """Return the process description stored in a file, or None if absent."""
     try:
         text = path.read_bytes()
     except OSError:

@@ -1,4 +1,4 @@
-"""The entry `lost_workers` of a summary: each loss of workers, and the rounds that the run made without them."""
+"""The summary entry `lost_workers`: each loss of workers, and the rounds run without the lost workers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LossEntry = dict[str, Any]
 
 
 def lost_workers(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str, list[LossEntry]]:
-    """Return the summary's entry for a run of this many steps; nothing if it has survived no loss."""
+    """Return the summary entry for a run of `steps` steps; empty unless the run survived a loss."""
     if not experiment.strategy.recovery.tolerates_loss:
         return {}
     if outcome.membership is None:

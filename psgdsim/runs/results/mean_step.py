@@ -1,7 +1,7 @@
 """The time of a step and the utilisation of a run that trains nothing.
 
-A run's last step waits for all that is in flight, and ends a round early. So its time divided by its steps would put a
-short run of streaming DiLoCo, whose last step averages all fragments at once, behind one of DiLoCo.
+A run's last step waits for everything in flight, and ends a round early. So total time divided by steps would put a
+short run of streaming DiLoCo, whose last step averages all fragments at once, behind a run of plain DiLoCo.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ StepTimeBasis = Literal["steady", "disturbed", "short"]
 
 
 def mean_step(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str, Any]:
-    """Return the entries of the summary; none unless the run has completed some steps of a model without values."""
+    """Return the summary entries; empty unless a model without values completed at least one step."""
     if not experiment.has_sized_model or outcome.error is not None or not (steps and outcome.time):
         return {}
     from psgdsim.sim.step_time import utilisation

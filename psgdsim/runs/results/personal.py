@@ -1,6 +1,6 @@
 """The local parameters and states of a run's clients: `personal.npz`.
 
-`clients` lists the clients that have local parameters, and `local/NAME` has one row for each of them. `state/RANK` has
+`clients` lists the clients that have local parameters, and `local/NAME` has one row per listed client. `state/RANK` has
 the bytes of a client's `worker.state`.
 """
 

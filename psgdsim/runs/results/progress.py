@@ -1,4 +1,4 @@
-"""A run's progress in samples and bytes, whether or not its ranks are in lock step."""
+"""A run's progress in samples and bytes, whether or not the ranks are in lock step."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from psgdsim.scenario.experiment import Experiment
 
 CALIBRATIONS: Final = "calibrations.txt"
-"""The file in which a sweep of `psgdsim fidelity` names its calibrations."""
+"""The file that lists the calibrations of a `psgdsim fidelity` sweep."""
 
 
 def step_metrics(run: StoredRun) -> list[str]:
@@ -29,8 +29,8 @@ def step_metrics(run: StoredRun) -> list[str]:
 def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: int) -> int:
     """Return the training samples that the workers have computed gradients on by the time of the final model.
 
-    A sample counts once for each model that uses it, however many workers compute it. Only the last row of each rank is
-    read, so the result is the same at every level of `trace`.
+    A sample counts once for each model that uses it, even if several workers compute the sample. Only the last row of
+    each rank is read, so the result is the same at every level of `trace`.
     """
     counted = _reported_samples(outcome)
     saved = experiment.resumed
@@ -44,7 +44,7 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: 
 
 
 def _reported_samples(outcome: Outcome) -> int:
-    """Return the samples of all ranks, lost ones included, without those that a server is known to have dropped."""
+    """Return the samples of all ranks, including lost ranks, minus samples known to be dropped by a server."""
     shares = _used_shares(outcome)
     total = float(outcome.lost_samples)
     total += sum(row.get("samples", 0) * shares.get(row["rank"], 1) for row in outcome.lost_rows)
@@ -71,7 +71,7 @@ def _used_shares(outcome: Outcome) -> dict[int, float]:
 
 
 def _cap_to_used_samples(experiment: Experiment, counted: int, steps: int) -> int:
-    """Limit the counted samples to those of a server's updates, the last of which may reach beyond its step."""
+    """Cap the count at the samples in a server's updates; the last update may extend past the last step."""
     declared = experiment.strategy.steps
     if declared.has_epochs or declared.num_updates is None:
         return counted
@@ -93,25 +93,25 @@ def _has_unused_gradients(experiment: Experiment, outcome: Outcome) -> bool:
 
 
 def _samples_until(report: RankReport, time: float) -> float:
-    """Return a rank's sample count at `time` [s], interpolated at its mean rate if it computed for longer."""
+    """Return a rank's sample count at `time` [s], interpolated linearly if the rank computed for longer."""
     end = report.rows[-1]["time"] - report.rows[-1]["transfer_s"] if report.rows else 0.0
     return report.samples * time / end if end > time else report.samples
 
 
 def _has_sample_counts(ranks: Mapping[int, Any], outcome: Outcome, world_size: int) -> bool:
-    """Whether the workers in a real run's checkpoint have counted their samples; the first releases did not."""
+    """Whether a real run's checkpoint has the workers' sample counts, which the first releases lacked."""
     if outcome.membership is not None:
         return True
     return all("samples" in ranks[rank].get("log", {}) for rank in range(world_size) if rank in ranks)
 
 
 def is_emulated(run: StoredRun) -> bool:
-    """Whether a run's scenario asks real mode to keep to its links and compute times."""
+    """Whether real mode is set to emulate the links and compute times of a run's scenario."""
     return bool(scenario_data(run.folder).get("real", {}).get("emulate", "none") != "none")
 
 
 def is_calibrated(run: StoredRun) -> bool:
-    """Whether a real run is in a sweep of `psgdsim fidelity`, whose scenario describes the machines as they are."""
+    """Whether a real run is in a `psgdsim fidelity` sweep, whose scenario describes the actual machines."""
     return (run.folder.resolve().parent / CALIBRATIONS).exists()
 
 
@@ -121,7 +121,7 @@ def num_models(run: StoredRun) -> int:
 
 
 def samples_of(run: StoredRun) -> float | None:
-    """Return a run's training samples, summed over its models, or None if an old run folder does not record it."""
+    """Return a run's training samples, summed over all models; None if an old run folder lacks the count."""
     summary = run.summary
     if "samples" in summary:
         return float(summary["samples"])
@@ -149,7 +149,7 @@ def step_times(run: StoredRun) -> tuple[np.ndarray, np.ndarray]:
 
 
 def model_steps(run: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
-    """Map each row of `steps.csv` to the index of its model step, or to `len(steps)` if it has none.
+    """Map each row of `steps.csv` to the index of the matching model step, or else to `len(steps)`.
 
     `steps` are steps of the model, ascending, and `times` their completion times [s].
     """
@@ -166,7 +166,7 @@ def model_steps(run: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndar
 def step_means(run: StoredRun, name: str, places: np.ndarray, num_steps: int) -> np.ndarray:
     """Return the mean of a column of `steps.csv` in each step of the model; NaN for steps without a value.
 
-    The mean is over the workers, or over the servers if only they record the value. `places` is the result of
+    The mean is over the workers, or over the servers if no worker records the value. `places` is the result of
     `model_steps` for `num_steps` steps.
     """
     values = run.steps[name].astype(float)

@@ -1,4 +1,4 @@
-"""The provenance of results: the versions that computed a run, and whether its bytes and times are valid."""
+"""The provenance of results: the versions that computed a run, and the validity of bytes and times."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def provenance_warnings(runs: Collection[StoredRun]) -> list[Diagnostic]:
 
 
 def slow_emulation_warning(runs: Iterable[StoredRun]) -> Diagnostic | None:
-    """Return a warning if some runs were emulated on a machine that fell behind, otherwise None."""
+    """Return a warning if any run was emulated on a machine that fell behind, otherwise None."""
     names = [run.folder.name for run in runs if read_remarks(run.summary, "emulation-too-slow")]
     if not names:
         return None
@@ -33,7 +33,7 @@ def slow_emulation_warning(runs: Iterable[StoredRun]) -> Diagnostic | None:
 
 
 def has_modelled_bytes(run: StoredRun) -> bool:
-    """Whether a run was real, and an engine carried its collectives."""
+    """Whether a run was real and used an engine for collectives."""
     return bool(read_remarks(run.summary, "modelled-bytes"))
 
 

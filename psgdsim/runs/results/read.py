@@ -1,4 +1,4 @@
-"""Read run folders as tables, including those of active or killed runs."""
+"""Read run folders as tables, even if the run is active or was killed."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class StoredRun:
 
     @cached_property
     def scenario(self) -> Scenario:
-        """The scenario that ran, with all defaults. `psgdsim.run` takes it; its plugins are imported."""
+        """The scenario that ran, with all defaults, as accepted by `psgdsim.run`. Imports the run's plugins."""
         from psgdsim.runs.results.trained import requested_scenario
 
         return requested_scenario(self.folder, self._objects)
@@ -117,12 +117,12 @@ class StoredRun:
 
     @cached_property
     def link_series(self) -> dict[str, np.ndarray]:
-        """The columns of `link_series.csv`: what each link did over time, one row per span of time and link."""
+        """The columns of `link_series.csv`: link activity over time, one row per time span and link."""
         return self._read_table("link_series.csv")
 
     @cached_property
     def params(self) -> dict[str, np.ndarray]:
-        """The final parameters by name; those of several models are called `model0/...`, `model1/...`."""
+        """The final parameters by name; with several models, the names are `model0/...`, `model1/...`."""
         self._warn_if_resumed("params.npz")
         try:
             with np.load(self.folder / "params.npz", allow_pickle=False) as archive:
@@ -139,17 +139,17 @@ class StoredRun:
 
     @cached_property
     def clients(self) -> dict[str, int]:
-        """The rank of each client by its name in the data's `group`; empty unless each group stays on one rank."""
+        """Each client's rank, keyed by name in the data's `group`; empty unless each group stays on one rank."""
         from psgdsim.runs.results.trained import stored_metadata
 
         metadata = stored_metadata(self.folder)
         return {} if metadata is None else metadata.ranks
 
     def client_params(self, client: int | str) -> dict[str, np.ndarray]:
-        """Return a client's personal model by name: `params`, with its own values of `strategy.local_parameters`.
+        """Return a client's personal model by name: `params` with the client's `strategy.local_parameters`.
 
         Args:
-            client: its name or its rank. One that never trained, or not since a crash, has the initial values.
+            client: a name or a rank. A client that never trained, or not since a crash, has the initial values.
 
         Raises:
             PsgdsimError: there is no such client, or the run has no personal models.
@@ -166,10 +166,10 @@ class StoredRun:
         return self.params | local.get(rank, {})
 
     def client_state(self, client: int | str) -> dict[Any, Any]:
-        """Return the last `worker.state` of a federated client, with its tensors on the CPU; see `from_torch`.
+        """Return the last `worker.state` of a federated client, with tensors on the CPU; see `from_torch`.
 
         Args:
-            client: its name or its rank. One that never trained, or not since a crash, has an empty state.
+            client: a name or a rank. A client that never trained, or not since a crash, has an empty state.
 
         Raises:
             PsgdsimError: there is no such client, or no client has kept a state.
@@ -207,13 +207,14 @@ class StoredRun:
         return personal.read(self.folder / personal.FILE)
 
     def module(self, *, model: Model | None = None, data: Data | None = None, client: int | str | None = None) -> Any:
-        """Return the trained PyTorch module, in eval mode; each call builds a new one.
+        """Return the trained PyTorch module, in eval mode; each call builds a new module.
 
-        It has its frozen parameters, and the running means that it was evaluated with. As for `save_model`, the run's
-        data, plugins and initial weights must be where its scenario says.
+        The module includes frozen parameters and the running means used in evaluation. As for `save_model`, the run's
+        data, plugins and initial weights must be where the scenario says.
 
         Args:
-            model: the object that the run was given, if it cannot be imported and this result is from `load_run`.
+            model: the model object passed to the run, if the object cannot be imported and this result is from
+                `load_run`.
             data: likewise.
             client: the client whose personal model to return, as in `client_params`.
 
@@ -264,7 +265,7 @@ class StoredRun:
         raise self._missing_file_error(name)
 
     def _warn_if_resumed(self, name: str) -> None:
-        """Warn that a file is newer than `summary`, which stays as it was read."""
+        """Warn that a file is newer than `summary`, which is never reloaded."""
         if isinstance(self.summary, _PartialSummary):  # its tables are expected to grow
             return
         then, now = self.summary.get("steps"), backup.read_summary(self.folder).get("steps")

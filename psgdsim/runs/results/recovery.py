@@ -17,7 +17,7 @@ from psgdsim.scenario.stored import scenario_data
 
 
 def reopen(folder: Path) -> StoredRun:
-    """Return a run that is not running, after completing the clean-up that its process has left undone.
+    """Open an inactive run, after completing any clean-up that the run's process left undone.
 
     Raises:
         PsgdsimError: the folder contains no run, or the run is still running.
@@ -36,7 +36,7 @@ def reopen(folder: Path) -> StoredRun:
 
 
 def load_partial_run(folder: Path) -> StoredRun:
-    """Open a run like `load_run`, even if the run has only its settings and no status."""
+    """Open a run like `load_run`, even if the folder has only settings and no status."""
     try:
         return load_run(folder)
     except PsgdsimError:
@@ -60,7 +60,7 @@ def _require_not_running(folder: Path) -> None:
 
 
 def is_unused(folder: Path) -> bool:
-    """Whether a folder is empty, apart from the files of a run that was killed before it had its `scenario.yaml`."""
+    """Whether a folder is empty, apart from the files of a run killed before writing `scenario.yaml`."""
     names = {path.name for path in set(folder.iterdir()).difference(_draft_files(folder))}
     is_ours = names.issubset(backup.SETTINGS_FILES) and read_identity(folder) is not None
     return not names or (is_ours and backup.SCENARIO not in names)

@@ -1,4 +1,4 @@
-"""The warnings and notes in a run's summary: their texts in `remarks`, and their codes in `remark_codes`."""
+"""The warnings and notes in a run's summary: texts in `remarks`, and codes in `remark_codes`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def remark_entries(diagnostics: Iterable[Diagnostic]) -> dict[str, list[str]]:
 
 
 def read_remarks(summary: Mapping[str, Any], code: str | None = None) -> list[Diagnostic]:
-    """Return all remarks of a summary, or only those with the given code."""
+    """Return the warnings and notes of a summary, optionally filtered by `code`."""
     texts = summary.get("remarks", ())
     labels = summary.get("remark_codes", ())
     if len(labels) != len(texts):

@@ -26,7 +26,7 @@ from psgdsim.scenario.building.device_memory import device_memory
 from psgdsim.scenario.experiment import Experiment, limit_key
 
 RunStatus = Literal["running", "completed", "stopped", "failed", "killed"]
-"""A run's status: running, or ended by the scenario, by the user, by an error, or killed before it could report."""
+"""A run's status: running; ended by the scenario, the user or an error; or killed before reporting."""
 
 EVAL_COLUMNS: Final = ("time", "step", "model", "train_loss", "test_loss", "test_accuracy")
 WORKER_COLUMNS: Final = ("time", "step", "model", "worker", "samples")
@@ -78,7 +78,7 @@ def _timed_as_entries(experiment: Experiment) -> dict[str, Any]:
 
 
 def _memory_entries(experiment: Experiment) -> dict[str, Any]:
-    """Return the bytes on each device of a large model, and the device's capacity if it is known."""
+    """Return the bytes on each device of a large model, and the device's capacity if known."""
     if experiment.scenario.timed_as is None and not experiment.has_sized_model:
         return {}
     memory, device = experiment.memory, experiment.compute.device
@@ -172,7 +172,7 @@ def _server_entries(experiment: Experiment, outcome: Outcome) -> dict[str, Any]:
 
 
 def _engine_entries(outcome: Outcome) -> dict[str, Any]:
-    """Return how a run was simulated; nothing for a real one."""
+    """Return the entries that describe how a run was simulated; empty for a real run."""
     if outcome.engine is None:
         return {}
     return {"way": FORMER_ENGINES[outcome.engine], "engine": outcome.engine, "ways": outcome.ways}
@@ -256,7 +256,7 @@ def eval_rows(evals: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
 
 
 def worker_rows(evals: Iterable[dict[str, Any]], clients: Sequence[str] = ()) -> Iterator[dict[str, Any]]:
-    """Yield the rows of `worker_evals.csv`, given the names of the workers' clients if they have any."""
+    """Yield the rows of `worker_evals.csv`; `clients` has each worker's client name, if any."""
     for row in evals:
         start, table = {name: row[name] for name in ("time", "step", "model")}, row.get(WORKERS_KEY, {})
         for worker, values in enumerate(zip(*table.values(), strict=True)):
@@ -265,7 +265,7 @@ def worker_rows(evals: Iterable[dict[str, Any]], clients: Sequence[str] = ()) ->
 
 
 def _model_rank_key(row: dict[str, Any]) -> tuple[float, float]:
-    """Rank a model by its test accuracy, then by its training loss; one that diverged comes last."""
+    """Rank a model by test accuracy, then by training loss; a diverged model comes last."""
     accuracy, loss = row["test_accuracy"], row["train_loss"]
     has_loss = loss is not None and math.isfinite(loss)
     if accuracy is None:
@@ -274,7 +274,7 @@ def _model_rank_key(row: dict[str, Any]) -> tuple[float, float]:
 
 
 def replace_nonfinite(value: Any) -> Any:
-    """Replace NaN and infinities in plain data with None, because JSON cannot represent them."""
+    """Replace NaN and infinities, which JSON cannot represent, with None in plain data."""
     if isinstance(value, dict):
         return {key: replace_nonfinite(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
@@ -301,7 +301,7 @@ def _ring_comparison(experiment: Experiment, summary: Mapping[str, Any]) -> dict
 
 
 def redundancy_of(summary: Mapping[str, Any]) -> float:
-    """Return the mean number of workers that computed each sample of a run; 1 if its summary does not say."""
+    """Return the mean number of workers that computed each sample of a run; 1 if not in the summary."""
     return float(summary.get("versus_ring", {}).get("computation_ratio", 1))
 
 

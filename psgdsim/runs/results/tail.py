@@ -41,7 +41,7 @@ class ActiveRunCache:
 
 
 class _CsvTailReader:
-    """A growing CSV file. It is closed between reads, or the run could not replace it on Windows."""
+    """A growing CSV file, closed between reads because the run cannot replace an open file on Windows."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

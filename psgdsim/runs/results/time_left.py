@@ -23,7 +23,7 @@ def is_paused(status: Mapping[str, Any]) -> bool:
 
 
 def _has_independent_workers(status: Mapping[str, Any]) -> bool:
-    """Return whether each worker counts its own steps, as in asynchronous gossip."""
+    """Return whether workers count steps independently, as in asynchronous gossip."""
     return not status.get("is_lock_step", True) and not status.get("num_servers")
 
 
@@ -34,7 +34,7 @@ class TimeLeftEstimator:
         self._first: tuple[float, float] | None = None  # the completed part, and when [s]
 
     def update(self, status: Mapping[str, Any], now: float) -> float | None:
-        """Note a run's progress, and return the wall time to its end [s]; None while that is unknown."""
+        """Record a run's progress, and return the remaining wall time [s], or None while unknown."""
         part = completed_fraction(status)
         if not part:
             return None

@@ -1,4 +1,4 @@
-"""The totals that a resumed run takes over from its earlier commands, because no checkpoint has them."""
+"""The totals that no checkpoint stores, and that a resumed run carries over from earlier commands."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from psgdsim.core.views.history import ViewChange
 from psgdsim.runs.results import lost_workers
 
 STATUS_KEY: Final = "totals"
-"""The entry of `live/status.json` with the totals of a real run, for the case that its coordinator is killed."""
+"""The entry of `live/status.json` that holds a real run's totals, in case the coordinator is killed."""
 
 
 class RunTotals(NamedTuple):
@@ -55,7 +55,7 @@ class RunTotals(NamedTuple):
         return self._replace(restarts=restarts, views=list(earlier)[::-1])
 
     def status_entry(self) -> dict[str, Any]:
-        """Return the entry `STATUS_KEY`, whose keys are those of a summary."""
+        """Return the entry `STATUS_KEY`, which uses the same keys as a summary."""
         return {
             "compile_s": self.compiling,
             "bytes": {"control_total": self.control_nbytes},

@@ -9,10 +9,10 @@ from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 
 COUNTS_LINKS_SINCE: Final = "0.19.0"
-"""A real run that began with an earlier version has no `link_total`, because its checkpoints lack that count."""
+"""A real run begun with an earlier version has no `link_total`, because older checkpoints lack the count."""
 
 NOTABLE_CONTROL_SHARE: Final = 0.1
-"""Checkpoints slow a run if they add this share to the bytes on its links."""
+"""The share of extra bytes on the links at which checkpoints slow a run."""
 
 
 def traffic_entries(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, Any]:
@@ -23,7 +23,7 @@ def traffic_entries(experiment: Experiment, mode: str, outcome: Outcome) -> dict
 
 
 def checkpoint_note(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> str | None:
-    """Return a remark if the checkpoints of a real run took a notable share of its hosts' links."""
+    """Return a note if a real run's checkpoints took a notable share of the hosts' links."""
     counts = summary.get("bytes") or {}
     if summary.get("mode") != "real" or not scenario.get("checkpoint") or not counts.get("link_total"):
         return None
@@ -48,7 +48,7 @@ def _byte_counts(experiment: Experiment, mode: str, outcome: Outcome) -> dict[st
 
 
 def _sum_counter(outcome: Outcome, count: Literal["payload_nbytes", "remote_nbytes"]) -> int:
-    """Sum a counter over all ranks; estimate a lost process from its rank's report, or else the first report."""
+    """Sum a counter over all ranks; estimate a lost process from the same rank's report, or else the first."""
     reported: int = sum(getattr(report, count) for report in outcome.reports)
     shares = {
         report.rank: getattr(report, count) / report.sent_nbytes for report in outcome.reports if report.sent_nbytes
@@ -59,7 +59,7 @@ def _sum_counter(outcome: Outcome, count: Literal["payload_nbytes", "remote_nbyt
 
 
 def _real_link_bytes(experiment: Experiment, outcome: Outcome) -> int | None:
-    """Return the bytes sent between machines; None if psgdsim's sockets cannot count them."""
+    """Return the bytes sent between machines; None if psgdsim's sockets cannot count that traffic."""
     real = experiment.scenario.real
     return _sum_counter(outcome, "remote_nbytes") if real.collectives == "tcp" and real.emulate == "none" else None
 

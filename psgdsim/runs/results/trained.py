@@ -1,4 +1,4 @@
-"""Build the model of a run again, for its final parameters."""
+"""Rebuild a run's model in order to use the final parameters."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from psgdsim.scenario.stored import legacy_overrides
 
 
 def stored_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:
-    """Read the scenario of a run, with its plugins and the objects that it was given."""
+    """Read a run's scenario, with the plugins and the objects passed to the run."""
     if (identity := read_identity(folder)) is not None:
         identity.require_parts()
     return scenario.read(SourceWithObjects(folder / "scenario.yaml", objects), legacy_overrides(folder))
@@ -42,9 +42,9 @@ def requested_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:
 
 
 def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False) -> Task:
-    """Build a run's task again; its frozen parameters must be those that it was trained with.
+    """Rebuild a run's task; the frozen parameters must be the same as during training.
 
-    With `needs_data`, the data's tokenizer and class names must be those of the run, too.
+    With `needs_data`, the data's tokenizer and class names must also match the run's.
     """
     identity, resolved = read_identity(folder), stored_scenario(folder, objects)
     if identity is not None:
@@ -58,7 +58,7 @@ def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False
 
 
 def stored_metadata(folder: Path) -> ModelMetadata | None:
-    """Return a run's stored model metadata; None if it is trivial, or for psgdsim 0.13 or earlier."""
+    """Return a run's stored model metadata; None for trivial metadata, or for psgdsim 0.13 or earlier."""
     with value_errors_as(PsgdsimError):
         return model_metadata.read_metadata(folder)
 
@@ -77,7 +77,7 @@ def _check_inputs(folder: Path, identity: RunIdentity, resolved: scenario.Scenar
 
 
 def with_running_stats(folder: Path, task: Task, params: Params) -> Params:
-    """Return the final parameters of a run with the running means that they were evaluated with."""
+    """Return a run's final parameters with the running means used in evaluation."""
     if trees.shapes(params) != trees.shapes(task.backward.shapes):
         raise ScenarioError(f"{folder}: expected the arrays of one model of its scenario in {weights.RUN_PARAMS_FILE}")
     return task.evaluator.with_state(params)

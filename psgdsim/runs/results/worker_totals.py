@@ -1,7 +1,7 @@
-"""The counts of a real run's workers over all its attempts, if its checkpoints hold only the servers.
+"""Worker counters summed over all attempts of a real run whose checkpoints hold only the servers.
 
-Each attempt adds its counts to a file. A run that goes back to an earlier step takes them in proportion to its steps.
-The steps of a coordinator that was killed are missing there, and are estimated from those since.
+Each attempt adds its counts to a file. When a run rewinds to an earlier step, the counts are scaled in proportion to
+the steps kept. The file lacks the steps of a killed coordinator, which are estimated from the later steps.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _COUNTER_NAMES: Final = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remot
 
 
 class _WorkerCounts(msgspec.Struct):
-    """The fields of a `RankReport` that add up; `counts` has those in `_COUNTER_NAMES`, and `lost_nbytes`."""
+    """The additive fields of a `RankReport`; `counts` holds the `_COUNTER_NAMES` and `lost_nbytes`."""
 
     counts: dict[str, float] = {}
     seconds: dict[str, float] = {}
@@ -66,7 +66,7 @@ def carry_over(folder: Path, experiment: Experiment, outcome: Outcome) -> None:
 
 
 def _attempt_counts(outcome: Outcome, ranks: set[int]) -> dict[int, _WorkerCounts]:
-    """Return the counts of the given ranks in one attempt, including their lost processes."""
+    """Return the counts of the given ranks in one attempt, including lost processes."""
     samples = Counter[int]()
     for row in outcome.lost_rows:
         samples[row["rank"]] += row.get("samples", 0)

@@ -33,10 +33,10 @@ _SINGLE_TASK_FLAGS: Final = (
 
 
 def rank_hosts(variables: Mapping[str, str], world_size: int) -> list[Host] | None:
-    """Return the node of each rank; None outside an allocation, within one of its steps, or on its only node.
+    """Return each rank's node; None outside an allocation, inside a job step, or on a job's only node.
 
     Raises:
-        ScenarioError: there are several nodes, and their tasks are too few.
+        ScenarioError: the job has several nodes but too few tasks.
     """
     names = expand_hostlist(variables.get("SLURM_JOB_NODELIST", ""))
     if not names or is_in_step(variables) or names == [variables.get("SLURMD_NODENAME")]:

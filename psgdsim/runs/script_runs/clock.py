@@ -19,7 +19,7 @@ from psgdsim.scenario.spec import read_spec
 from psgdsim.scripts.record import ScriptRecord, SourceLine
 
 FLOPS_PER_BYTE_OF_CPU: Final = 5
-"""The operations that one core computes in the time in which it moves a byte, roughly."""
+"""The approximate number of operations that a core computes in the time needed to move one byte."""
 
 
 class TimedRecord(NamedTuple):
@@ -63,7 +63,7 @@ def simulate(
 
 
 def simulate_step_times(scenario: Scenario, record: ScriptRecord, num_steps: int) -> Outcome:
-    """Simulate the first steps of a record for their times alone; raise `Interrupted` after a signal."""
+    """Simulate only the timing of a record's first steps; raise `Interrupted` after a signal."""
     outcome = _simulate(scenario.model_copy(update={"trace": "steps"}), record, num_steps, None).outcome
     if isinstance(outcome.error, Interrupted):
         raise outcome.error
@@ -125,7 +125,7 @@ def _device(scenario: Scenario, record: ScriptRecord) -> Accelerator | None:
 
 
 def _with_known_compute(scenario: Scenario, seconds: float) -> Scenario:
-    """Replace `flops` and `measured` by the time that they give a usual step [s]."""
+    """Replace `flops` and `measured` compute by the resulting time of a typical step [s]."""
     compute = scenario.compute.build()
     if compute.resolve is None:
         return scenario

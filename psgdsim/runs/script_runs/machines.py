@@ -1,4 +1,4 @@
-"""The environment variables that tell a script's ranks their machine, their devices and their network."""
+"""The environment variables that specify the machine, devices and network of a script's ranks."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def rank_variables(places: Sequence[Host], surveys: Mapping[str, Survey], networ
 
     Args:
         places: the machine of each rank.
-        surveys: the survey of each machine by its name, in the order of the ranks.
+        surveys: the survey of each machine, keyed by name, in rank order.
         network: the interface that the ranks are to use, or the address of rank 0; empty to find out.
     """
     networks = network_variables(surveys, network)
@@ -52,7 +52,7 @@ def rank_variables(places: Sequence[Host], surveys: Mapping[str, Survey], networ
 
 
 def _gpu_variables(gpus: Sequence[str], local_rank: int) -> dict[str, str]:
-    """Show a rank all GPUs of its machine's list, because a script picks its own by `LOCAL_RANK`."""
+    """Expose all listed GPUs of the machine to a rank, because a script picks a GPU by `LOCAL_RANK`."""
     if not gpus:
         return {}
     visible = dict.fromkeys(filter(None, gpus)) if gpus[local_rank % len(gpus)] else {}

@@ -1,4 +1,4 @@
-"""The outcome of a script in real mode: its measured times, with the bytes that its back end's algorithms send."""
+"""The outcome of a script in real mode: measured times, with the bytes sent by the back end's algorithms."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from psgdsim.scripts.record import RankRecord, ScriptRecord, SourceLine
 
 
 def measured_timing(scenario: Scenario, record: ScriptRecord, num_steps: int) -> TimedRecord:
-    """Return the first steps of a record as they were executed."""
+    """Return the first steps of a record with the measured times."""
     kinds = [tuple(recorded.steps[i].pattern for recorded in record.ranks) for i in range(num_steps)]
     firsts: dict[tuple[int, ...], int] = {}
     originals = [firsts.setdefault(kind, i) for i, kind in enumerate(kinds)]
@@ -35,7 +35,7 @@ def measured_timing(scenario: Scenario, record: ScriptRecord, num_steps: int) ->
 
 
 def _count_bytes(scenario: Scenario, record: ScriptRecord, steps: list[int]) -> TimedRecord:
-    """Simulate the given steps to count their bytes, which the back end does not report."""
+    """Simulate the given steps to count the bytes sent, which the back end does not report."""
     is_on_cpu = all(recorded.device in ("cpu", "") for recorded in record.ranks)
     script = script_of(scenario).model_copy(update={"backend": "gloo" if is_on_cpu else "nccl"})
     compute = Scenario.model_fields["compute"].default

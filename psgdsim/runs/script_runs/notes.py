@@ -19,7 +19,7 @@ REAL_CLOCKS_NOTE: Final = "the script's own clocks and timers show this machine'
 MEASURED_NOTE: Final = "script: times are measured while it is watched; bytes are counted by the back end's algorithms"
 
 NOTABLE_BYTE_SHARE: Final = 0.01
-"""A share of the bytes that is worth a remark if it is left out."""
+"""The share of omitted bytes that warrants a note."""
 
 
 def run_notes(scenario: Scenario, record: ScriptRecord, timed: TimedRecord, mode: Mode) -> Iterator[Diagnostic]:

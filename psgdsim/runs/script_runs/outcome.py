@@ -1,4 +1,4 @@
-"""The outcome of a script's run: the times of its simulation or of its execution, with the values of its record."""
+"""The outcome of a script's run: simulated or measured times, combined with the recorded values."""
 
 from __future__ import annotations
 

@@ -105,7 +105,7 @@ def _place_in_namespaces(scenario: Scenario, closing: ExitStack, notes: list[Dia
 def _place_on_hosts(
     scenario: Scenario, places: Sequence[Host], command: LoginCommand, closing: ExitStack, notes: list[Diagnostic]
 ) -> PlaceRank:
-    """Place each rank on its machine, once all machines have shown that they have this machine's script."""
+    """Place the ranks on machines, after verifying that every machine has the same script as this machine."""
     script = script_of(scenario)
     expected = inputs.expected_script_digests(scenario)
     logins = []

@@ -48,7 +48,7 @@ SAVE_INTERVAL: Final = 60.0
 
 
 _FOLLOWED_KEYS: Final = ("host", "emulate", "may_differ")
-"""The keys of `real` that a script follows; `_check_real_mode` refuses those that would change the run."""
+"""The keys of `real` that a script follows; `_check_real_mode` refuses others that would change the run."""
 
 _STOP_RULES: Final = ("max_steps", "target", "target_accuracy")
 
@@ -194,7 +194,7 @@ def _check_real_mode(resolved: Scenario, *, has_hosts: bool) -> None:
 
 
 def _earlier_record(resolved: Scenario, start: RunStart) -> _RecordResult | None:
-    """Return the record that the scenario names, or that another run of its sweep has made."""
+    """Return the record named by the scenario, or made by another run of the same sweep."""
     if (path := script_of(resolved).record) is not None:
         return _RecordResult(records.read(Path(path)), source=path)
     if (source := start.reused_run.source) is not None:

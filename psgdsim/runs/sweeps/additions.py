@@ -14,7 +14,7 @@ from psgdsim.scenario.sweep import standard_axes
 
 
 def earlier_jobs(source: ScenarioSource, axes: Mapping[str, Sequence[str]], mode: str, folder: Path) -> list[SweepJob]:
-    """Return the runs in a folder's table if the axes only add a value to them; else none.
+    """Return the runs in a folder's table if the axes only add a value to that sweep; else an empty list.
 
     The axes must give one new value to a key that the table varies, and vary only keys that the table varies. Runs of
     a changed scenario are left out.

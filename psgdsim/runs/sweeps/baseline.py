@@ -1,4 +1,4 @@
-"""The runs on one worker that a sweep over `world_size` adds, so that its runs have a speed-up.
+"""The single-worker runs that a sweep over `world_size` adds in order to compute speed-ups.
 
 The baselines form a separate sweep in a subfolder, and each run's record names its baseline.
 """
@@ -35,14 +35,14 @@ _SINGLE_WORKER: Final = {
     "max_time": "null",
     "epochs": "null",
 }
-"""Plain SGD on one worker. It sends nothing, so one run serves all methods and networks.
+"""Plain SGD on one worker. Nothing is sent, so one run serves all methods and networks.
 
-Only its throughput matters, so it ends after a number of steps: alone, a worker may never reach a target.
+Only throughput matters, so the run ends after a number of steps: a single worker may never reach a target.
 """
 
 
 def is_missing(jobs: Sequence[SweepJob]) -> bool:
-    """Whether a sweep varies the number of workers, and its gradients take time, but it has no run on one worker."""
+    """Whether a sweep varies the number of workers and has a compute time, but lacks a single-worker run."""
     sizes = {job.resolved.world_size for job in jobs}
     no_time = Scenario.model_fields["compute"].default
     return len(sizes) > 1 and 1 not in sizes and any(job.resolved.compute != no_time for job in jobs)
@@ -54,7 +54,7 @@ def run_baselines(
     sweep: StoredSweep,
     run: Callable[[Sequence[SweepJob], Path], list[SweepJob]],
 ) -> None:
-    """Run the baselines of the completed jobs of a sweep, unless they are there already."""
+    """Run the missing baselines for the completed jobs of a sweep."""
     folder = sweep.folder
     steps = {stored.folder.name: stored.summary["steps"] for stored in sweep.runs}
     completed = [job for job in jobs if job.name in steps]
@@ -92,7 +92,7 @@ def _plan_baselines(
 
 
 def _baseline_settings(job: SweepJob) -> dict[str, str]:
-    """Return the settings of a job that still matter on one worker, and those of plain SGD."""
+    """Return the settings of a job that still matter on one worker, plus the settings of plain SGD."""
     replaced = tuple(f"{key}." for key in _SINGLE_WORKER)
     relevant = {
         key: value for key, value in job.settings.items() if not (is_label(key) or f"{key}.".startswith(replaced))

@@ -1,6 +1,7 @@
 """Execute runs as tasks on an existing Dask cluster.
 
-A task receives a command and its input as text and starts it on its machine, so Dask needs no psgdsim code.
+A task receives a command and its input as text and starts the command on the Dask worker's machine, so Dask needs no
+psgdsim code.
 """
 
 from __future__ import annotations
@@ -67,8 +68,8 @@ def connect_dask() -> Iterator[Any]:
 class DaskWorker:
     """Runs each job as a task of a Dask client; a run exits when the lock of the sweep's folder is released.
 
-    An abandoned task may still be writing. Each task therefore writes to its own folder, which is moved into place at
-    the end.
+    An abandoned task may still be writing. Each task therefore writes to a separate folder, which is moved into place
+    at the end.
     """
 
     def __init__(self, client: Any, lock: IO[str]) -> None:
@@ -76,7 +77,7 @@ class DaskWorker:
         self._task: Any = None
 
     def run(self, job: SweepJob, mode: str, out: Path) -> str | None:
-        """Run a job and return its error, or None."""
+        """Run a job; return the error message, or None on success."""
         staging = self._lock.parent / RUNNING_FOLDER / f"{out.name}-{secrets.token_hex(4)}"
         variables = [f"{name}={os.environ[name]}" for name in _FORWARDED_VARIABLES if name in os.environ]
         variables.append(f"{PROCESSES_VARIABLE}={os.environ.get(PROCESSES_VARIABLE) or 1}")  # a task has one core

@@ -48,7 +48,7 @@ class SweepExecutor(NamedTuple):
 
 
 class _ProcessWorkerFactory:
-    """The worker processes of one sweep; local ones are assigned to GPUs round-robin and share their memory."""
+    """The worker processes of a sweep; local workers are assigned to GPUs round-robin and share GPU memory."""
 
     def __init__(self, prefix: Sequence[str]) -> None:
         self._prefix, self._num = prefix, 0

@@ -1,6 +1,6 @@
 """Concurrent real runs on disjoint groups of the machines in a hosts file.
 
-No machine is in two groups: runs that shared its cores, devices and link would distort each other's timings.
+No machine is in two groups: runs that shared a machine's cores, devices and link would distort each other's timings.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from psgdsim.scenario.cluster.placement import place_ranks
 
 
 def next_job(hosts: HostsFile, waiting: Iterable[SweepJob], running: Iterable[SweepJob]) -> SweepJob | None:
-    """Return the first waiting job that fits on the free machines, with its machines assigned; None if none fits."""
+    """Return the first waiting job that fits on the free machines, with hosts assigned; None if no job fits."""
     busy = {host.name for job in running if job.hosts is not None for host in job.hosts.hosts}
     if busy and (hosts.is_pinned or hosts.has_roles):  # every run wants the same machines
         return None
@@ -42,7 +42,7 @@ def estimate_concurrency(hosts: HostsFile, jobs: Sequence[SweepJob]) -> float:
 
 
 def _with_ports(text: str) -> str:
-    """Give the coordinator the same port range as its ranks, because all coordinators run on this machine."""
+    """Give the coordinator the same port range as the ranks, because all coordinators run on this machine."""
     data = json.loads(text)
     port = data["real"]["port"]
     if isinstance(port, int) and port:

@@ -16,7 +16,7 @@ from psgdsim.scenario.reading.inputs import data_files
 def assign_shares(
     workers: Sequence[SweepWorker], jobs: Sequence[SweepJob], mode: str, log: Callable[[str], None]
 ) -> list[SweepWorker]:
-    """Return as many workers as the jobs need and the machine holds, each with its share; log any limit."""
+    """Return as many workers as the jobs need and the machine holds, with shares assigned; log any limit."""
     num = _max_concurrency(min(len(workers), len(jobs)), jobs, mode, log) if jobs else 1
     chosen = list(workers[:num])
     for place, worker in enumerate(chosen):
@@ -42,7 +42,7 @@ def _max_concurrency(wanted: int, jobs: Sequence[SweepJob], mode: str, log: Call
 
 
 def _max_data_nbytes(jobs: Sequence[SweepJob]) -> int:
-    """Estimate the data that one process loads by the size of its files, up to the size at which it streams them."""
+    """Estimate from file sizes how much data one process loads, capped at the streaming threshold."""
     by_inputs = {frozenset(job.inputs): job.resolved for job in jobs}
     return min(MAX_LOADED_NBYTES, max(map(_nbytes_on_disk, by_inputs.values())))
 

@@ -39,7 +39,7 @@ def refusal_lines(valid: Iterable[Setting], refused: Sequence[Refused], verb: st
 
 
 def refused_names(valid: Iterable[Setting], refused: Sequence[Refused]) -> list[str]:
-    """Name each invalid combination by the keys that tell it from the others."""
+    """Name each invalid combination by the keys that distinguish the combinations."""
     keys = [key for key in distinguishing_keys([*valid, *(invalid.settings for invalid in refused)]) if key != "seed"]
     return [format_setting({key: setting[key] for key in keys if key in setting} or setting) for setting, _ in refused]
 
@@ -74,7 +74,7 @@ def _rows(result: StoredSweep) -> Iterator[dict[str, str]]:
 
 
 def _group_messages(messages: Iterable[tuple[str, str]], verb: str, noun: str, rest: str) -> Iterator[str]:
-    """Yield one line per group of (place, message) pairs whose messages differ only in their numbers."""
+    """Yield one line per group of (place, message) pairs whose messages differ only in numbers."""
     kinds = group_pairs((re.sub(r"\d[\d.,e+-]*", "0", message), (place, message)) for place, message in messages)
     for group in list(kinds.values())[:MAX_KINDS]:
         place, message = group[0]

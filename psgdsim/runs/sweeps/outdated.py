@@ -1,4 +1,4 @@
-"""The runs of a sweep from before a corrected result: warn of them, or move them aside to be recomputed."""
+"""Warn about sweep runs that predate a corrected result, or move such runs aside to be recomputed."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def reuse_warning(runs: Sequence[StoredRun]) -> str:
 
 
 def move_aside(runs: Iterable[StoredRun], folder: Path) -> None:
-    """Move runs to `FOLDER` in their sweep's folder, each by one rename, so that an interruption leaves all whole."""
+    """Move runs to the sweep's `FOLDER`, one rename per run, so that an interruption leaves every run intact."""
     archive = folder / FOLDER
     archive.mkdir(exist_ok=True)
     taken = {path.name.lower() for path in archive.iterdir()}

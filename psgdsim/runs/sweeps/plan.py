@@ -52,7 +52,7 @@ class SweepJob(NamedTuple):
         resolved: the validated scenario.
         written: the scenario as the user wrote it, with all settings applied except the seed.
         hosts: the machines assigned to the job, if any.
-        values_key: the same for jobs that differ only in their clock, and so have the same values; else empty.
+        values_key: the same for jobs that differ only in timing, and so have the same values; else empty.
         reused_run: the finished run whose work the job reuses.
         is_added: whether a later call has added the job to a sweep (see `additions`).
     """
@@ -89,7 +89,7 @@ class Refused(NamedTuple):
 
 
 class SweepVariant(NamedTuple):
-    """A valid combination of settings, its scenario, and that scenario as the user wrote it."""
+    """A valid combination of settings, with the scenario both resolved and as written by the user."""
 
     settings: Setting
     resolved: Scenario
@@ -109,11 +109,11 @@ def plan(
     """Return the runs of a sweep, and the combinations that are refused.
 
     Args:
-        source: the base scenario; its `sweep` section also applies.
-        axes: key -> values; each combination is run. These replace the section's values for the same keys.
+        source: the base scenario, whose `sweep` section also applies.
+        axes: key -> values; each combination is run. The axes replace the section's values for the same keys.
         seeds: the number of seeds, counted from the scenario's seed; None for the section's value.
         mode: `sim` or `real`.
-        hosts: the machines of real mode; combinations that do not fit on them are refused.
+        hosts: the machines of real mode; combinations that do not fit are refused.
 
     Raises:
         ScenarioError: there are too many combinations, or none is valid.
@@ -161,7 +161,7 @@ def validate(
 
 
 def is_sweep(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> bool:
-    """Return whether a scenario has a `sweep` section, or some axis several values."""
+    """Return whether a scenario has a `sweep` section, or any axis has several values."""
     section, settings = _combinations(source, axes)
     return len(settings) > 1 or section != Sweep()
 
@@ -191,7 +191,7 @@ def mode_in_key(mode: str, hosts: HostsFile | None) -> str:
 
 
 def _sweep_section(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> Sweep:
-    """Return the `sweep` section of a scenario, given axes that may be labels of its lists, or misspelt keys."""
+    """Return a scenario's `sweep` section; `axes` may hold labels of the section's lists, or misspelt keys."""
     if labels := set(filter(is_label, axes)):
         with contextlib.suppress(ScenarioError):
             section = _read_section(source, {key: values for key, values in axes.items() if key not in labels})
@@ -243,7 +243,7 @@ def simulation_job(source: ScenarioSource, setting: Setting, labels: Setting, se
 
 
 def job_from_settings(source: ScenarioSource, setting: Setting, mode: str, unlisted: Sequence[str] = ()) -> SweepJob:
-    """Return the job that has the settings of a run of a sweep, with their labels and their seed.
+    """Return the job for the settings of a sweep run, including labels and seed.
 
     The `unlisted` overrides apply too, but are not in the sweep's table.
     """
@@ -258,7 +258,7 @@ def as_assignments(setting: Setting) -> list[str]:
 
 
 def _general_first(overrides: Iterable[str]) -> list[str]:
-    """Order overrides so that a whole part does not replace a value that the sweep sets within it."""
+    """Order overrides so that a whole part does not replace a nested value set by the sweep."""
     return sorted(overrides, key=lambda override: override.partition("=")[0].count("."))
 
 
@@ -266,7 +266,7 @@ def _general_first(overrides: Iterable[str]) -> list[str]:
 
 
 def name_jobs(jobs: Sequence[SweepJob]) -> Iterator[SweepJob]:
-    """Yield the jobs, named after the settings that differ between them."""
+    """Yield the jobs, named after the distinguishing settings."""
     keys = distinguishing_keys([job.settings for job in jobs])
     taken: set[str] = set()
     for job in jobs:

@@ -23,7 +23,7 @@ _KIND_SPECIFIC_KEYS: Final = frozenset({"algorithm", "learning_rate"})
 """Keys whose value rarely suits another kind of part, which is expected to use its own default."""
 
 _PARENT_KEYS: Final = {"group_size": "algorithm"}
-"""Keys that only qualify another key; they are never reported by themselves."""
+"""Keys that only qualify another key and are never reported alone."""
 
 
 def replacement_notes(source: SourceWithObjects, variants: Iterable[SweepVariant]) -> list[str]:
@@ -64,7 +64,7 @@ def _lost_keys(key: str, base: SweepVariant, variant: SweepVariant) -> tuple[str
 
 
 def _part_settings(key: str, variant: SweepVariant) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return a part with its defaults, and as it was written."""
+    """Return a part's settings twice: with defaults filled in, and as written."""
     documents = variant.resolved.model_dump(mode="json"), parse(variant.written, "<string>").data
     whole, written = (
         part if isinstance(part := value_at(parse_key_path(key), data), dict) else {} for data in documents

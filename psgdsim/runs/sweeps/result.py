@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, repr=False)
 class StoredSweep:
-    """A sweep's folder, with its table as it was when opened. Users get the subclass `SweepResult`."""
+    """A sweep folder, with a snapshot of the table taken on opening. Users get the subclass `SweepResult`."""
 
     folder: Path
     refused: tuple[Refused, ...] = ()
@@ -48,7 +48,7 @@ class StoredSweep:
 
     @cached_property
     def settings(self) -> dict[str, dict[str, str]]:
-        """The settings of each run as YAML, by the name of its folder."""
+        """The settings of each run as YAML, keyed by folder name."""
         return read_settings(self._text)
 
     def to_pandas(self) -> pd.DataFrame:

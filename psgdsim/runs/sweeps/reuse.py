@@ -31,7 +31,7 @@ _DEVICE_PROBE = (
 def match_finished_runs(
     planned: Sequence[SweepJob], folder: Path, mode: str, *, is_local: bool
 ) -> tuple[list[SweepJob], dict[str, SweepRecord]]:
-    """Return the jobs with their folder names, and the existing runs keyed by those names.
+    """Return the jobs with folder names assigned, and the existing runs keyed by folder name.
 
     Runs are matched by fingerprint, not by name. The device counts only if the jobs would compute on this machine
     (`is_local`): remote devices are not known in advance.
@@ -95,7 +95,7 @@ def _reuse_key(record: SweepRecord, planned: Sequence[SweepJob], mode: str, *, i
 
 
 def _key_of_old_run(record: SweepRecord, planned: Sequence[SweepJob], mode: str) -> str | None:
-    """Return the key that a run without a fingerprint would have today, if its files are unchanged."""
+    """Return the key that a run without a fingerprint would have today, if the input files are unchanged."""
     version = load_run(record.folder).summary["versions"]["psgdsim"]
     old = LegacySweepRun(record.folder, record.key, scenario_data(record.folder), version, file_hash)
     computes = {repr(job.resolved.compute): job.resolved.compute for job in planned}.values()

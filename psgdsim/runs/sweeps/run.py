@@ -96,17 +96,19 @@ def sweep(
     progress: bool | None = None,
     announce: Callable[[str], None] | None = None,
 ) -> StoredSweep:
-    """Run a scenario with every combination of some settings.
+    """Run a scenario with every combination of the given settings.
 
-    Finished runs in the sweep's folder are reused if their fingerprint is unchanged: scenario, inputs, plugins,
+    Finished runs in the sweep's folder are reused if the fingerprint is unchanged: scenario, inputs, plugins,
     objects, mode and kind of device. So the same call continues an interrupted sweep, and further settings
-    extend it. No finished run is ever removed. Runs from before a corrected result are reused with a warning.
+    extend the sweep. No finished run is ever removed. Runs from before a corrected result are reused with a warning.
 
     Args:
-        source: a scenario, its file or name, or a mapping with a file's content; its `sweep` section counts, too.
-        settings: key -> its values, as a list or as on the command line (`"1,2,4"`, `"2..9"`). The label of a list
-            in the `sweep` section selects from it by name. Or a list of named settings, as in `sweep.settings`.
-        model: as in `run`. If other processes cannot import it, the runs are computed in this one.
+        source: a scenario, a scenario file or name, or a mapping with a file's content; any `sweep` section also
+            applies.
+        settings: key -> values, as a list or as on the command line (`"1,2,4"`, `"2..9"`). The label of a list
+            in the `sweep` section selects that list's entries by name. Or a list of named settings, as in
+            `sweep.settings`.
+        model: as in `run`. If other processes cannot import the model, the runs are computed in this process.
         data: likewise.
         seeds: number of seeds per combination, counted from the scenario's seed.
         mode: as in `run`.
@@ -114,17 +116,17 @@ def sweep(
         jobs: number of runs at the same time; by default one per core, and in real mode one, or as many as fit
             on `hosts`.
         executor: where to run: `local`; `slurm`, as jobs in the queue; or `dask`, on an existing cluster.
-        hosts: a file with machines for real mode, as in `run`; each run gets some of them for itself.
-        recompute_old: whether to recompute the runs from before a corrected result; they move to `outdated/`.
+        hosts: a file with machines for real mode, as in `run`; each run gets exclusive use of a subset of the machines.
+        recompute_old: whether to recompute the runs from before a corrected result; the old runs move to `outdated/`.
         overrides: changes for all runs, as in `run`.
         baseline: whether to add plain SGD on one worker, in `baseline/`, for speed-ups. By default a simulated sweep
-            over `world_size` does, unless it has a run on one worker.
+            over `world_size` adds a baseline, unless the sweep already has a run on one worker.
         quiet: as in `run`.
         progress: whether to show a line of progress; by default on a terminal and in a notebook.
-        announce: as in `run`; it is also called with a line for each finished run.
+        announce: as in `run`; also called with a line for each finished run.
 
     Returns:
-        The runs. Those that were skipped or have failed are reported at the end; they raise no error.
+        The runs. Skipped and failed runs are reported at the end and raise no error.
 
     Raises:
         ScenarioError: no combination is valid.
@@ -179,7 +181,7 @@ def axes_of(settings: Settings | None, overrides: Overrides) -> dict[str, list[s
 
 
 def _merge_earlier_jobs(planned: Sequence[SweepJob], earlier: Sequence[SweepJob]) -> list[SweepJob]:
-    """Return the earlier jobs of a sweep, followed by those that a call adds to them."""
+    """Return the earlier jobs of a sweep, followed by the jobs that this call adds."""
     if not earlier:
         return list(planned)
     keys = {job.key for job in planned}
@@ -189,10 +191,10 @@ def _merge_earlier_jobs(planned: Sequence[SweepJob], earlier: Sequence[SweepJob]
 
 
 class RunJobs(Protocol):
-    """Runs the jobs that a folder lacks, and returns all with the names of their folders."""
+    """Runs the jobs that a folder lacks, and returns all jobs with folder names assigned."""
 
     def __call__(self, planned: Sequence[SweepJob], below: Path | None = None, /) -> list[SweepJob]:
-        """Run jobs in the sweep's folder, or without messages in a folder below it."""
+        """Run jobs in the sweep's folder, or silently in the subfolder `below`."""
 
 
 @contextmanager
@@ -260,7 +262,7 @@ def lock_folder(folder: Path) -> Iterator[TextIO]:
 
 
 def _raise_on_signal(signum: int) -> None:
-    """Turn a signal into an exception, so that the sweep saves its results before it exits."""
+    """Turn a signal into an exception, so that the sweep saves the results before exiting."""
     raise KeyboardInterrupt if signum == signal.SIGINT else SystemExit(128 + signum)
 
 

@@ -41,10 +41,10 @@ PLAN_FILE: Final = "plan.json"
 """The file in the sweep's folder that holds the number of `runs`, and the names of any `added` or `left_out` ones."""
 
 BASELINE_FOLDER: Final = "baseline"
-"""The subfolder of a sweep with the runs on one worker that it has added."""
+"""The subfolder for the single-worker runs that a sweep adds."""
 
 RECOVERY_COLUMNS: Final = ("committed_samples", "efficiency", "lost_steps")
-"""The entries of a summary that say what faults have cost."""
+"""The summary entries that measure the cost of faults."""
 
 STEP_TIME_COLUMNS: Final = ("step_s", "utilisation")
 """The entries that only the summary of a run without training has."""
@@ -84,7 +84,7 @@ class SweepRecord(NamedTuple):
 
 
 class SweepTableWriter:
-    """The rows of the runs that have ended, in the order of their folders' `names`; `keys` are the first columns."""
+    """The rows of the finished runs, in the order of the folder `names`; `keys` are the first columns."""
 
     def __init__(self, folder: Path, names: Iterable[str], keys: Iterable[str]) -> None:
         self._folder, self._keys = folder, list(keys)
@@ -94,13 +94,13 @@ class SweepTableWriter:
         self._locked_files: set[Path] = set()
 
     def add(self, record: SweepRecord) -> None:
-        """Add a run; writes are throttled so that they do not slow down thousands of short runs."""
+        """Add a run; writes are throttled to avoid slowing down thousands of short runs."""
         self._rows[record.folder.name] = row_of(record)
         self._is_dirty = True
         self.write_if_due()
 
     def write_if_due(self) -> None:
-        """Write the table if it lacks a run, unless it has just been written."""
+        """Write the table if a run was added, unless the last write was too recent."""
         if self._is_dirty and time.monotonic() >= self._next_write:
             self.write()
 
@@ -131,7 +131,7 @@ def table_file(folder: Path) -> Path:
 
 
 def write_planned(folder: Path, num: int, added: Sequence[str]) -> None:
-    """Write the planned number of runs of a sweep, and the names of those that later calls have added."""
+    """Write a sweep's planned number of runs, and the names of the runs added by later calls."""
     planned = {"runs": num, "added": added} if added else {"runs": num}
     write_text(folder / PLAN_FILE, json.dumps(planned) + "\n")
 
@@ -164,7 +164,7 @@ def read_left_out(folder: Path) -> list[str]:
 
 
 def text_columns(columns: Iterable[str]) -> list[str]:
-    """Return the columns that hold names, which stay text even if they look like numbers."""
+    """Return the columns that hold names; even a name that looks like a number stays text."""
     names = list(columns)
     settings = takewhile(lambda name: name != RESULT_COLUMNS[0], names)  # metrics follow the results
     labels = [name for name in settings if is_label(name) and name not in RESULT_COLUMNS]
@@ -172,10 +172,10 @@ def text_columns(columns: Iterable[str]) -> list[str]:
 
 
 def read_text(folder: Path) -> str:
-    """Return the text of a sweep's table, without what an editor may have added around it.
+    """Return the text of a sweep's table, without a byte order mark or outer whitespace added by an editor.
 
     Raises:
-        PsgdsimError: the table is missing, or another program has saved it in another form.
+        PsgdsimError: the table is missing, or was saved in another format by another program.
     """
     try:
         content = table_file(folder).read_bytes()
@@ -193,13 +193,13 @@ def read_text(folder: Path) -> str:
 
 
 def read_columns(text: str) -> dict[str, np.ndarray]:
-    """Read the text of `sweep.csv` to columns, those with names as text."""
+    """Parse the text of `sweep.csv` into columns; columns that hold names stay text."""
     table, rows = read_lines(io.StringIO(text, newline="")), _parse_rows(text)
     return table | {name: np.asarray([row[name] for row in rows], str) for name in text_columns(table)}
 
 
 def read_settings(text: str) -> dict[str, dict[str, str]]:
-    """Return the settings of each run in the text of `sweep.csv`, as they were written, by the name of its folder."""
+    """Return each run's settings as written in the text of `sweep.csv`, keyed by folder name."""
     settings = {}
     for row in _parse_rows(text):
         keys = takewhile(lambda name: name != RESULT_COLUMNS[0], row)
@@ -244,7 +244,7 @@ def added_baselines(runs: Iterable[StoredRun]) -> list[StoredRun]:
 
 
 def row_of(record: SweepRecord) -> dict[str, Any]:
-    """Return the row of a run: its settings, its status and its main metrics."""
+    """Return the row of a run: settings, status and main metrics."""
     summary = read_summary(record.folder)
     final = summary.get("final") or {}
     return {

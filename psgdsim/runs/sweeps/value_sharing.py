@@ -1,4 +1,4 @@
-"""Train once, time many: the order of jobs that differ only in their clock."""
+"""Train once, time many: the order of jobs that differ only in timing."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from psgdsim.runs.sweeps.plan import SweepJob
 
 
 def group_by_values(jobs: Iterable[SweepJob]) -> list[SweepJob]:
-    """Put jobs with the same values in a row, so that a worker keeps their data and traces from one to the next."""
+    """Make jobs with the same values adjacent, so that a worker keeps data and traces between jobs."""
     groups = group_pairs((job.values_key or job.name, job) for job in jobs)
     return [job for group in groups.values() for job in group]
 
 
 class ValueSharingScheduler:
-    """Lets one job of each `SweepJob.values_key` train, and gives its folder to the others."""
+    """Lets one job per `SweepJob.values_key` train, and passes that job's folder to the other jobs."""
 
     def __init__(self, folder: Path, finished: Iterable[SweepJob]) -> None:
         self._folder = folder

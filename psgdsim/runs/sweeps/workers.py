@@ -33,19 +33,19 @@ class SweepWorker(Protocol):
     """Runs jobs, one at a time."""
 
     def run(self, job: SweepJob, mode: str, out: Path) -> str | None:
-        """Run a job into a folder that does not exist yet, and return its error, or None."""
+        """Run a job into a folder that does not exist yet; return the error message, or None on success."""
 
     def stop(self) -> None:
         """Abort the current job; its result is lost."""
 
 
 class ProcessWorker:
-    """A process that runs jobs in sequence; it is started on first use.
+    """A process that starts on first use and runs jobs in sequence.
 
     Args:
         prefix: the prefix of the worker's command.
         lock: a file that the process keeps open, so that no other sweep writes to the folder meanwhile.
-        variables: given a job and the mode, returns the variables to add to the environment of its process.
+        variables: given a job and the mode, returns the variables to add to the process environment.
 
     Attributes:
         share: the worker's share of the machine for the next job.
@@ -60,7 +60,7 @@ class ProcessWorker:
         self._process: subprocess.Popen[str] | None = None
 
     def run(self, job: SweepJob, mode: str, out: Path) -> str | None:
-        """Run a job and return its error, or None."""
+        """Run a job; return the error message, or None on success."""
         if (variables := self._variables_for(job, mode)) != self._variables:  # jax reads them only once
             self.stop()
             self._variables = variables
@@ -106,7 +106,7 @@ class InlineWorker:
         self._cache = TaskCache()
 
     def run(self, job: SweepJob, mode: str, out: Path) -> str | None:
-        """Run a job and return its error, or None."""
+        """Run a job; return the error message, or None on success."""
         try:  # in a context of its own, the run's messages go only to its own log
             request = build_request(job, mode, out)
             error = context_with_digests().run(execute_request, request, job.resolved, cache=self._cache).error
@@ -117,7 +117,7 @@ class InlineWorker:
         return None if error is None else str(error)
 
     def stop(self) -> None:
-        """Do nothing: a job has ended before its caller can ask."""
+        """Do nothing: an inline job ends before the caller can request a stop."""
 
 
 def build_request(job: SweepJob, mode: str, out: Path) -> RunRequest:
@@ -137,10 +137,10 @@ def run_all(
     choose: Callable[[Iterable[SweepJob], Iterable[SweepJob]], SweepJob | None],
     on_idle: Callable[[], None] = lambda: None,
 ) -> None:
-    """Run jobs on several workers at the same time, each into its own subfolder of `folder`.
+    """Run jobs concurrently on several workers, with one subfolder of `folder` per job.
 
-    `choose` gets the waiting and the running jobs, and returns the next one to start, or None to wait until one ends.
-    `on_done` gets each finished job, its error or None, and its duration [s]; it is never called concurrently.
+    `choose` gets the waiting and the running jobs, and returns the next job to start, or None to wait until a job ends.
+    `on_done` gets each finished job, the error or None, and the duration [s]; calls never overlap.
     `on_idle` is called every `IDLE_PERIOD` in which no job ends.
     """
     free, waiting, running = list(workers), {job.name: job for job in jobs}, dict[str, SweepJob]()
@@ -181,7 +181,7 @@ def run_all(
 
 
 def _stop_all(workers: Sequence[SweepWorker], calls: Sequence[Future[None]]) -> None:
-    """Stop workers until their calls have ended: a thread may start its job just after its worker was stopped."""
+    """Stop workers repeatedly until all calls have ended, because a thread may start a job just after a stop."""
     while True:
         for worker in workers:
             worker.stop()

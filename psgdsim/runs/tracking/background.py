@@ -1,4 +1,4 @@
-"""Background processes that log a run to trackers while this process executes it."""
+"""Background processes that log a run to trackers while this process executes the run."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ FINISH_TIMEOUT: Final = 60.0
 
 @contextmanager
 def track_in_background(folder: Path, names: Sequence[str]) -> Iterator[None]:
-    """Log the run inside the block, whose folder need not exist yet, to trackers. Their failures are only warnings."""
+    """Log the run inside the block to trackers; `folder` need not exist yet. Tracker failures only warn."""
     # Libraries' output is discarded. Ctrl-C ends the run, but a detached tracker can still record its status.
     processes = [start_module(__name__, folder, name, stderr=subprocess.DEVNULL, is_detached=True) for name in names]
     listeners = [
@@ -81,7 +81,7 @@ def main() -> None:
 
 
 def _has_begun(folder: Path) -> bool:
-    """Whether the run has started and can no longer be rejected, which would remove its folder."""
+    """Whether the run has started and can no longer be rejected, which would remove the run folder."""
     try:
         summary = load_run(folder).summary
     except PsgdsimError:

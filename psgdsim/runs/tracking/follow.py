@@ -1,4 +1,4 @@
-"""Log a run to a tracker: all at once if it has ended, otherwise incrementally."""
+"""Log a run to a tracker: a finished run all at once, an active run incrementally."""
 
 from __future__ import annotations
 

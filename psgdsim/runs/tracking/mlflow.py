@@ -18,12 +18,12 @@ MAX_VALUE_LENGTH: Final = 500
 """The longest value of a parameter that every version of MLflow takes."""
 
 MAX_NAME_LENGTH: Final = 240
-"""MLflow accepts names of 250 characters; the remainder is reserved for making them unique."""
+"""MLflow accepts names of 250 characters; the remainder is reserved for making names unique."""
 
 STATUS: Final = {"completed": "FINISHED", "stopped": "KILLED", "killed": "KILLED", "failed": "FAILED"}
 
 FOLDER_TAG: Final = "psgdsim.folder"
-"""The tag by which a new export finds the old one, and replaces it."""
+"""The tag by which a new export finds and replaces the previous export."""
 
 
 class Run:
@@ -62,7 +62,7 @@ class Run:
 
     @contextmanager
     def _fail_on_error(self) -> Iterator[None]:
-        """Mark the run as failed if the block raises; otherwise it would appear to run forever."""
+        """Mark the run as failed if the block raises; otherwise the run would appear active forever."""
         try:
             yield
         except Exception:

@@ -32,8 +32,9 @@ def points(run: StoredRun, *, has_bytes: bool = True) -> list[MetricPoint]:
     """Return one point per step of the evaluated model, at that step's completion time.
 
     A point holds the `step_means` of each column of `steps.csv`, the best model's evaluation, and the bytes sent
-    by all ranks so far. If ranks count their own steps, it covers the rows that ended since the previous point. Unknown
-    and non-finite values are omitted, and so are bytes unless `steps.csv` has the rows of all ranks (`has_bytes`).
+    by all ranks so far. If ranks count steps independently, a point covers the rows that ended since the previous
+    point. Unknown and non-finite values are omitted, and so are bytes unless `steps.csv` has the rows of all ranks
+    (`has_bytes`).
     """
     steps, times = progress.step_times(run)
     places = progress.model_steps(run, steps, times)

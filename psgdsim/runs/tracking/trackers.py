@@ -14,10 +14,10 @@ from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml
 
 TRACKERS: Final = {"tensorboard": "tensorboardX", "mlflow": "mlflow", "wandb": "wandb"}
-"""Tracker -> the package that it needs. A tracker's name is also that of its module here, and of its extra."""
+"""Tracker name -> required package. The tracker's module here and the install extra share that name."""
 
 MetricPoint = Mapping[str, float]
-"""The metrics of a step by name, among them `step` and `time_s`."""
+"""The metrics of a step by name, including `step` and `time_s`."""
 
 
 class TrackedRunInfo(NamedTuple):

@@ -31,7 +31,7 @@ class GradientProfiler:
         self._task, self._rows, self._clock = task, rows, clock
 
     def flops(self) -> float:
-        """Return the floating-point operations by XLA's cost analysis, before its optimizations."""
+        """Return the floating-point operations by XLA's cost analysis, before optimization."""
         task, data = self._task, self._task.dataset
         if task.model.is_opaque:
             raise ScenarioError("compute: XLA cannot count the operations of a PyTorch model; use measured or constant")
@@ -52,7 +52,7 @@ class GradientProfiler:
         return float(lowered.cost_analysis().get("flops", 0.0))
 
     def seconds(self, repeats: int) -> float:
-        """Return the median time of the kernel that ranks run; one call before the first compiles it."""
+        """Return the median time of the kernel that ranks run, after one warm-up call for compilation."""
         if self._clock is None:
             raise ScenarioError("compute: measured times need a clock; start the scenario with psgdsim.run")
         finish: Any = jax.block_until_ready
@@ -69,7 +69,7 @@ class GradientProfiler:
 def resolve_compute(scenario: Scenario, task: Task, clock: Clock | None) -> Scenario:
     """Return the scenario with a compute model that depends on the task or the machine replaced by a constant.
 
-    The constant records its batch size, so that it scales to ranks with other batch sizes.
+    The constant records the batch size, so that the time scales to ranks with other batch sizes.
 
     Raises:
         ScenarioError: the model measures, and there is no clock.

@@ -17,7 +17,7 @@ from psgdsim.scenario.spec import parameters_model
 
 
 def custom_round_obstacle(scenario: Scenario, dataset: Dataset) -> str | None:
-    """Return why a worker's round cannot be one call of the model's own code; None if it can."""
+    """Return why a worker's round cannot be one call of the model's own code; None if there is no obstacle."""
     strategy = scenario.strategy.build()
     if (action := strategy.steps.between_steps) is not None:
         other = "use plain fedavg or diloco"

@@ -54,7 +54,7 @@ def device_memory(task: Task, shard: Shard | None, world_size: int) -> DeviceMem
 
 
 def state_nbytes(state: PyTree) -> int:
-    """Return the size of a program's state [byte], with its optimizers counted as in `device_memory`.
+    """Return the size of a program's state [byte], with optimizers counted as in `device_memory`.
 
     An array that occurs several times counts once.
     """

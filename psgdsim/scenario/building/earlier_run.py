@@ -22,16 +22,16 @@ ModelBuilder = Callable[[PartSpec, int, Path], Model]
 
 
 def is_pretrained(spec: PartSpec) -> bool:
-    """Whether a model is the checkpoint that its key `name` names, as with `hugging_face` and parts that return it."""
+    """Whether a model is the checkpoint given by the key `name`, as with `hugging_face` and its wrappers."""
     name = spec.parameters.get("name")
     return isinstance(name, str) and name in spec.build().setup.sources
 
 
 def with_earlier_run(tuning: Tuning, spec: PartSpec, build: ModelBuilder) -> Tuning:
-    """Add the frozen parameters and origin of the run that `tuning.weights` names, if it names a run.
+    """Add the frozen parameters and origin of the run that `tuning.weights` names, if any.
 
     Raises:
-        ValueError: that run's frozen parameters cannot be restored, or its adapters have another scale.
+        ValueError: that run's frozen parameters cannot be restored, or the run's adapters have another scale.
     """
     folder = None if tuning.legacy_loading else weights.run_folder_of(tuning.weights)
     if folder is None:

@@ -24,7 +24,7 @@ ASSUMED_TOKENS_NOTE: Final = " (as in this scenario's batch; set compute.tokens)
 
 
 def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) -> tuple[Scenario, str | None]:
-    """Replace `compute: flops` by a constant where XLA cannot count, or tokens are given; say how it was found."""
+    """Replace `compute: flops` by a constant where XLA cannot count, or tokens are given; add an explanation."""
     compute = scenario.compute.build()
     is_by_size = compute.tokens or compute.context or large or not task.model.facts.has_values
     if compute.flop_rate is None or not is_by_size:

@@ -1,4 +1,4 @@
-"""The metadata (classes, scales, privacy) of a scenario's initial weights, and data aligned with it."""
+"""The metadata (classes, scales, privacy) of a scenario's initial weights, and data aligned to match."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from psgdsim.scenario.stored import scenario_data
 
 
 def initial_metadata_of(model: PartSpec) -> ModelMetadata:
-    """Return the metadata of a model's `weights`, or else of its checkpoint; empty if psgdsim wrote neither.
+    """Return the metadata of a model's `weights`, or else of the checkpoint; empty if psgdsim wrote neither.
 
     Raises:
         ValueError: the metadata cannot be read.
@@ -48,7 +48,7 @@ def _weights_metadata(source: object, visited: tuple[Path, ...] = ()) -> ModelMe
 
 
 def run_metadata(folder: Path, visited: tuple[Path, ...] = ()) -> ModelMetadata:
-    """Return a run's model metadata; if none is stored, derive it from this and earlier runs' summaries."""
+    """Return a run's model metadata, stored or else derived from this and earlier runs' summaries."""
     if (stored := model_metadata.read_metadata(folder)) is not None:
         return stored
     try:

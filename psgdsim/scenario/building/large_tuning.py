@@ -1,6 +1,6 @@
-"""The trained part of the large model of `timed_as`, if the small one has `lora` or `trainable`.
+"""The trained part of the large model of `timed_as`, if the small model has `lora` or `trainable`.
 
-Their patterns name arrays of the small model, so only the adapters' rank and the trained share carry over.
+The patterns of both keys name arrays of the small model, so only the adapters' rank and the trained share carry over.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _TRAINED: Final = "trained"
 
 
 class LargeTuning(NamedTuple):
-    """The adapters of the large model, and the share of its own parameters that is trained."""
+    """The adapters of the large model, and the trained share of the base parameters."""
 
     lora: Lora | None
     share: float

@@ -1,4 +1,4 @@
-"""Reject scenarios that certainly do not fit into this machine's memory before running them."""
+"""Before a run, reject a scenario that certainly does not fit into this machine's memory."""
 
 from __future__ import annotations
 

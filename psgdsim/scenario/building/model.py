@@ -1,4 +1,4 @@
-"""Load a scenario's data in the form that its model takes, and build the model for it."""
+"""Load a scenario's data in the form that the model takes, and build the model for that data."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from psgdsim.scenario.spec import DataSpec, PartSpec
 
 
 def load_data(scenario: Scenario) -> Dataset:
-    """Return the data; as PyTorch's batches if the model has its own loss, or the data has no other form."""
+    """Return the data; as PyTorch's batches if the model has a custom loss, or the data has no other form."""
     return load_for_workers(
         scenario, _with_pinned_tokenizer(scenario), as_batches=scenario.model.build().facts.has_own_loss
     )
@@ -170,7 +170,7 @@ def _prepare_model(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
 
 
 def model_files(scenario: Scenario) -> dict[str, Sequence[Path]]:
-    """Return the files that the model reads, by their name in the scenario; those of the hub are downloaded."""
+    """Return the files that the model reads, by name in the scenario; files on the hub are downloaded."""
     try:
         return {name: find() for name, find in scenario.model.build().sources.items()}
     except ValueError as error:

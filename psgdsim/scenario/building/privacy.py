@@ -15,7 +15,7 @@ from psgdsim.scenario.schema import Scenario
 
 
 def with_accountant(scenario: Scenario, budget: PrivacyBudget | None, task: Task) -> Task:
-    """Return a task whose evaluations report epsilon, and that ends before a `target` for it is exceeded."""
+    """Return a task whose evaluations report epsilon, and that ends before an epsilon `target` is exceeded."""
     if budget is None:
         return task
     schedule = task.schedule
@@ -28,7 +28,7 @@ def with_accountant(scenario: Scenario, budget: PrivacyBudget | None, task: Task
 
 
 def ends_at_epsilon(scenario: Scenario) -> bool:
-    """Whether a scenario's `target` is a privacy budget, which is no goal for its models."""
+    """Whether a scenario's `target` is a privacy budget, rather than a goal for the models."""
     return scenario.target is not None and scenario.target.metric == EPSILON_COLUMN and _budget(scenario) is not None
 
 
@@ -70,7 +70,7 @@ def privacy_lines(task: Task) -> Iterator[str]:
 
 
 def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
-    """Yield the settings of a private run that its epsilon does not cover."""
+    """Yield the settings of a private run that epsilon does not cover."""
     accountant = task.measures.accountant
     if accountant is None:
         return

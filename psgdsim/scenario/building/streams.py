@@ -1,4 +1,4 @@
-"""Load data for the workers that will read it, and refuse the settings that have no meaning with streams."""
+"""Load data for a run's workers, and refuse the settings that have no meaning with streams."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ class LargeModel:
     """The arguments of the `sized` model that sets a run's clock, and the size of the model that is trained.
 
     Attributes:
-        codec: the large model's codec, if it differs from the small model's.
+        codec: the large model's codec, if different from the small model's.
         tuning: the large model's trained part; None if no parameter is frozen.
     """
 
@@ -42,7 +42,7 @@ class LargeModel:
     tuning: LargeTuning | None = None
 
     def task(self, small: Task) -> Task:
-        """Return a task with this model, and the small one's blocks of samples, optimizer, codec and schedule."""
+        """Return a task with this model, and the small task's blocks of samples, optimizer, codec and schedule."""
         model = tuned_sized(self.parameters, self.dtype, self.layers, self.width, self.tuning)
         # Groups name the small model's arrays, and change no time.
         optimizer = replace(small.optimizer, groups=()) if small.optimizer.groups else small.optimizer
@@ -77,13 +77,13 @@ def _compression(task: Task) -> float:
 
 
 def width_of(task: Task) -> int:
-    """Return the width of a model: the highest rank that one of its matrices can have."""
+    """Return the width of a model: the highest rank that any weight matrix can have."""
     shapes = (leaf.shape for leaf in jax.tree.leaves(task.backward.shapes))
     return max((min(matrix_shape(shape)) for shape in shapes if len(shape) > 1), default=1)
 
 
 def large_model(scenario: Scenario, task: Task) -> LargeModel | None:
-    """Return the model of `timed_as`; None without that key, or if it describes the scenario's own model."""
+    """Return the model of `timed_as`; None without that key, or if the key describes the scenario's own model."""
     section = scenario.timed_as
     if section is None:
         return None
@@ -112,7 +112,7 @@ def describe_sizes(scenario: Scenario, large: LargeModel) -> str:
 
 
 def describe_tuning(task: Task, large: LargeModel) -> str | None:
-    """Say what the large model sends, if the small one has frozen parameters."""
+    """Describe the parameters that the large model sends, if the small model has frozen parameters."""
     prepared = task.model.setup.prepared
     if prepared is None or not prepared.num_frozen:
         return None
@@ -126,12 +126,12 @@ def describe_tuning(task: Task, large: LargeModel) -> str | None:
 
 
 def describe_large(scenario: Scenario, task: Task, large: LargeModel) -> tuple[str | None, ...]:
-    """Return all notes that a run prints about its large model."""
+    """Return all notes that a run prints about the large model."""
     return describe_sizes(scenario, large), describe_tuning(task, large), describe_compression(scenario, task, large)
 
 
 def describe_compression(scenario: Scenario, task: Task, large: LargeModel) -> str | None:
-    """Say how the codec treats the two models, if it has a rank or treats them very differently."""
+    """Describe the compression of both models, if the codec has a rank or the ratios differ greatly."""
     if (ratios := large.compression(task)) is None:
         return None
     line = "timed_as: the codec compresses the small model {:.3g} times and the large one {:.3g} times".format(*ratios)

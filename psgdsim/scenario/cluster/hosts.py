@@ -29,7 +29,7 @@ MAX_HOSTS: Final = 100_000
 _RANGES: Final = r"\[\d+(?:-\d+)?(?:,\d+(?:-\d+)?)*\]"
 
 _NAME: Final = rf"(?:\w[\w.-]*@)?(?:\w(?:[\w.%-]|{_RANGES})*|\[[\w:.%]+\]|[0-9A-Fa-f]*:[0-9A-Fa-f]*:[\w:.%]*)"
-"""A host as people type it for ssh or Slurm: `node1`, `me@node1`, `10.0.0.1`, `fd00::1`, `[fd00::1]`, `node[01-04]`."""
+"""A host as typed for ssh or Slurm: `node1`, `me@node1`, `10.0.0.1`, `fd00::1`, `[fd00::1]`, `node[01-04]`."""
 
 _NAMES: Final = rf"{_NAME}(?:,\s*{_NAME})*"
 
@@ -69,13 +69,13 @@ def _read_address(value: object) -> object:
 
 
 def _read_name(value: object) -> object:
-    """Take an address, with its port if several machines share it."""
+    """Accept an address, with a port if several machines share the address."""
     match = re.fullmatch(rf"({_NAME}) port \d+", value) if isinstance(value, str) else None
     return value if match else _read_address(value)
 
 
 def expand_hostlist(names: str) -> list[str]:
-    """Return the names in a list as Slurm writes it.
+    """Return the names in a Slurm host list.
 
     Example:
         >>> expand_hostlist("node[09-10,12],gpu1")
@@ -101,7 +101,7 @@ def _expand_ranges(ranges: str) -> list[str]:
 
 
 def _is_port(name: str, number: int) -> bool:
-    """Return whether the number after a colon is ssh's port, as pssh has it, and not MPICH's number of ranks."""
+    """Return whether the number after a colon is ssh's port, as in pssh, and not MPICH's number of ranks."""
     return number > _MAX_COUNT or number in (222, 443) or (number == SSH_PORT and "@" in name)
 
 
@@ -132,7 +132,7 @@ def _read_line(line: re.Match[str]) -> dict[str, Any]:
 
 
 def _with_port(host: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Move the port of `address: node1:2222` to its own key."""
+    """Move the port of `address: node1:2222` to the key `port`."""
     key = "address" if "address" in host else "name"
     text = host.get(key)
     line = _LINE.fullmatch(text) if isinstance(text, str) and "port" not in host else None
@@ -319,10 +319,10 @@ class HostsFile:
 
 
 def load_hosts(path: str | os.PathLike[str]) -> HostsFile:
-    """Read a hosts file: YAML, or text with a host on each line as MPI has it.
+    """Read a hosts file: YAML, or text with a host on each line as in MPI.
 
     Raises:
-        ScenarioError: the file cannot be read, or is not valid; the message lists every problem with its place.
+        ScenarioError: the file cannot be read, or is not valid; the message lists every problem with its location.
     """
     with value_errors_as(ScenarioError):
         text = read_text(path, MAX_NBYTES)
@@ -349,7 +349,7 @@ def _ambiguity_notes(entries: Iterable[object]) -> Iterator[str]:
 
 
 def _read_lines(text: str, source: str) -> YamlDocument | None:
-    """Return the hosts of a text file; None if it is YAML. A host that several lines name has a rank for each."""
+    """Return the hosts of a text file; None for YAML. A host named on several lines has a rank per line."""
     lines = [line.partition("#")[0].strip() for line in text.splitlines()]
     first = next(filter(None, lines), None)
     if first is None:

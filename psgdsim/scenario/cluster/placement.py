@@ -1,4 +1,4 @@
-"""The placement of ranks on real machines, and how it differs from the simulated network."""
+"""The placement of ranks on real machines, and the differences from the simulated network."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def _place_groups(scenario: Scenario, hosts: HostsFile, num_servers: int) -> tup
 
 
 def _resolve_stands_for(scenario: Scenario, hosts: HostsFile) -> Iterator[Host]:
-    """Yield the machines; a machine with `stands_for` gets the ranks of those simulated hosts."""
+    """Yield the machines; a machine with `stands_for` gets the ranks of the named simulated hosts."""
     network = build_network(scenario)
     taken = {rank: host.name for host in hosts.hosts if isinstance(host.ranks, tuple) for rank in host.ranks}
     for host in hosts.hosts:

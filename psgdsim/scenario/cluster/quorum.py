@@ -1,4 +1,4 @@
-"""The membership with which a run begins, if its workers may leave and join."""
+"""The membership with which a run begins, if workers may leave and join."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def start_quorum(
 
 
 def _delay_admission(state: QuorumState, fault: Fault, rank: int, saved: Collection[int]) -> None:
-    """Record when a worker may first take part: it joins late, or had crashed at a fixed step before a checkpoint."""
+    """Record when a worker may first take part after a late join, or a fixed-step crash before a checkpoint."""
     step, kill = fault.when.at_step, fault.effect(KillEffect)
     if rank in fault.latecomers and rank not in saved:
         if step is None:

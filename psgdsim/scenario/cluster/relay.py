@@ -1,4 +1,4 @@
-"""The location of a real run's multicast relay, and the simulation settings that match it.
+"""The location of a real run's multicast relay, and the matching simulation settings.
 
 TCP has no multicast. A relay on a machine with an ordinary link is slower than none, because all copies cross that one
 link. So between machines the senders make the copies, unless the user names a relay.

@@ -79,8 +79,8 @@ def bandwidth_trace(
 ) -> NetworkChange:
     """Change the bandwidth of links at given times.
 
-    Each row sets the bandwidth of its links from its time onwards; 0 stops them. Before its first row, a link has the
-    bandwidth of the topology.
+    Each row sets the bandwidth of the named links from the given time onwards; 0 stops the links. Before its first row,
+    a link has the bandwidth of the topology.
 
     Args:
         path: a table with the columns `time`, `link` and `bandwidth`, such as `1.5 s,host3.*,20 Mbit/s`; relative to
@@ -201,7 +201,7 @@ def loss(
 ) -> NetworkChange:
     """Lose TCP segments at random; they are sent again, so messages arrive later.
 
-    The delay follows TCP in Linux: one round trip if a later segment reveals the loss, two if TCP must probe for it
+    The delay follows TCP in Linux: one round trip if a later segment reveals the loss, two if TCP must send a probe
     (RACK and TLP, RFC 8985), and a timeout if the retransmission is lost, too, doubled each time up to 2 minutes (RFC
     6298). A round trip is twice the latency of the topology.
 

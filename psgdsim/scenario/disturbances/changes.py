@@ -1,8 +1,8 @@
 """The `change` family: changes to the network during a run.
 
-A change selects links by their names in the topology or by patterns: `host3.*` matches every link with that prefix, and
-`*` matches all links. If several changes affect a link, its bandwidth is the last absolute value (in the order of the
-scenario) times all factors, and its latency is the last value given.
+A change selects links by name in the topology or by patterns: `host3.*` matches every link with that prefix, and
+`*` matches all links. If several changes affect a link, the bandwidth is the last absolute value (in the order of the
+scenario) times all factors, and the latency is the last value given.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ class LinkEffect(NamedTuple):
     """The effect of a change on a link.
 
     Args:
-        bandwidth: the new capacity [bit/s], or None to leave it unchanged.
-        latency: the new latency [s], or None to leave it unchanged.
+        bandwidth: the new capacity [bit/s], or None for no change.
+        latency: the new latency [s], or None for no change.
         factor: the factor on the bandwidth.
     """
 
@@ -85,7 +85,7 @@ class NetworkChange:
 
     @property
     def sets_only_bandwidths(self) -> bool:
-        """Whether the change affects only bandwidths, so that `real.emulate: kernel` can apply it."""
+        """Whether the change affects only bandwidths, and so can be applied by `real.emulate: kernel`."""
         return False
 
     def check(self, topology: Topology, _num_ranks: int) -> None:
@@ -101,7 +101,7 @@ class LinkSchedule(NetworkChange):
     """A time series of bandwidths or latencies.
 
     Args:
-        updates: returns the updates in time order. They may be endless, unless they come from a file, in which case
+        updates: returns the updates in time order. The updates may be endless, unless read from a file, in which case
             `links` is empty. Raises `ValueError` if the file is invalid.
         key: the scenario key that names the links.
         repeat: the period after which the series repeats [s].
@@ -128,7 +128,7 @@ class LinkSchedule(NetworkChange):
         links_matching(self.key, self.links, topology)
 
     def load(self, topology: Topology) -> None:
-        """Read the file, if there is one, and check that the links it names exist."""
+        """Read the file, if any, and check that the named links exist."""
         if not self.links:
             named = dict.fromkeys(name for moment in self.updates() for name in moment.links)
             links_matching("path", named, topology)
@@ -187,8 +187,8 @@ class PacketLoss(NetworkChange):
         """Return the highest rate of a connection [bit/s].
 
         Args:
-            num_links: the number of lossy links on its path.
-            rtt: its round-trip time [s].
+            num_links: the number of lossy links on the path.
+            rtt: the round-trip time [s].
         """
         return (
             math.inf
@@ -197,14 +197,14 @@ class PacketLoss(NetworkChange):
         )
 
     def delay(self, num_links: int, rtt: float, nbytes: float, rng: np.random.Generator) -> float:
-        """Draw the delay of a message caused by lost segments in its last window [s].
+        """Draw the delay of a message caused by lost segments in the last window [s].
 
         A later segment reveals a loss within one round trip (RACK). If none does, the last segment is resent as a probe
         after two round trips (TLP; both RFC 8985). If the probe is also lost, all lost segments are resent after a
         timeout, which doubles for as long as nothing arrives (RFC 6298).
 
         Note:
-            Linux waits longer before it probes a single-segment message, because the receiver may delay its
+            Linux waits longer before probing a single-segment message, because the receiver may delay its
             acknowledgement. The model omits this, so that a smaller message is never slower on average.
         """
         lost, shortest = self._path_loss_rate(num_links), rtt + self.timeout

@@ -1,4 +1,4 @@
-"""The kinds of faults: for each, a subclass of `Fault` and its registered factory."""
+"""The kinds of faults: for each, a subclass of `Fault` and a registered factory."""
 
 from __future__ import annotations
 
@@ -146,8 +146,8 @@ def freeze(
 ) -> Fault:
     """Stop the process of a rank without a word, as when its machine hangs or vanishes; its connections stay open.
 
-    If the freeze ends within `real.heartbeat_timeout`, the rank continues. Otherwise it is lost at that timeout, as in
-    a `crash`, and starts again when the freeze ends.
+    If the freeze ends within `real.heartbeat_timeout`, the rank continues. Otherwise the rank is lost at that timeout,
+    as in a `crash`, and starts again when the freeze ends.
 
     Args:
         rank: the rank; null, with `mtbf` only, for every rank independently.
@@ -278,8 +278,8 @@ class JoinFault(Fault):
 def join(rank: Rank, at: Duration | None = None, at_step: Step | None = None) -> Fault:
     """Let a worker take no part at first, and join later; `world_size` counts it.
 
-    It needs a strategy without a server that has `on_peer_loss: drop` or `wait`. The worker copies the state of
-    another one. Under local steps, it joins when the next round begins.
+    Joining needs a strategy without a server that has `on_peer_loss: drop` or `wait`. The worker copies the state of
+    another worker. Under local steps, the worker joins when the next round begins.
 
     Args:
         rank: the worker.
@@ -293,7 +293,7 @@ def join(rank: Rank, at: Duration | None = None, at_step: Step | None = None) ->
 
 @dataclass(frozen=True)
 class AvailabilityFault(Fault):
-    """Workers go down at the times in a file; `load` reads them into `rows`."""
+    """Workers go down at the times in a file; `load` reads the times into `rows`."""
 
     kind = "availability"
     down: FaultEffect
@@ -341,7 +341,7 @@ def availability(
 
     The file has counts of machines over time, or the events or outages of single machines. With counts, the highest
     ranks leave first. The last state holds after the file's end.
-    The run prints how it read the file.
+    The run prints how the file was read.
 
     Args:
         path: a table with the columns `t,worker,up`, `time,event,node`, `node,start,end` or `time,count`; or a trace
@@ -450,13 +450,14 @@ def byzantine(
 ) -> Fault:
     """Let workers send wrong updates, in simulations and in real mode: `factor u + noise z` instead of u.
 
-    u is the update that a worker passes to the codec: a gradient, the change of its model, or in gossip its parameters;
+    u is the update that a worker passes to the codec: a gradient, the change of the model, or in gossip the parameters;
     z is standard normal. The default flips the sign; `factor: 0` sends zeros, or only noise. Otherwise the workers
     follow the protocol and know nothing about the others' updates. The strategy's `aggregation` is the defence.
 
     An `attack` replaces this. `label_flip` changes the workers' training data. `alie`, `ipm` and `mimic` see the honest
     updates of the same step, at no cost in messages: the faulty workers compute and send as usual, and the server
-    replaces their decoded updates before it aggregates. In a step without honest updates they stay as they are.
+    replaces the faulty workers' decoded updates before aggregating. In a step without honest updates, nothing is
+    replaced.
 
     Args:
         ranks: the faulty workers.

@@ -3,8 +3,8 @@
 A fault occurs once (`at` a time, or `at_step`, when a rank begins a step) or repeatedly at random (`mtbf` and `mttr`,
 the mean time between failures and the mean time to repair).
 
-Each kind is a subclass of `Fault` in `fault_kinds`. It lists its primitive effects, which are all that the drivers
-know. Byzantine workers do not involve the driver: they are part of the strategy, so they behave the same in both modes.
+Each kind is a subclass of `Fault` in `fault_kinds`. A fault lists its primitive effects, which are all that the drivers
+know. Byzantine workers are part of the strategy, not of the driver, and so behave the same in both modes.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ NEVER: Final = FaultTiming(None, None, None, math.inf, None)
 
 @dataclass(frozen=True)
 class KillEffect:
-    """A rank loses its memory. It starts again when the fault ends, and takes part from `restart_at_step` if given."""
+    """A rank loses its memory, restarts when the fault ends, and takes part from `restart_at_step` if given."""
 
     restart_at_step: int | None = None
 
@@ -153,12 +153,12 @@ class Fault:
     """A fault to inject.
 
     Attributes:
-        kind: the name of its factory.
+        kind: the name of the factory.
         rank_key: the factory's parameter that names the ranks.
         search_weight: how often `search_faults` draws this kind, relative to the other direct subclasses.
         is_honest: whether all workers still send their true updates; see `applied_to`.
         when: the start and duration.
-        ranks: the affected ranks, or None for all. Each has its own times, unless the fault disconnects them.
+        ranks: the affected ranks, or None for all. Each rank has separate times, unless the fault is a disconnection.
     """
 
     kind: ClassVar[str]
@@ -171,7 +171,7 @@ class Fault:
 
     @property
     def effects(self) -> tuple[FaultEffect, ...]:
-        """The primitive effects, at most one of each type. They begin and end together."""
+        """The primitive effects, at most one of each type. All effects begin and end together."""
         return ()
 
     def effect(self, primitive: type[_P]) -> _P | None:
@@ -185,7 +185,7 @@ class Fault:
 
     @property
     def is_partition(self) -> bool:
-        """Whether the fault separates its ranks from the rest."""
+        """Whether the fault separates `ranks` from the rest."""
         return DisconnectEffect() in self.effects
 
     @property
@@ -205,7 +205,7 @@ class Fault:
 
     @property
     def outages(self) -> Outages | None:
-        """The times for each worker, if they replace `when`."""
+        """Each worker's outages, which replace `when`; or None."""
         return None
 
     @property
@@ -226,7 +226,7 @@ class Fault:
         )
 
     def load(self, _world_size: int, /) -> Fault:
-        """Return the fault with its file read; raise `ValueError` if that is not valid."""
+        """Read the fault's file and return the loaded fault; raise `ValueError` if the file is invalid."""
         return self
 
     def lines(self) -> list[str]:
@@ -239,7 +239,7 @@ class Fault:
         return False
 
     def applied_to(self, strategy: Strategy) -> Strategy:
-        """Return the strategy as the workers run it under this fault."""
+        """Return the strategy that the workers run under this fault."""
         return strategy
 
     @staticmethod
@@ -277,7 +277,7 @@ register_fault = faults.register
 
 
 def with_faults(strategy: Strategy, among: Iterable[Fault]) -> Strategy:
-    """Return a strategy as the workers run it under these faults."""
+    """Return the strategy that the workers run under the given faults."""
     for fault in among:
         strategy = fault.applied_to(strategy)
     return strategy

@@ -35,7 +35,7 @@ def read_rows(path: str, quantity: Literal["bandwidth", "latency"]) -> list[Link
     """Return the rows of a table with the columns `time`, `link` and `bandwidth` or `latency`.
 
     Args:
-        path: the file, of at most 64 MiB and 1,000,000 rows, in any form that `tables.schema` reads; a relative one is
+        path: the file, of at most 64 MiB and 1,000,000 rows, in any form that `tables.schema` reads; a relative path is
             looked for in the working directory.
         quantity: the name of the third column.
 

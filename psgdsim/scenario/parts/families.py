@@ -56,13 +56,13 @@ FAMILIES: Final[dict[str, PartRegistry]] = {
     "attacks": attacks,
     "metrics": metrics,
 }
-"""Every family, under the name that `psgdsim list` gives it."""
+"""Every family, by the name shown in `psgdsim list`."""
 
 FAMILY_BY_PRODUCT: Final[dict[type, PartRegistry]] = {family.product: family for family in FAMILIES.values()}
 """The family for each product class; a parameter annotated with such a class is a nested spec."""
 
 FAMILY_BY_NAME: Final[dict[str, PartRegistry]] = {family.name: family for family in FAMILIES.values()}
-"""Every family, under the name that its parts have as `family`."""
+"""Every family, by the name in `RegisteredPart.family`."""
 
 ENTRY_POINT_GROUP: Final = "psgdsim.plugins"
 
@@ -76,8 +76,8 @@ def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool 
     Args:
         module: the module's name.
         folder: a folder to search if the module is not installed; the working directory is also searched.
-        has_objects: whether the module is imported for its model or data. It may then be a script, which sees no
-            command-line arguments, and must not start runs.
+        has_objects: whether the module is imported for its model or data. The module may then be a script, which sees
+            no command-line arguments, and must not start runs.
 
     Raises:
         PsgdsimError: the module cannot be imported; the message names the reason.
@@ -105,7 +105,7 @@ def registered_parts() -> list[RegisteredPart]:
 
 @contextmanager
 def _unregister_on_error() -> Iterator[None]:
-    """Remove the parts that a module has registered before its import fails."""
+    """If an import fails, remove the parts that the module has already registered."""
     before = set(registered_parts())
     try:
         yield
@@ -146,7 +146,7 @@ def plugin_module(module: str) -> ModuleType | None:
 
 
 def _add_to_sys_path(module: str, folders: Iterable[Path | None]) -> None:
-    """Append the module's folder to `sys.path`, so that the processes of a real run can import it too."""
+    """Append the module's folder to `sys.path`, so that the processes of a real run find the module too."""
     top = module.partition(".")[0]
     if module not in sys.modules:
         importlib.invalidate_caches()  # its file may be newer than Python's listing of the folder

@@ -1,7 +1,7 @@
-"""Hashes of objects and of local parts. A part is local if a notebook or script defines it, so no import registers it.
+"""Hashes of objects and of local parts, which a notebook or script defines and no import registers.
 
 There is no file to hash, so a hash covers the code and the variables that the code reads. The code may change these
-variables while it runs, for example to fill a cache or count calls. Each hash is therefore pinned at its first use,
+variables at run time, for example to fill a cache or count calls. Each hash is therefore pinned on first use,
 and changes during a call of psgdsim do not count.
 """
 
@@ -27,7 +27,7 @@ Result = TypeVar("Result")
 
 
 class _PinnedDigest(NamedTuple):
-    """A hash at its first use, and the function that computes the current hash."""
+    """The hash at first use, and the function that computes the current hash."""
 
     digest: str
     present: Callable[[], str]
@@ -37,10 +37,10 @@ _pinned: Final = ContextVar[dict[Hashable, _PinnedDigest] | None]("held", defaul
 """The local parts, and the ids of the objects, that the current call of psgdsim has used."""
 
 _digest_before_use: Final[dict[str, str]] = {}
-"""Maps the hash of a part or object after a call of psgdsim to its hash before the call."""
+"""Maps the hash of a part or object after a call of psgdsim to the hash before the call."""
 
 _last_digests: Final = WeakKeyDictionary[FunctionType, str]()
-"""For each function of a local part, the hash of the part with which it was last used."""
+"""For each function of a local part, the hash of the part that last used the function."""
 
 
 def is_local(part: RegisteredPart) -> bool:
@@ -75,13 +75,13 @@ def _digest_at_first_use(key: Hashable, unused: Callable[[], str], present: Call
 
 
 def pin_object_digest(value: object) -> None:
-    """Fix the hash of an object for the current call of psgdsim, which is about to use it."""
+    """Pin the hash of an object that the current call of psgdsim is about to use."""
     if _pinned.get() is not None:
         object_digest(value)
 
 
 def pin_part_digest(part: RegisteredPart) -> None:
-    """Fix the hash of a local part for the current call of psgdsim; its factory must not have been called yet."""
+    """Fix the hash of a local part for the current call of psgdsim; the factory must not have been called yet."""
     if _pinned.get() is not None and is_local(part):
         code_digest(part)
 
@@ -93,7 +93,7 @@ def unpin_digests() -> None:
 
 
 def pins_digests(function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
-    """Decorate an entry point so that the hashes of local parts and objects are pinned while it runs."""
+    """Decorate an entry point so that the hashes of local parts and objects are pinned during the call."""
 
     @wraps(function)
     def holding(*arguments: Arguments.args, **keywords: Arguments.kwargs) -> Result:
@@ -128,7 +128,7 @@ def _present_digest(part: RegisteredPart) -> str:
 
 
 def _forget_traces() -> None:
-    """Empty the caches that are keyed by functions: a trace has the values that their globals had at the time."""
+    """Empty the caches that are keyed by functions: a trace has the values that the globals had at the time."""
     clear_shape_cache()
     clear_time_cache()
     if "jax" in sys.modules:

@@ -1,7 +1,7 @@
-"""Import the user's modules again after an edit, so that the code that runs is that in the files.
+"""Import the user's modules again after an edit, so that the running code matches the files.
 
-An edited module is dropped and imported into a new namespace. `importlib.reload` would reuse the old one, and so change
-the globals of functions that the user still holds, such as those of an object given as `model=`.
+An edited module is dropped and imported into a new namespace. `importlib.reload` would reuse the old namespace, and so
+change the globals of functions that the user still holds, such as the functions of an object given as `model=`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from psgdsim.scenario.parts.local_code import unpin_digests
 
 
 class _DroppedModule(NamedTuple):
-    """A module that awaits its next import, and the parts that it had registered."""
+    """A module that awaits the next import, and the parts that the module had registered."""
 
     module: ModuleType
     parts: list[RegisteredPart]
@@ -32,7 +32,7 @@ _dropped: Final[dict[str, _DroppedModule]] = {}
 
 
 def prefer_plugins(plugins: Iterable[str]) -> None:
-    """Let plugins take their names back from notebook cells, as their first import does."""
+    """Let plugins reclaim part names from notebook cells, as on the first import."""
     tops = set(map(top_level_name, plugins))
     for part in registered_parts() if tops else ():
         if part.hidden is not None and top_level_name(part.hidden.home) in tops:
@@ -61,9 +61,9 @@ def drop_edited(plugins: Iterable[str], settings: object) -> set[str]:
 
 
 def _modules_to_check(parts: Collection[RegisteredPart], settings: object) -> set[str]:
-    """Return the modules whose parts a scenario names, and those that may have got a new part.
+    """Return the modules whose parts a scenario names, and the modules that may have got a new part.
 
-    Other modules are skipped, because checking a module reads all files of its package.
+    Other modules are skipped, because checking a module reads all files of the package.
     """
     words = _words(settings) if parts else set()
     named = {part.home for part in parts if part.name in words}
@@ -82,7 +82,7 @@ def _is_stale_part(part: RegisteredPart) -> bool:
 
 
 def _keep_findable(top: str) -> None:
-    """Put a module's folder on the search path; it may have been found in an earlier working directory."""
+    """Put a module's folder on the search path; the module may have been found in an earlier working directory."""
     place = module_path(top)
     if place is not None and place.exists() and str(place.parent) not in sys.path:
         sys.path.append(str(place.parent))
@@ -92,8 +92,8 @@ def import_dropped(fresh: Collection[str], settings: object) -> list[str]:
     """Import the dropped modules that had registered parts, and say which modules have been reloaded.
 
     Args:
-        fresh: the modules that have just been dropped. Others have failed before, and wait until they are needed.
-        settings: the raw scenario with its overrides. A module is needed if the scenario names one of its parts.
+        fresh: the modules that have just been dropped. Others have failed before, and wait until needed.
+        settings: the raw scenario with the overrides. A module is needed if the scenario names a part from that module.
 
     Returns:
         The errors of the needed modules.

@@ -54,7 +54,7 @@ def format_kind_refusal(alias: RejectedAlias, kind: str) -> str:
 
 
 def short_yaml(value: Any) -> str:
-    """Return a value as YAML, or three dots if it is too long or is no plain data."""
+    """Return a value as YAML, or three dots if the value is too long or not plain data."""
     try:
         text = as_yaml(value)
     except (TypeError, ValueError):
@@ -66,7 +66,7 @@ def short_yaml(value: Any) -> str:
 
 
 def unknown_key_advice(path: KeyPath, data: Any) -> str:
-    """Return advice on an unknown key: its proper place, or the nearest and all valid keys."""
+    """Return advice on an unknown key: the proper place, or the nearest and all valid keys."""
     name, value = path[-1], short_yaml(value_at(path, data))
     valid = f"valid: {', '.join(sorted(suggested_names_at(path[:-1], data)))}"
     if normalize_name(name) in _WRAPPER_KEYS and isinstance(value_at(path, data), Mapping) and part_at(path[:-1], data):
@@ -83,7 +83,7 @@ def unknown_key_advice(path: KeyPath, data: Any) -> str:
 
 
 def _valid_locations(path: KeyPath, data: Any) -> Iterator[KeyPath]:
-    """Yield the paths where a misplaced key is valid: below its mapping, or else at the top level.
+    """Yield the paths where a misplaced key is valid: below the enclosing mapping, or else at the top level.
 
     Only standard keys count, because another name may mean something else here, as `num_workers` does in a fault.
     """
@@ -96,7 +96,7 @@ def _valid_locations(path: KeyPath, data: Any) -> Iterator[KeyPath]:
 
 
 def _nested_paths(path: KeyPath, data: Any) -> Iterator[KeyPath]:
-    """Yield the paths of the sections and specs in a mapping, and of the specs in these."""
+    """Yield the paths of the sections and specs in a mapping, and of further nested specs."""
     for name in keys_at(path, data).slots:
         if keys_at((*path, name), data).slots:
             yield (*path, name)
@@ -126,7 +126,7 @@ def _kinds_with_keys(names: Iterable[object], family: PartRegistry | None) -> li
 
 
 def _accepts_key(name: object, keys: MappingSchema, part: RegisteredPart) -> bool:
-    """Whether a part has a key. The translations of its family do not count, because they are tried on every part."""
+    """Whether a part has a key, ignoring the family's translations, which are tried on every part."""
     translated = (
         normalize_name(other) for other, meaning in iter_aliases(aliases_of(part.factory).keys) if callable(meaning)
     )
@@ -134,7 +134,7 @@ def _accepts_key(name: object, keys: MappingSchema, part: RegisteredPart) -> boo
 
 
 def missing_key_advice(path: KeyPath, data: Any) -> str:
-    """Return the end of the message for a required key: its help, and an example if it has one."""
+    """Return the end of the message for a required key: the help text, and an example if available."""
     slot = key_schema_at(path, data)
     text = "" if slot is None else re.sub(r"(?<!\.)\.$", "", slot.field.description or "")
     example = f"; write, for example, `{path[-1]}: {slot.example}`" if slot and slot.example else ""
@@ -145,7 +145,7 @@ def missing_key_advice(path: KeyPath, data: Any) -> str:
 
 
 def missing_kind_advice(path: KeyPath, data: Any) -> str | None:
-    """Return the message for a spec without a kind, if its keys narrow the choice."""
+    """Return the message for a spec without a kind, if the given keys narrow the choice."""
     spec, family = value_at(path, data), family_at(path, data)
     kinds = _kinds_with_keys(spec, family) if isinstance(spec, Mapping) and spec else []
     if family is None or not kinds:
@@ -173,7 +173,7 @@ def unknown_kind_advice(path: KeyPath, data: Any) -> str | None:
 
 
 def _specs_with_choice(family: PartRegistry, word: str) -> Iterator[str]:
-    """Yield the specs in which a word is the value of a part's first parameter that has choices, its main one."""
+    """Yield the specs in which a word is the value of a part's main parameter, the first that has choices."""
     for part in family:
         slots = keys_of_part(family, part).slots if part.is_built_in else {}
         key = next((key for key, slot in slots.items() if slot.choices), None)

@@ -56,7 +56,7 @@ class ScenarioProblem:
     Args:
         path: the keys and indices that lead to the invalid entry.
         message: the expected and the actual value.
-        is_key: whether the key itself is wrong, not its value.
+        is_key: whether the key itself is wrong, not the value.
     """
 
     path: KeyPath

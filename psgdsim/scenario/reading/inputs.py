@@ -1,4 +1,4 @@
-"""The files that a scenario reads: its data, its plugins and its script. `file_digests` compares them."""
+"""The files that a scenario reads: data, plugins and script. `file_digests` compares the files."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _RESULT_MARKERS: Final = frozenset({"fingerprint.json", "link_series.csv", "swee
 
 
 def input_files(scenario: Scenario) -> dict[str, FilesByName]:
-    """Return the files of each input, keyed by its path as written, by `script PATH` or by `plugin NAME`."""
+    """Return the files of each input, keyed by the path as written, by `script PATH` or by `plugin NAME`."""
     paths = data_files(scenario)
     if scenario.script is not None:
         paths |= script_files.files_of(scenario.script)
@@ -35,7 +35,7 @@ def input_files(scenario: Scenario) -> dict[str, FilesByName]:
 
 
 def data_files(scenario: Scenario) -> dict[str, FilesByName]:
-    """Return the files of each input that is no code, keyed by its path as written in the scenario."""
+    """Return the files of each input that is no code, keyed by the path as written in the scenario."""
     paths = {path: _files_at(path) for spec in specs_of(scenario) for path in _path_parameters(spec)}
     return paths | {name: name_input_files(name, files) for name, files in model_files(scenario).items()}
 

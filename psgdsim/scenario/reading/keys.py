@@ -1,4 +1,4 @@
-"""Look up the valid keys, their other names and the spec families at any path of a raw scenario document."""
+"""Look up the valid keys, aliases and spec families at any path of a raw scenario document."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ def _is_mixed(inside: list[Any]) -> bool:
 
 
 def _types_in(annotation: Any) -> Iterator[Any]:
-    """Yield an annotation, and all types and markers inside it."""
+    """Yield an annotation, and all nested types and markers."""
     yield annotation
     if get_origin(annotation) is not Literal:
         for hint in annotation.metadata if isinstance(annotation, FieldInfo) else get_args(annotation):
@@ -160,7 +160,7 @@ def keys_at(path: KeyPath, data: Any) -> MappingSchema:
 
     Args:
         path: keys and indices from the top.
-        data: the raw document; its kinds determine which keys are valid below them.
+        data: the raw document; each spec's kind determines the valid keys of that spec.
     """
     if not path:
         return keys_of_section(Scenario)
@@ -172,7 +172,7 @@ def keys_at(path: KeyPath, data: Any) -> MappingSchema:
 
 
 def key_schema_at(path: KeyPath, data: Any) -> KeySchema | None:
-    """Return the schema of the key at a path; None if the key is not a standard one."""
+    """Return the schema of the key at a path; None if the key is not standard."""
     return keys_at(path[:-1], data).slots.get(str(path[-1])) if path else None
 
 
@@ -192,7 +192,7 @@ def family_at(path: KeyPath, data: Any) -> PartRegistry | None:
 
 
 def part_at(path: KeyPath, data: Any) -> RegisteredPart | None:
-    """Return the part of the spec at a path, or of the key's default if it is missing; otherwise None."""
+    """Return the part of the spec at a path, or of the key's default if the spec is missing; otherwise None."""
     slot = _item_schema_at(path, data)
     if slot is None or slot.family is None:
         return None

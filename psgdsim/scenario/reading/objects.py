@@ -1,7 +1,8 @@
-"""A model and data that are given as Python objects, and the kinds that stand for them in a scenario.
+"""A model and data that are given as Python objects, and the kinds that represent such objects in a scenario.
 
-An object that is a top-level name of a module has the kind `MODULE.NAME`, and its module is among the `plugins`, so
-every process finds it. Any other has the kind `ANONYMOUS`, and exists only in the process that was given it.
+An object that is a top-level name of a module has the kind `MODULE.NAME`, and the module is among the `plugins`, so
+every process finds the object. Any other object has the kind `ANONYMOUS`, and exists only in the process that was given
+the object.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ Data = DatasetPart | Dataset
 
 
 class MissingObjects(ScenarioError):
-    """A scenario was run with objects that cannot be imported, and is read without them."""
+    """A scenario was run with objects that cannot be imported, and is read without the objects."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -74,12 +75,12 @@ class UserObject:
 
 
 UserObjects = Mapping[str, UserObject]
-"""The objects of a scenario, by their keys `model` and `data`."""
+"""The objects of a scenario, by the keys `model` and `data`."""
 
 
 @dataclass(frozen=True)
 class SourceWithObjects:
-    """The source of a scenario, and the objects that take the place of its model and data.
+    """The source of a scenario, and the objects that replace the scenario's model and data.
 
     Attributes:
         notes: one line for each kind that an object has replaced in the loads so far.
@@ -108,10 +109,11 @@ class SourceWithObjects:
             data[key] = {"kind": wrapper.kind} | {name: value for name, value in section.items() if name != "kind"}
 
     def restore_kinds(self, data: dict[str, Any]) -> None:
-        """After the overrides, restore the kinds that they have removed, and add the objects' modules to `plugins`.
+        """Restore the kinds that the overrides have removed, and add the objects' modules to `plugins`.
 
         Raises:
-            ScenarioError: an override has changed the kind of an object, or the scenario needs one that is not given.
+            ScenarioError: an override has changed the kind of an object, or the scenario needs an object that is not
+                given.
         """
         if missing := [key for key in _FAMILIES if _section_kind(data, key) == ANONYMOUS and key not in self.objects]:
             arguments = ", ".join(f"{key}=..." for key in missing)
@@ -138,7 +140,7 @@ def _is_common_key(key: str, name: object) -> bool:
 
 
 def anonymous_objects(source: object) -> dict[str, UserObject]:
-    """Return the objects that only a `Scenario` itself can supply, because nothing can import them."""
+    """Return the objects that cannot be imported, and that only a `Scenario` itself can supply."""
     objects = objects_of(source) if isinstance(source, Scenario) else {}
     # A copy is hashed anew.
     return {key: replace(wrapper) for key, wrapper in objects.items() if wrapper.kind == ANONYMOUS}
@@ -222,7 +224,7 @@ def registering_objects(data: Mapping[str, Any], objects: UserObjects) -> Iterat
 
 
 def find_object(key: str, kind: str, plugins: object) -> UserObject | None:
-    """Return the object of a kind, from a plugin that has been imported; None if the kind is not that of an object.
+    """Return the object of a kind, from a plugin that has been imported; None if the kind names no object.
 
     Raises:
         ScenarioError: the plugin has no such object.
@@ -253,7 +255,7 @@ def _names_bound_to(space: Mapping[str, Any], value: object) -> list[str]:
 
 
 def _is_defined_on_import(main: ModuleType, name: str) -> bool:
-    """Whether the script has called psgdsim from under its `__main__` guard, and does not assign a name there."""
+    """Whether the script has called psgdsim from under the `__main__` guard, and does not assign a name there."""
     frame, line = inspect.currentframe(), 0
     while frame is not None:
         line = frame.f_lineno if frame.f_globals is vars(main) and frame.f_code.co_name == "<module>" else line

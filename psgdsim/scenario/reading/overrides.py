@@ -1,4 +1,4 @@
-"""Overrides, as from `--set KEY=VALUE`: changes to a raw scenario before it is validated."""
+"""Overrides, as from `--set KEY=VALUE`: changes to a raw scenario before validation."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _EXCLUSIVE_KEYS: Final = {"batch_size": "global_batch_size", "global_batch_size"
 _VALUE_KEY: Final = "value"
 
 Overrides = str | Iterable[str] | Mapping[str, Any]
-"""Changes to a scenario: `"topology.latency=5 ms"`, several of these, or `{"topology.latency": "5 ms"}`."""
+"""Changes to a scenario: `"topology.latency=5 ms"`, several such strings, or `{"topology.latency": "5 ms"}`."""
 
 
 def assignments_of(overrides: Overrides | None) -> list[str]:
@@ -73,7 +73,7 @@ def apply_overrides(document: YamlDocument, assignments: Iterable[str], *, respe
 
     Args:
         document: a parsed scenario.
-        assignments: texts such as `optimizer.learning_rate=0.1`, later ones win.
+        assignments: texts such as `optimizer.learning_rate=0.1`, later assignments win.
         respells: whether keys and kinds may have other names; the document's plugins must have been imported.
 
     Raises:
@@ -183,7 +183,7 @@ def _ensure_parent(document: YamlDocument, path: KeyPath, label: str) -> Any:
 def _change_kind(document: YamlDocument, path: KeyPath, kind: object, label: str) -> None:
     """Drop the parameters of a spec that the new kind does not use, and note the dropped non-default values.
 
-    A parameter that an override has set stays, so that validation sees it.
+    A parameter that an override has set stays, and is then validated.
     """
     family, spec = family_at(path, document.data), value_at(path, document.data)
     part = None if family is None else find_part(family, kind)

@@ -1,4 +1,4 @@
-"""The files that a script consists of, found without running it."""
+"""Find a script's files without running the script."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def check(script: Script) -> None:
 
 
 def files_of(script: Script) -> dict[str, FilesByName]:
-    """Return, by input name, a script's code, its local imports, and the config files in its arguments."""
+    """Return a script's code and local imports, and the config files among the arguments, by input name."""
     if script.record is not None:
         path = Path(script.record)
         return {f"{PREFIX}record": {"": path / RECORD_FILE if path.is_dir() else path}}

@@ -1,4 +1,4 @@
-"""The parts of a `script` section that depend on the scenario's file: its folder, and how arguments are written."""
+"""The parts of a `script` section that depend on the scenario's file: the folder, and how arguments are written."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _WORD: Final = re.compile(r"[^\s,\]]+")
 
 
 def read_script_as_written(document: YamlDocument, folder: Path | None) -> None:
-    """Find the script beside the scenario's file, and keep arguments such as `1e3`, `007` and `true` as they are."""
+    """Find the script beside the scenario's file, and keep arguments such as `1e3`, `007` and `true` as written."""
     section = document.data.get("script")
     if not isinstance(section, dict):
         return

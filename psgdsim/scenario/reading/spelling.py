@@ -1,8 +1,8 @@
-"""Rewrite a raw scenario in the standard spelling, by the names that parts and keys declare (see `base.names`).
+"""Rewrite a raw scenario in standard spelling, by the aliases of parts and keys (`base.parts.aliases`).
 
 There are two passes. The first only respells, and runs before and after each override, which thus finds the standard
-keys. The second runs once, and resolves what depends on other keys, such as presets and `rounds`. Where two names set
-one key, the later override wins; within one source, that is an error.
+keys. The second runs once, and resolves the aliases that depend on other keys, such as presets and `rounds`. Where two
+names set one key, the later override wins; within one source, that is an error.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ class _SpellingPass:
         return value
 
     def _respell_word_or_spec(self, path: KeyPath, value: Any, slot: KeySchema, spellings: Mapping[str, str]) -> Any:
-        """Respell a choice; anything else is a spec. A user's part keeps its name, even if it spells a choice."""
+        """Respell a choice; anything else is a spec. A user's part is never renamed, even if spelt like a choice."""
         if isinstance(value, str) and slot.family is not None:
             meaning = slot.family.resolve_kind(value)
             if not isinstance(meaning, RegisteredPart) or meaning.name in slot.choices:
@@ -210,7 +210,7 @@ class _SpellingPass:
             self._respell_spec(path, spec, family, may_be_null=False)
 
     def _as_mapping(self, path: KeyPath, value: Any, family: PartRegistry) -> Any:
-        """Return a spec as a mapping with a kind, if it has any known form."""
+        """Return a spec as a mapping with a kind, if the spec has a known form."""
         if isinstance(value, dict):
             return value if KIND in value else self._with_kind(path, value, family)
         is_kind = isinstance(value, str) and family.resolve_kind(value) is not None
@@ -291,7 +291,7 @@ def _format_keys(values: Mapping[str, Any]) -> str:
 
 
 def standard_setting(key: str, value: str) -> tuple[str, str]:
-    """Return an override with its top-level key respelled; deeper keys depend on the parts.
+    """Return an override with the top-level key respelled; deeper keys depend on the parts.
 
     Example:
         >>> standard_setting("lr", "0.1"), standard_setting("rounds", "5")
@@ -309,7 +309,7 @@ def standard_key(key: str) -> str:
 
 
 def _is_kind_key(name: str, spec: Mapping[str, Any], family: PartRegistry) -> bool:
-    """Whether a key of a spec without a kind names its part; `name` and `algorithm` may also be parameters."""
+    """Whether a key of a spec without a kind names the part; `name` and `algorithm` may also be parameters."""
     value = spec[name]
     return isinstance(value, str) and (
         normalize_name(name) in KIND_ALIASES[:2] or family.resolve_kind(value) is not None
@@ -317,7 +317,7 @@ def _is_kind_key(name: str, spec: Mapping[str, Any], family: PartRegistry) -> bo
 
 
 def _respell_dotted(name: object, keys: MappingSchema) -> str | None:
-    """Return a key such as `optimizer.lr` with its first word in the standard spelling; None if it is no such key."""
+    """Return a key such as `optimizer.lr` with the first word in standard spelling; None for other names."""
     first, dot, rest = str(name).partition(".")
     key = aliased_key(keys.meaning_of(first))
     return f"{key}.{rest}" if key and dot and all(rest.split(".")) else None
@@ -328,7 +328,7 @@ def _with_unit(value: Any, meaning: AliasTarget | None) -> Any:
 
 
 def _respell_choice(text: str, slot: KeySchema, spellings: Mapping[str, str]) -> Any:
-    """Return a choice in its standard spelling, and a percentage as a share."""
+    """Return a choice in the standard spelling, and a percentage as a share."""
     if slot.is_share and (percent := _PERCENT.fullmatch(text)):
         return float(Decimal(percent[1]) / 100)
     if not slot.choices or text in slot.choices:
@@ -353,6 +353,6 @@ def _ensure_parent(data: dict[Any, Any], key: KeyPath) -> dict[Any, Any] | None:
 
 
 def _set_default(data: dict[Any, Any], key: KeyPath, value: Any) -> Any:
-    """Set a key if it is missing, and return its value; `ABSENT` if the parent is not a mapping."""
+    """Set a key if missing, and return the key's value; `ABSENT` if the parent is not a mapping."""
     parent = _ensure_parent(data, key)
     return ABSENT if parent is None else parent.setdefault(key[-1], copy.deepcopy(value))

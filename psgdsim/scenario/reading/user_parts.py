@@ -1,4 +1,4 @@
-"""The user's parts in a scenario: where they come from, and whether they are still the registered ones."""
+"""The user's parts in a scenario: the origin of each part, and whether that part is still registered."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ def local_parts(scenario: Scenario) -> list[RegisteredPart]:
 
 
 def unlisted_modules(scenario: Scenario) -> list[str]:
-    """Return the modules that have registered parts of a scenario, and are not among its `plugins`."""
+    """Return the modules that have registered parts of a scenario, and are not listed in `plugins`."""
     return sorted({part.home for part in user_parts_of(scenario) if not is_local(part)} - {*scenario.plugins})
 
 
 def with_all_plugins(scenario: Scenario) -> Scenario:
-    """Return a scenario for processes that import nothing but its `plugins`."""
+    """Return a scenario for processes that import nothing but the scenario's `plugins`."""
     return scenario.model_copy(update={"plugins": (*scenario.plugins, *unlisted_modules(scenario))})
 
 

@@ -1,4 +1,4 @@
-"""The warning for a run whose metrics are much older than its end, as in gossip with a straggler."""
+"""The warning for a run whose metrics date from long before the end, as in gossip with a straggler."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ EARLY_FRACTION: Final = 0.8
 
 
 def early_model_warning(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Return a warning if the evaluated worker finished its steps long before the slowest one."""
+    """Return a warning if the evaluated worker finished long before the slowest worker."""
     has_servers = experiment.num_ranks > experiment.scenario.world_size
     if experiment.strategy.is_lock_step or has_servers or not outcome.evals:
         return None

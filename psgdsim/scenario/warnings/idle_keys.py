@@ -1,4 +1,4 @@
-"""The keys that a scenario sets, but that have no effect beside its other keys."""
+"""The keys that a scenario sets, but that have no effect given the other keys."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from psgdsim.topologies.roles import RELAY
 
 
 def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
-    """Yield a warning for each key without effect; these are no errors, because older scenarios have them."""
+    """Yield a warning for each key without effect; not an error, because older scenarios have such keys."""
     strategy, hosts, has_servers = scenario.strategy, scenario.hosts, scenario.num_servers > 0
     for name, reason in strategy.build().needs.idle_keys.items():
         field = parameters_model(strategy.part).model_fields.get(name)  # a user's strategy may wrap another
@@ -54,7 +54,7 @@ def _host_kind_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
 
 
 def _ring_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
-    """Warn about ring keys where no ring is used. With `shard`, any algorithm accepts them for its groups."""
+    """Warn about ring keys where no ring is used. With `shard`, any algorithm accepts the keys for the groups."""
     parameters, shard = scenario.strategy.parameters, scenario.strategy.build().models.shard
     if shard is None or shard.group_size(scenario.world_size) > 1 or parameters.get("replicas", 1) > 1:
         return

@@ -1,4 +1,4 @@
-"""The warning for a run that completed without learning, with its likely cause."""
+"""The warning for a run that completed without learning, with the likely cause."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LOSS_RISE_FACTOR: Final = 3.0
 """A final loss this many times the first counts as a rise; a smaller ratio may be noise in the first batches."""
 
 CLASSIFIER_RISE_FACTOR: Final = 1.5
-"""The same for a classifier after `MIN_STEPS`: its first loss is near that of guessing, with little noise."""
+"""The same for a classifier after `MIN_STEPS`, whose first loss is near chance level, with little noise."""
 
 MIN_STEPS: Final = 30
 """A shorter run may be at chance level only because it is short."""
@@ -32,7 +32,7 @@ ADAM_RATE: Final = 0.005
 
 
 def no_learning_warning(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Return a warning if the training loss ends far above where it began, or at chance level."""
+    """Return a warning if the training loss ends far above the first loss, or at chance level."""
     last = [row for row in outcome.evals if row["step"] == outcome.evals[-1]["step"] and row["train_loss"] is not None]
     if not last or not all(math.isfinite(row["train_loss"]) for row in last):
         return None  # NaN has its own message
@@ -67,7 +67,7 @@ def _privacy_noise_cause(experiment: Experiment) -> str | None:
 
 
 def _first_loss(experiment: Experiment, outcome: Outcome) -> float | None:
-    """Return the largest loss of a first batch, or else that of guessing."""
+    """Return the largest loss of a first batch, or else the loss of guessing."""
     firsts = [report.rows[0] for report in outcome.reports if report.rows]
     losses = [row["loss"] for row in firsts if row["step"] == 1 and row.get("loss") is not None]
     return max(losses, default=_loss_of_guessing(experiment))

@@ -1,4 +1,4 @@
-"""The warning that a long route runs at its full bandwidth, which a TCP connection would not reach."""
+"""The warning that a long route runs at full bandwidth, which a TCP connection would not reach."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class LongRoute(NamedTuple):
 
     @property
     def warning(self) -> str:
-        """The warning that the TCP window is not simulated, with the setting that adds it."""
+        """The warning that the TCP window is not simulated, with the setting that adds the window."""
         rate, bandwidth = (BANDWIDTH.format(_rounded(value)) for value in (self.tcp_rate, self.bandwidth))
         return (
             f"network.tcp: times may be far too short: at a round trip of {TIME.format(_rounded(self.round_trip))}, "

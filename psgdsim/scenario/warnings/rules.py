@@ -164,7 +164,7 @@ def _nested_feedback_pairs(spec: PartSpec, path: str, outer: str | None) -> Iter
 
 
 def _unequal_weights(experiment: Experiment) -> str | None:
-    """Warn that some strategies weight unequal blocks by their samples, and others weight them equally."""
+    """Warn that some strategies weight unequal blocks by sample count, and other strategies equally."""
     spec = experiment.scenario.data.partition
     partition = spec.build()
     if not partition.skews_sizes or experiment.world_size == 1 or experiment.strategy.steps.has_epochs:
@@ -318,7 +318,7 @@ def _divided_island(experiment: Experiment) -> str | None:
 
 
 def _without_personal_models(experiment: Experiment) -> str | None:
-    """Warn that a run as `weights` brings only its server's model."""
+    """Warn that a run as `weights` brings only the server's model."""
     folder = run_folder_of(experiment.task.model.setup.tuning.weights)
     if folder is None or not has_personal_models(folder):
         return None
@@ -362,7 +362,7 @@ CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
 
 
 def warnings_before(experiment: Experiment) -> Iterator[Diagnostic]:
-    """Yield the warnings about an experiment before it runs."""
+    """Yield the warnings about an experiment before the run."""
     yield from dataset_warnings(experiment.task.dataset)
     yield from (line.prefixed("model: ") for line in with_code("suspect-model", experiment.task.model.setup.warnings))
     yield from experiment.assumptions
@@ -465,7 +465,7 @@ def late_event_warning(experiment: Experiment, outcome: Outcome) -> str | None:
 
 
 def long_pause_warning(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Warn if an elastic run has waited for workers so long that it cannot be compared with others of its length."""
+    """Warn if an elastic run has waited too long for workers to be comparable with runs of the same length."""
     limit = experiment.task.schedule.max_time
     if limit is None or outcome.membership is None:
         return None

@@ -1,4 +1,4 @@
-"""The faults with `at_step` that never happened, because their rank did not begin that step."""
+"""The faults with `at_step` that never happened, because the affected rank did not begin that step."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from psgdsim.scenario.experiment import Experiment
 MAX_LISTED: Final = 3
 
 _StepFaults = list[tuple[int, int, Fault]]
-"""Faults with their step and their place in the scenario, in the order of the steps."""
+"""Tuples of step, index in the scenario and fault, in step order."""
 
 
 def skipped_fault_warning(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Warn about faults at a step that their rank missed, or that the run did not reach."""
+    """Warn about faults at a step that the affected rank missed, or that the run did not reach."""
     numbered = enumerate(experiment.faults)
     due = sorted((fault.when.at_step, i, fault) for i, fault in numbered if fault.when.at_step and fault.effects)
     skipped = _find_skipped(experiment, outcome, due) if due else []
@@ -53,7 +53,7 @@ def _skipped_by_rows(due: _StepFaults, outcome: Outcome) -> _StepFaults:
 def _skipped_by_views(
     due: _StepFaults, changes: Sequence[ViewChange], groups: RankGroups, num_steps: int
 ) -> _StepFaults:
-    """Return the faults whose ranks did not begin their step in any view."""
+    """Return the faults whose ranks did not begin the fault's step in any view."""
     left = [entry for entry in due if entry[0] > changes[0].step]  # a resumed real run knows no earlier views
     for change, last in zip(changes, _last_steps(changes, num_steps), strict=True):
         within = [entry for entry in left if change.step < entry[0] <= last]
@@ -63,7 +63,7 @@ def _skipped_by_views(
 
 
 def _last_steps(changes: Sequence[ViewChange], num_steps: int) -> list[float]:
-    """Return the last step that each view may have begun; that is unknown if a restart follows it."""
+    """Return the last step that each view may have begun; unknown if a restart follows the view."""
     return [*(change.step + 1 if change.members else math.inf for change in changes[1:]), num_steps]
 
 
@@ -78,7 +78,7 @@ def _triggered_indices(within: _StepFaults, members: set[int], groups: RankGroup
 
 
 def _is_triggered(fault: Fault, ranks: set[int]) -> bool:
-    """Return whether a fault happens if these ranks begin its step; any rank triggers a cut."""
+    """Return whether a fault happens if `ranks` begin the fault's step; any rank triggers a cut."""
     if fault.ranks is None or fault.effect(DisconnectEffect):
         return bool(ranks)
     return not ranks.isdisjoint(fault.ranks)

@@ -17,11 +17,11 @@ BUSY_UTILISATION: Final = 0.6
 MIN_BUSY_HOSTS: Final = 3
 
 PARTLY_BUSY: Final = (0.3, 0.85)
-"""Within these utilisations of a server's link, it matters whether its workers take turns."""
+"""Within these utilisations of a server's link, it matters whether the workers take turns."""
 
 
 def uncertain_time_warning(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Warn if a simulation of measured hosts, which has their `burst`, depends on details of TCP."""
+    """Warn if a simulation of measured hosts, which sets `network.burst`, depends on details of TCP."""
     if not (outcome.engine and outcome.links and experiment.scenario.network.burst) or experiment.world_size < 2:
         return None
     if _fills_links_both_ways(experiment, outcome):
@@ -50,7 +50,7 @@ def _may_take_turns(experiment: Experiment, outcome: Outcome) -> bool:
 
 
 def _two_way_utilisation(experiment: Experiment, outcome: Outcome, ranks: range) -> list[float]:
-    """Return, for each host of `ranks`, the lower utilisation of its uplink and its downlink."""
+    """Return, for each host of `ranks`, the lower utilisation of uplink and downlink."""
     topology = experiment.topology.build(experiment.num_ranks)
     used = [pair for pair in zip(topology.links, outcome.links, strict=False) if pair[0].src != pair[0].dst]
     up = {link.src: report.utilisation for link, report in used}

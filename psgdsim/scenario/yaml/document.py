@@ -47,7 +47,7 @@ class YamlDocument:
     is_respelled: bool = False
 
     def locate(self, path: KeyPath, *, is_key: bool) -> tuple[str, SourceMark | None]:
-        """Return the source of a value (or of its key), and its mark there if that is known."""
+        """Return the source of a value or key, and the position in that source, if known."""
         for length in range(len(path), 0, -1):
             if path[:length] in self.overrides:
                 return self.overrides[path[:length]], None
@@ -60,11 +60,11 @@ class YamlDocument:
         return self.source, None
 
     def precedence(self, path: KeyPath) -> int:
-        """Return the number of the last override that has set a path, counted from 1; 0 if it is as in the text."""
+        """Return the number of the last override that has set a path, counted from 1; 0 if not overridden."""
         return max((i for i, known in enumerate(self.overrides, 1) if _is_within(path, known)), default=0)
 
     def include(self, key: str, other: YamlDocument) -> None:
-        """Take a top-level key from another document, with its marks."""
+        """Take a top-level key from another document, with the source marks."""
         self.data[key] = other.data[key]
         for marks, other_marks in ((self.keys, other.keys), (self.values, other.values)):
             for path in [path for path in marks if _is_within(path, (key,))]:
@@ -74,19 +74,19 @@ class YamlDocument:
                     marks[path] = mark if mark.text else replace(mark, text=other.text, source=other.source)
 
     def move(self, src: KeyPath, dst: KeyPath) -> None:
-        """Record that a value has moved, so that messages point to where the user wrote it."""
+        """Record that a value has moved, so that messages point to the original location."""
         self.copy_marks(src, dst)
         if any(_is_within(path, src) for path in self.overrides):
             self.overrides = {_rebase_path(path, src, dst): label for path, label in self.overrides.items()}
 
     def copy_marks(self, src: KeyPath, dst: KeyPath) -> None:
-        """Copy the marks of `src`, and of all paths below it, to `dst`."""
+        """Copy the marks of `src`, and of all nested paths, to `dst`."""
         for marks in (self.keys, self.values):
             marks.update({_rebase_path(path, src, dst): mark for path, mark in marks.items() if _is_within(path, src)})
         self.is_respelled = True
 
     def word_at(self, path: KeyPath, word: re.Pattern[str]) -> str | None:
-        """Return the beginning of a value as it is written; None if that is unknown, or does not match."""
+        """Return the beginning of a value as written; None if that is unknown, or does not match."""
         mark = self.locate(path, is_key=False)[1]
         line = "" if mark is None else (mark.text or self.text).splitlines()[mark.line - 1]
         match = mark and word.match(line, mark.column - 1)
@@ -112,7 +112,7 @@ def path_text(path: KeyPath) -> str:
 
 
 def quote_line(text: str, mark: SourceMark) -> str:
-    """Return a newline, one line of a text (cut to a readable width), and a caret under a column; '' if it is empty."""
+    """Return a newline, a text's line cut to a readable width, and a caret under a column; '' for an empty line."""
     lines = text.splitlines()
     line = lines[mark.line - 1] if mark.line <= len(lines) else ""
     line = "".join(letter if letter.isprintable() else " " for letter in line)

@@ -2,7 +2,7 @@
 
 Scalars follow YAML 1.2's core schema: `1e-3` is a number, `no` is a string. Only the subset that scenarios need is
 accepted: one document, no tags, no duplicate keys, and bounded expansion of anchors. `ruamel.yaml` only splits the text
-into events, so text that is too large, too deep or too wide is rejected before anything is built from it.
+into events, so text that is too large, too deep or too wide is rejected before anything is built.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MAX_NODES: Final = 100_000
 MAX_DEPTH: Final = 64
 
 _NO_BREAK_SPACE: Final = "\xa0"
-"""Common in text copied from web pages; it looks like a space, but YAML does not treat it as one."""
+"""Common in text copied from web pages; looks like a space, but is not a space in YAML."""
 
 _NOT_YAML = re.compile("[^\\t\\n\\r\\x20-\\x7e\\x85\\xa0-\\ud7ff\\ue000-\\ufffd\\U00010000-\\U0010ffff]")
 

@@ -14,7 +14,7 @@ _WIDTH: Final = 2**20
 """Wider than any line, so that none is folded."""
 
 _FLOW_CHARACTERS: Final = {*",[]{}"}
-"""Characters that delimit flow collections unless they are quoted."""
+"""Characters that delimit flow collections unless quoted."""
 
 _STRING_TAG: Final = "tag:yaml.org,2002:str"
 

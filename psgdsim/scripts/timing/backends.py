@@ -30,7 +30,7 @@ class CallContext:
         peer: the group index of the call's root or other end.
         tag: the same on all members.
         is_even: whether all members are known to send equal parts.
-        in_flight: for gloo, the segments that each member of a pair is sending, with the tags of their calls.
+        in_flight: for gloo, the segments that each member of a pair is sending, each with the call's tag.
     """
 
     group: CollectiveGroup
@@ -56,7 +56,7 @@ class CallContext:
         return [place for place in range(self.group.size) if place != self.group.place]
 
     async def vector(self, nbytes: int | None = None, rows: int | None = None) -> Array:
-        """Return a vector without values, by default of the whole size [byte]; with `rows`, a stack of them."""
+        """Return a vector without values, by default of the whole size [byte]; with `rows`, a stack of vectors."""
         nbytes = self.call.nbytes if nbytes is None else nbytes
         itemsize = math.gcd(self.call.itemsize, nbytes, max(_DTYPES))
         shape = (nbytes // itemsize,) if rows is None else (rows, nbytes // itemsize)
@@ -102,7 +102,7 @@ async def ring_reduce(context: CallContext) -> None:
 
 
 async def all_to_all(context: CallContext) -> None:
-    """Send each member its part, all at once."""
+    """Send one part to each member, all at once."""
     parts: Sequence[int] = context.call.parts
     if context.is_even and (
         whole := context.group.shortcut(

@@ -22,11 +22,11 @@ SEGMENT_NBYTES: Final = 2**20
 """The largest piece of a vector that gloo sums at once, `kMaxSegmentSize` [byte]."""
 
 MAX_EXACT_MEMBERS: Final = 16
-"""A larger group's rings are timed in whole parts, because its segments would take too long to simulate."""
+"""A larger group's rings are timed in whole parts, because segments would take too long to simulate."""
 
 
 async def _send(context: CallContext, place: int, nbytes: int, tag: str, after: Job | None = None) -> None:
-    """Send once the receiver has said that it is ready, as gloo does with every message."""
+    """Send after the receiver's ready notification, as gloo does with every message."""
     await context.group.recv(place, f"{tag}?")
     if after is not None:
         await after.wait()
@@ -37,7 +37,7 @@ async def _send_in_turn(context: CallContext, place: int, nbytes: int, tag: str,
     """Like `_send`, but behind the segments of other calls, as on one connection.
 
     Simulated messages share a link instead of queueing. In a ring of two, the notifications travel behind the data, so
-    a later call would delay them too, and the two directions would end up taking turns.
+    a later call would delay the notifications too, and the two directions would end up taking turns.
     """
     await context.group.recv(place, f"{tag}?")
     if after is not None:
@@ -88,7 +88,7 @@ def _round_up(number: float, multiple: int) -> int:
 
 
 def _segment_sizes(context: CallContext, nbytes: int | None = None) -> list[int]:
-    """Return the sizes of a vector's segments, of which each member has two or more; by default they are even."""
+    """Return the sizes of a vector's segments, two or more per member; by default the split is even."""
     whole, size = context.call.nbytes, context.group.size
     num = _round_up(max(whole / (nbytes or SEGMENT_NBYTES), 2 * size), size)
     nbytes = nbytes or _round_up(whole / num, context.call.itemsize)
@@ -96,7 +96,7 @@ def _segment_sizes(context: CallContext, nbytes: int | None = None) -> list[int]
 
 
 async def _pass_backwards(context: CallContext, segments: Sequence[int], ahead: int, num: int, tag: str) -> None:
-    """Pass `num` segments to the predecessor, beginning with those of the member `ahead` places on."""
+    """Pass `num` segments to the predecessor, beginning with the segments of the member `ahead` places on."""
     per_member = len(segments) // context.group.size
     first = (context.group.place + ahead) * per_member
     sizes = [
@@ -144,7 +144,7 @@ async def _broadcast(context: CallContext) -> None:
 
 
 async def _gather_to_root(context: CallContext, parts: Sequence[int]) -> None:
-    """Send the root those parts that are not empty, given the size of each member's [byte]."""
+    """Send the non-empty parts to the root, given the size of each member's part [byte]."""
     if context.group.place == context.peer:
         await context.node.gather(*(_recv(context, place, context.tag) for place in context.others if parts[place]))
     elif parts[context.group.place]:

@@ -1,8 +1,8 @@
 """The matching of calls across ranks, and the choice of the calls that are timed.
 
-The n-th collective of a group is the same on all its members, and so is the n-th message from one rank to another with
-one tag. Ranks need not agree on where a step ends. A call is timed only if it lies within the timed steps of all its
-ranks; otherwise one of them would wait for ever.
+The n-th collective of a group is the same on all members, and so is the n-th message from one rank to another with
+one tag. Ranks need not agree on where a step ends. A call is timed only if it lies within the timed steps of all
+participating ranks; otherwise a rank would wait for ever.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from psgdsim.scripts.record import POINT_TO_POINT, Call, Entry, RankRecord, Reco
 
 
 class CallChannel(NamedTuple):
-    """A sequence of calls: the collectives of a group, or the messages of one tag between two of its places."""
+    """A sequence of calls: the collectives of a group, or the messages of one tag between two group members."""
 
     group: RecordedGroup
     src: int | None = None
@@ -39,7 +39,7 @@ def count_calls(entries: Iterable[Entry], rank_record: RankRecord) -> Counter[Ca
 
 
 def timed_calls(record: ScriptRecord, num_steps: int) -> dict[CallChannel, range]:
-    """Return for each channel the numbers of its calls that are timed in a run of the record's first steps."""
+    """Return, by channel, the numbers of the calls that are timed in a run of the record's first steps."""
     before = [count_calls(rank_record.setup, rank_record) for rank_record in record.ranks]
     until = [
         setup + _count_in_steps(rank_record, num_steps) for setup, rank_record in zip(before, record.ranks, strict=True)

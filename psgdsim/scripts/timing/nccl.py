@@ -19,20 +19,20 @@ from psgdsim.scripts.timing import backends
 from psgdsim.scripts.timing.backends import CallAlgorithm, CallContext, CollectiveLibrary
 
 BUFFER_NBYTES: Final = 4 * 2**20
-"""The default of `NCCL_BUFFSIZE`; a larger message leaves only once its receiver asks for it [byte]."""
+"""The default of `NCCL_BUFFSIZE`; a larger message is sent only at the receiver's request [byte]."""
 
 PIECE_NBYTES: Final = BUFFER_NBYTES // 8
-"""By default, the most that a member of a chain holds before it forwards it: one slot of the buffer [byte]."""
+"""The default limit on data that a chain member holds before forwarding: one slot of the buffer [byte]."""
 
 MIN_PIECES: Final = 32
-"""A smaller vector has smaller pieces, as NCCL spreads it over its channels."""
+"""A smaller vector has smaller pieces, because NCCL spreads the vector over several channels."""
 
 MAX_CHAINED_RANKS: Final = 32
 """Among more ranks that are all alike, chains count as rings, so that one rank can stand for all."""
 
 
 def nccl(chunk: float | None, *, is_fluid: bool) -> CollectiveLibrary:
-    """Return NCCL, whose rings are those of `all_reduce` and of `shard`.
+    """Return NCCL, which uses the same rings as `all_reduce` and `shard`.
 
     Args:
         chunk: the amount that a ring forwards at once [byte]; None for whole parts.
@@ -68,12 +68,12 @@ async def _all_reduce(chunk: float | None, context: CallContext) -> None:
 
 
 async def _ring_pass(chunk: float, context: CallContext) -> None:
-    """Pass a vector around the ring; each link carries it once, except for one member's part."""
+    """Pass a vector around the ring; each link carries the vector once, except for one member's part."""
     await _chunked_ring(CollectivePattern.RING_PASS, chunk, context)
 
 
 async def _chain_pass(chunk: float | None, ring_pass: CallAlgorithm, context: CallContext) -> None:
-    """Pass the whole vector from member to member in a pipeline: from the root of a broadcast, to that of a reduce."""
+    """Pipeline the whole vector from member to member: from the root in a broadcast, to the root in a reduce."""
     size, nbytes = context.group.size, context.call.nbytes
     if context.is_even and context.node.world_size > MAX_CHAINED_RANKS:
         # A link carries `nbytes`.
@@ -90,7 +90,7 @@ async def _chain_pass(chunk: float | None, ring_pass: CallAlgorithm, context: Ca
 
 
 async def _forward_pieces(context: CallContext, src: int | None, dst: int | None, sizes: list[int]) -> None:
-    """Forward the first and the last part once they are here; those between flow through meanwhile."""
+    """Forward the first and the last part after arrival; the middle parts flow through meanwhile."""
     tags = [f"{context.tag} {i}" for i in range(len(sizes))]
     due = {0: tags[:1], len(sizes) - 1: tags[1:] or tags}
     for i, (tag, nbytes) in enumerate(zip(tags, sizes, strict=True)):

@@ -1,8 +1,8 @@
-"""The order in which a device runs a rank's entries: a main sequence of computations, and jobs beside it.
+"""The order in which a device runs a rank's entries: a main sequence of computations, and parallel jobs.
 
 The script's CPU runs ahead of a GPU. A collective on another stream therefore starts as soon as that stream's events
 allow, which can be before computations that the script has issued earlier. That is how FSDP gathers the next layer.
-The computations of all streams share the device, so they stay in the main sequence.
+The computations of all streams share the device, and so stay in the main sequence.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ class JoinJob(NamedTuple):
 
 
 class NumberedCall(NamedTuple):
-    """A call, with its number on its channel."""
+    """A call with a per-channel sequence number."""
 
     call: Call
     number: int
 
 
 class StartJob(NamedTuple):
-    """Start a job once the jobs `after` have ended; its body is a call, or a callback's instructions."""
+    """Start a job once the jobs `after` have ended; `body` is a call, or a callback's instructions."""
 
     job: int
     after: frozenset[int]
@@ -59,7 +59,7 @@ Instruction = RunCompute | JoinJob | StartJob
 
 
 class _StreamPoint(NamedTuple):
-    """A stream's progress: its position in the main sequence, and the jobs that it waits for."""
+    """A stream's progress: the position in the main sequence, and the awaited jobs."""
 
     position: int = 0
     jobs: frozenset[int] = frozenset()
@@ -69,7 +69,7 @@ class _StreamPoint(NamedTuple):
 
 
 class _JobOrigin(NamedTuple):
-    """Where a job starts, and the line of the script that it belongs to."""
+    """A job's start position and script line."""
 
     position: int
     line: int
@@ -102,7 +102,7 @@ class InstructionPlanner:
         self._shares: Iterator[float] = iter(())
 
     def plan(self, pattern: Sequence[Entry], shares: Sequence[float]) -> list[Instruction]:
-        """Return the instructions of the next step, given its entries and the share of each `Compute`."""
+        """Return the instructions of the next step, given the step's entries and the share of each `Compute`."""
         self._shares = iter(shares)
         for entry in pattern:
             self._add_entry(entry)
@@ -166,7 +166,7 @@ class InstructionPlanner:
             self._streams[call.stream] = _StreamPoint(position, frozenset({start.job}))
 
     def _plan_call(self, call: Call, point: _StreamPoint) -> StartJob | None:
-        """Number a call, and return its start after a point and after the calls before it; None if it is not timed."""
+        """Number a call, and return a `StartJob` after `point` and the earlier calls; None for an untimed call."""
         channel = channel_of(call, self._record)
         number = self._counts[channel]
         self._counts[channel] += 1

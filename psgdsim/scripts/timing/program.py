@@ -33,10 +33,10 @@ def _part_kernel(name: str) -> Kernel:
 
 
 class ScriptReplay:
-    """The first `num_steps` steps of a record, as one simulation runs them.
+    """One simulation's replay of the first `num_steps` steps of a record.
 
     Attributes:
-        wait_times: by rank, the time for which its computation has waited for each line [s].
+        wait_times: how long each rank's computation has waited for each line [s].
     """
 
     def __init__(
@@ -149,4 +149,4 @@ class _RankInterpreter:
 
 
 _StartedJob = tuple[Job, tuple[int, ...]]
-"""A job, and the numbers of the jobs that it waits for."""
+"""A job, and the numbers of the prerequisite jobs."""

@@ -1,4 +1,4 @@
-"""The time of a record's computations: from their operations and memory traffic, or as measured."""
+"""The time of a record's computations: estimated from operations and memory traffic, or as measured."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from psgdsim.scripts.record import Compute, RecordedStep, ScriptRecord, flatten_
 def roofline(computes: Sequence[Compute], device: Accelerator) -> list[float]:
     """Return the time of each computation of one step on a device [s].
 
-    A product takes the time of its operations or of its memory traffic, whichever is longer; any other operation takes
-    that of its traffic. The CPU launches kernels ahead of the device, so it sets the pace only if it is slower over the
+    A product takes the arithmetic time or the memory traffic time, whichever is longer; any other operation takes the
+    memory traffic time. The CPU launches kernels ahead of the device, and so sets the pace only if slower over the
     whole step.
     """
     bandwidth = device.memory_bandwidth
@@ -28,10 +28,10 @@ def roofline(computes: Sequence[Compute], device: Accelerator) -> list[float]:
 
 
 class ScriptComputeTimes:
-    """The times of all computations of a record, on a device or, without one, as they were measured.
+    """The times of all computations of a record: on the given device, or else as measured.
 
     Attributes:
-        usual_step_time: the time of a usual step [s]: the mean over the workers of their medians.
+        usual_step_time: the time of a usual step [s]: the mean of the workers' median step times.
     """
 
     def __init__(self, record: ScriptRecord, device: Accelerator | None) -> None:

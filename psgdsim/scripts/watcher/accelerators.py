@@ -1,7 +1,7 @@
 """Keep PyTorch from choosing an accelerator on which the ranks cannot work.
 
 Where a script names no back end or no mesh, PyTorch takes the accelerator that it was built for. pip's usual build for
-Linux names CUDA even without a GPU. That for macOS names MPS, which has no collectives.
+Linux names CUDA even without a GPU. The macOS build names MPS, which has no collectives.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from psgdsim.base.libraries import torch_versions
 
 
 def hide_all() -> None:
-    """Let PyTorch answer as a build for the CPU does; unlike CUDA, MPS has no variable that hides it."""
+    """Make PyTorch answer like a CPU build; unlike CUDA, MPS cannot be hidden by an environment variable."""
     _default_to_cpu()
     _stub_core_function("_mps_is_available", False)
     _stub_core_function("_xpu_getDeviceCount", 0)
@@ -35,6 +35,6 @@ def _default_to_cpu() -> None:
 
 
 def _stub_core_function(name: str, value: Any) -> None:
-    """Replace a function of PyTorch's core, if this build has it; modules import the public ones by name."""
+    """Replace a function of PyTorch's core, if in this build; modules import the public functions by name."""
     if hasattr(torch._C, name):
         setattr(torch._C, name, lambda *_, **__: value)

@@ -33,7 +33,7 @@ _OPS_BY_PREFIX: Final[dict[str, Op]] = {
     "irecv": "recv",
     "batchp2pops": "send",
 }
-"""By the beginning of PyTorch's name without its underscores; the first match counts."""
+"""Operations by the prefix of PyTorch's name, without underscores; the first match counts."""
 
 LOCAL_OPS: Final = frozenset({"wait_tensor", "_wrap_tensor_autograd", "check_for_nan", "mesh_get_process_group"})
 """The operations of `NAMESPACES` that send nothing."""
@@ -42,7 +42,7 @@ NamedArguments = Mapping[str, Any]
 
 
 class ObservedCall(NamedTuple):
-    """A call as in `Call`, with its group and the tensors that it writes."""
+    """A call as in `Call`, with the group and the written tensors."""
 
     op: Op
     group: RecordedGroup
@@ -74,7 +74,7 @@ def classify_op(name: str) -> Op:
 
 
 def describe_calls(op: Op, arguments: NamedArguments, result: Any) -> Iterator[ObservedCall]:
-    """Yield the calls that an operation has made, given its arguments by name."""
+    """Yield the calls that an operation has made, given the arguments by name."""
     group = _resolve_group(arguments.get("process_group", arguments.get("group_name")))
     if "op_list" in arguments:
         yield from _describe_batch(group, arguments)

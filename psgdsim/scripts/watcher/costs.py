@@ -28,7 +28,7 @@ FlopFormula = Callable[..., int]
 
 
 def collect_tensors(values: Any, tensors: list[torch.Tensor]) -> list[torch.Tensor]:
-    """Append the tensors in nested lists and tuples to a list, and return it."""
+    """Append the tensors in nested lists and tuples to `tensors`, and return that list."""
     for value in values:
         if isinstance(value, torch.Tensor):
             tensors.append(value)
@@ -38,7 +38,7 @@ def collect_tensors(values: Any, tensors: list[torch.Tensor]) -> list[torch.Tens
 
 
 def tensor_nbytes(tensor: torch.Tensor) -> int:
-    """Return the size of a tensor's elements, with their indices if it is sparse [byte]."""
+    """Return the size of a tensor's elements, including the indices of a sparse tensor [byte]."""
     if tensor.layout is torch.sparse_coo:
         return tensor_nbytes(tensor._indices()) + tensor_nbytes(tensor._values())
     return int(tensor.numel() * tensor.element_size())
@@ -51,7 +51,7 @@ def is_free(op: Any) -> bool:
 
 
 def traffic_formula(op: Any) -> Callable[[list[torch.Tensor], list[torch.Tensor]], int]:
-    """Return the function from an operation's arguments and results to the memory that it moves [byte]."""
+    """Return the function that computes memory traffic from an operation's arguments and results [byte]."""
     name = op.overloadpacket.__name__
     if name in _LOOKUPS:
         return lambda _inputs, outputs: 2 * sum(map(tensor_nbytes, outputs))
@@ -66,7 +66,7 @@ def total_traffic(inputs: list[torch.Tensor], outputs: list[torch.Tensor]) -> in
 
 
 def flop_formula(op: Any) -> FlopFormula | None:
-    """Return the function that counts an operation's FLOPs, as those of `flop_registry` do; None if it has few."""
+    """Return the function that counts an operation's FLOPs, as in `flop_registry`; None if FLOPs are few."""
     return _CPU_FLOP_FORMULAS.get(op.overloadpacket.__name__) or flop_registry.get(op.overloadpacket)
 
 

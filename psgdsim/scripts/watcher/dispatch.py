@@ -26,7 +26,7 @@ _COMPOSITE: Final = torch._C.DispatchKey.CompositeImplicitAutograd
 
 
 class _OpTraits(NamedTuple):
-    """How an operation is watched. Without `traffic`, it computes nothing."""
+    """How an operation is watched. An operation without `traffic` computes nothing."""
 
     communicates: bool = False
     is_composite: bool = False
@@ -90,7 +90,7 @@ class OpRecorder(WatcherMode):
         handles: the call or callback of each `Work` and `Future` that the script holds.
         current_stream: returns the number of the stream that the script has chosen.
         is_fused: whether a GPU would do the operations outside autograd in a few kernels, as in `torch.optim`.
-        observer: is given each operation with its arguments, before it runs.
+        observer: called with each operation and the arguments, before execution.
         num_calls: the number of communication calls so far.
     """
 

@@ -30,7 +30,7 @@ _stores: Final[list[Any]] = []
 
 
 def install(reporter: RecordReporter, listening: socket.socket | None) -> None:
-    """Prepare the process for its script; it serves the rendezvous if it has a socket for that."""
+    """Prepare the process for the script, and serve the rendezvous if given a listening socket."""
     if listening is not None:
         host, port = listening.getsockname()[:2]
         _stores.append(serve_store(host, port, listening.detach()))
@@ -49,7 +49,7 @@ def install(reporter: RecordReporter, listening: socket.socket | None) -> None:
 
 
 def _seed_rngs(seed: int, rank: int) -> None:
-    """Make a script repeatable that sets no seed; its ranks still draw different numbers."""
+    """Make an unseeded script repeatable; the ranks still draw different numbers."""
     rank_seed = int(np.random.SeedSequence([seed, rank]).generate_state(1)[0])
     random.seed(rank_seed)
     np.random.seed(rank_seed)
@@ -57,7 +57,7 @@ def _seed_rngs(seed: int, rank: int) -> None:
 
 
 def _pin_rendezvous() -> None:
-    """Let all ranks meet at psgdsim's address, also if the script names one of its own."""
+    """Make all ranks rendezvous at psgdsim's address, even if the script sets another address."""
     master = {name: os.environ[name] for name in ("MASTER_ADDR", "MASTER_PORT")}
     generations = itertools.count()
 

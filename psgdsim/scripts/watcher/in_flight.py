@@ -1,4 +1,4 @@
-"""The results that are in flight: the first operation that touches one must have waited for it.
+"""The results in flight: the first operation that touches such a result implies a wait.
 
 This reveals the waits that C++ code makes, such as DDP's at the end of the backward pass.
 """
@@ -15,7 +15,7 @@ from psgdsim.scripts.watcher.lanes import StartedWork
 
 
 class _StorageSpan(NamedTuple):
-    """A range of bytes in a storage. The weak reference keeps a new storage from getting the address of a freed one."""
+    """A range of bytes in a storage. The weak reference prevents reuse of a freed storage's address."""
 
     storage: StorageWeakRef
     start: int
@@ -30,7 +30,7 @@ def _byte_range(tensor: torch.Tensor) -> tuple[int, int]:
 
 
 def storage_id(tensor: torch.Tensor) -> int | None:
-    """Return the identity of a tensor's storage; a sparse one has none."""
+    """Return the identity of a tensor's storage; None for a sparse tensor."""
     return torch._C._storage_id(tensor) if tensor.layout is torch.strided else None
 
 
@@ -52,7 +52,7 @@ class InFlightResults:
                 self.spans.setdefault(address, []).append(span)
 
     def pop_writers(self, tensors: Iterable[torch.Tensor]) -> list[StartedWork]:
-        """Return the calls and callbacks that write any of the tensors, and forget them."""
+        """Remove and return the calls and callbacks that write any of the tensors."""
         writers: dict[StartedWork, None] = {}
         for tensor in tensors:
             if spans := self.spans.get(storage_id(tensor)):
@@ -63,7 +63,7 @@ class InFlightResults:
         return list(writers)
 
     def forget(self, writer: StartedWork) -> None:
-        """Drop the spans of a writer that was waited for, and those of freed storages."""
+        """Drop the spans of an awaited writer, and the spans of freed storages."""
         for address, spans in list(self.spans.items()):
             if remaining := [span for span in spans if span.writer is not writer and not span.storage.expired()]:
                 self.spans[address] = remaining

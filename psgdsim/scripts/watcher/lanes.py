@@ -1,7 +1,7 @@
-"""The entries of a rank while they are written: a lane for the script itself, and one for each callback.
+"""A rank's entries during recording: one lane for the script itself, and one lane per callback.
 
-A callback may run in another thread, at any time. Its lane has its place where it was attached, so the order of the
-entries does not depend on the machine's timing.
+A callback may run in another thread, at any time. The lane is placed where the callback was attached, so the order of
+the entries does not depend on the machine's timing.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from psgdsim.scripts.record import Call, Callback, Compute, Entry, Follow, Mark,
 
 @dataclass(eq=False)
 class StartedWork:
-    """A call or a callback, the index of the line that it belongs to, and its number once it is reported."""
+    """A call or a callback, with a source line index and, once reported, a number."""
 
     body: Call | EntryLane
     line: int
@@ -29,7 +29,7 @@ class StartedWork:
 
 @dataclass(eq=False)
 class StreamMark:
-    """A point in a stream, and its number once it is reported."""
+    """A point in a stream, numbered once reported."""
 
     stream: int
     number: int | None = None
@@ -50,7 +50,7 @@ _LaneItem = StartedWork | StreamMark | _WaitItem | _ComputeItem
 
 
 class EntryLane:
-    """One sequence of entries. The attributes are those of the `Compute` that is still open."""
+    """One sequence of entries. The attributes describe the `Compute` that is still open."""
 
     def __init__(self) -> None:
         self.items: list[_LaneItem] = []
@@ -66,7 +66,7 @@ class EntryLane:
         self._idle_since = time.perf_counter() - self._cpu_since
 
     def close_compute(self) -> None:
-        """End the open `Compute`; without any operation, its time goes to the next."""
+        """End the open `Compute`; if no operation has run, the time carries over to the next `Compute`."""
         if not (self.other_nbytes or self.product_nbytes or self.launches):
             return
         now = time.thread_time()
@@ -81,7 +81,7 @@ class EntryLane:
         self.items.append(item)
 
     def wait(self, awaited: StartedWork | StreamMark, stream: int) -> None:
-        """Append a finished wait; its duration is the thread's idle time since the previous wait."""
+        """Append a finished wait, whose duration is the thread's idle time since the previous wait."""
         idle = time.perf_counter() - time.thread_time()
         self.add(_WaitItem(awaited, stream, max(0.0, idle - self._idle_since)))
         self._idle_since = idle
@@ -137,7 +137,7 @@ class EntryLanes:
         return len(self.main.items)
 
     def pop_entries(self, num: int) -> RecordSlice:
-        """Remove the first `num` entries of the main lane, and return them."""
+        """Remove and return the first `num` entries of the main lane."""
         items = self.main.items[:num]
         del self.main.items[:num]
         part = RecordSlice()

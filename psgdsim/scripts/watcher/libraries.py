@@ -1,4 +1,4 @@
-"""Let Lightning, transformers and DTensor work on the CPU's ranks where they would need GPUs."""
+"""Let Lightning, transformers and DTensor code that would need GPUs run on CPU ranks."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from psgdsim.scripts.watcher.patches import Wrapper, after_import, wrap_function
 
 
 def install(use_gpu: Callable[[], None]) -> None:
-    """Patch each library once it is imported; `use_gpu` is called if the script asks a library for a GPU."""
+    """Patch each library on import; `use_gpu` is called if the script asks a library for a GPU."""
     trainer = partial(_patch_lightning, "_AcceleratorConnector", use_gpu)
     fabric = partial(_patch_lightning, "_Connector", use_gpu)
     changes: dict[str, Callable[[ModuleType], None]] = {
@@ -47,7 +47,7 @@ def _patch_lightning(connector: str, use_gpu: Callable[[], None], module: Module
 
 
 def _patch_fabric_launch(module: ModuleType) -> None:
-    """Do what `fabric run` would, for a script that does not call `launch`."""
+    """Launch as `fabric run` would, for a script that does not call `launch`."""
 
     def launch(_original: Wrapper, fabric: Any) -> None:
         if not fabric._launched:

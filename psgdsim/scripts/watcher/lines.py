@@ -23,7 +23,7 @@ _STDLIB_DIR: Final = sysconfig.get_path("stdlib")
 
 
 def is_watcher_file(file: str) -> bool:
-    """Return whether a file belongs to psgdsim, or to the code with which it starts a script."""
+    """Return whether a file belongs to psgdsim, or to `runpy`, which starts the script."""
     return file.startswith((_PSGDSIM_DIR, "<frozen runpy"))
 
 
@@ -61,7 +61,7 @@ def package_of(frame: FrameType) -> str:
 
 
 def is_script_frame(frame: FrameType) -> bool:
-    """Return whether a frame has the user's own code, or that of the package which is run with `-m`."""
+    """Return whether a frame runs the user's code, or code of the package that is run with `-m`."""
     spec = getattr(sys.modules["__main__"], "__spec__", None)
     packages = ("__main__",) if spec is None else ("__main__", top_level_name(spec.name))
     return package_of(frame) in packages or not is_installed(frame.f_code.co_filename)

@@ -1,4 +1,4 @@
-"""The detection of a script's training loop from its forward passes, backward passes and optimizers.
+"""Detect a script's training loop from forward passes, backward passes and optimizers.
 
 An optimizer's update ends with its `step`. A manual update lasts until the next forward pass, and counts as a separate
 step as long as no optimizer has stepped.
@@ -35,7 +35,7 @@ _MANUAL_UPDATER: Final = "by hand"
 
 
 class TrainingLoopWatcher:
-    """Watches all modules, backward passes and optimizers, and tells `StepSplitter` what they mean."""
+    """Watches all modules, backward passes and optimizers, and interprets the events for `StepSplitter`."""
 
     def __init__(self, recorder: OpRecorder, reporter: RecordReporter) -> None:
         self._recorder = recorder
@@ -61,7 +61,7 @@ class TrainingLoopWatcher:
         self._set_detector(None)
 
     def finish(self, *, is_complete: bool) -> None:
-        """End the last step, once the script has ended; it `is_complete` if it was not cut short."""
+        """End the last step after the script has ended; `is_complete` means that the script was not cut short."""
         steps = self._steps
         if self._detector is not None and not steps.updaters and (steps.num_ended or not self._has_optimizer):
             self._detector.has_begun = True  # the last gradients may be sent, and not used here
@@ -122,7 +122,7 @@ class TrainingLoopWatcher:
         return result
 
     def _grad(self, original: Wrapper, outputs: Any, inputs: Any, *args: Any, **kwargs: Any) -> Any:
-        """Take `autograd.grad` for `backward`, unless it is part of a loss or the script has an optimizer."""
+        """Treat `autograd.grad` as `backward`, unless the call is part of a loss or the script has an optimizer."""
         options = dict(zip(("grad_outputs", "retain_graph", "create_graph"), args, strict=False)) | kwargs
         if self._has_optimizer or self._is_in_backward or options.get("create_graph"):
             return original(outputs, inputs, *args, **kwargs)
@@ -234,7 +234,7 @@ class TrainingLoopWatcher:
             self._steps.add_update(_MANUAL_UPDATER)
 
     def _extend_after_send(self, detector: UpdateDetector) -> None:
-        """Extend the step to now if the script has just sent its result, as a client uploads its model."""
+        """Extend the step to now if the script has just sent the step's result, as in a client's model upload."""
         if detector.has_just_sent and self._steps.updaters:
             self._steps.extend_step()
 

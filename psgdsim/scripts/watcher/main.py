@@ -1,4 +1,4 @@
-"""The entry point of a rank's process: it installs the watcher, and runs the script as `python` would."""
+"""The entry point of a rank's process: install the watcher, and run the script as `python` would."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ def _format_traceback(error: BaseException) -> str:
 
 
 def _with_headline(error: BaseException, lines: Iterable[str]) -> str:
-    """Put an error in one line before its traceback; tables show only that."""
+    """Put a one-line error summary before the traceback; tables show only that line."""
     headline = f"{type(error).__name__}: {error}".splitlines()[0].removesuffix(": ")
     return f"{headline}\n{''.join(lines)}".rstrip()
 

@@ -31,7 +31,7 @@ def wrap_function(owner: Any, name: str) -> Callable[[Wrapper], Wrapper]:
 
 
 def patch_argument(owner: Any, name: str, parameter: str, change: Callable[[Any], Any]) -> None:
-    """Change one argument of a function or a method, wherever a call gives it."""
+    """Change one argument of a function or a method, whether passed by position or by keyword."""
     names = list(inspect.signature(getattr(owner, name)).parameters)
     position = names.index(parameter) if parameter in names else None
 
@@ -53,7 +53,7 @@ def after_import(name: str, change: Callable[[ModuleType], None]) -> None:
 
 
 class _PatchingFinder:
-    """An import hook that patches the registered modules once they are loaded."""
+    """An import hook that patches the registered modules after loading."""
 
     def __init__(self) -> None:
         self.patches: dict[str, list[Callable[[ModuleType], None]]] = defaultdict(list)

@@ -1,4 +1,4 @@
-"""The rank's end of the pipes to psgdsim: it sends the record in pieces, and listens for the request to stop."""
+"""The rank's end of the pipes to psgdsim: send the record in pieces, and listen for the stop request."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from psgdsim.scripts.record import RankRecord, RecordedGroup, SourceLine, StepPa
 
 
 class ScriptRefused(BaseException):
-    """The script does something that cannot be timed. It is no `Exception`, which the script might catch."""
+    """The script does something that cannot be timed. Not an `Exception`, which the script might catch."""
 
 
 class RecordReporter:
@@ -50,7 +50,7 @@ class RecordReporter:
         os._exit(1)
 
     def index_of(self, item: RecordedGroup | SourceLine | StepPattern) -> int:
-        """Return the index of a group, a line or a pattern in the record, and add it if it is new."""
+        """Return the index of a group, a line or a pattern in the record, adding the item if new."""
         known = self._indices[type(item)]
         with self._lock:
             if item not in known:

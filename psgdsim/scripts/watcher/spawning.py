@@ -1,4 +1,4 @@
-"""Support for scripts that spawn their ranks: each psgdsim process runs only its own rank, in-process."""
+"""Support for scripts that spawn ranks: each psgdsim process runs only the assigned rank, in-process."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def _start_in_process(
 
 
 def _start_non_rank(reporter: RecordReporter, start: Wrapper, process: BaseProcess) -> None:
-    """Start a process, and refuse the script if that joins a group after all: it would be one of several copies."""
+    """Start a process; refuse the script if the process, one of several copies, joins a group after all."""
     message = (
         f"{script_location()}: a process that is started here calls init_process_group, which was not foreseen; "
         "expected ranks that are started by torch.multiprocessing.spawn, or as by torchrun"
@@ -108,7 +108,7 @@ def _run_non_rank(process: BaseProcess, writer: Connection) -> None:
 
 
 def _referenced_names(objects: Iterable[Any], seen: set[Any]) -> Iterator[str]:
-    """Yield the names in the script's functions and classes, and in those that they name, however indirectly."""
+    """Yield the names used in the script's functions and classes, following references transitively."""
     for obj in objects:
         if isinstance(obj, partial):
             yield from _referenced_names([obj.func, *obj.args], seen)

@@ -27,7 +27,7 @@ class StopScript(SystemExit):
 
 @dataclass
 class _StepDraft:
-    """A step as far as its last update; `end` is the number of unreported entries until then."""
+    """A step up to the latest update; `end` is the number of unreported entries until then."""
 
     step: RecordedStep = field(default_factory=lambda: RecordedStep(0, 0.0, []))
     updaters: list[Hashable] = field(default_factory=list)
@@ -105,7 +105,7 @@ class StepSplitter:
         self._ended = []
 
     def report(self) -> None:
-        """Report the steps that have ended, and stop the script if they are enough."""
+        """Report the finished steps, and stop the script after enough steps."""
         if self._has_stopped:  # the script has caught that, and trains on
             self._reporter.send(RankExit("stopped"))
             os._exit(0)
@@ -118,7 +118,7 @@ class StepSplitter:
             raise StopScript(0)
 
     def finish(self, *, has_rest: bool) -> None:
-        """End the last step, once the script has ended; with `has_rest`, also report what has come after it."""
+        """End the last step after the script has ended; with `has_rest`, also report the entries after that step."""
         self.end_step()
         self._commit_steps()
         if has_rest:

@@ -1,7 +1,7 @@
-"""The streams and events with which code such as FSDP's lets its collectives run ahead of the computation.
+"""The streams and events with which code such as FSDP runs collectives ahead of the computation.
 
-On the CPU they do nothing, and everything happens in line. They are noted all the same, so that the record can be
-timed as on a GPU.
+On the CPU, streams and events do nothing, and execution is sequential. Both are still recorded, so that the record can
+be timed as on a GPU.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Manual updates: made without an optimizer, or after its step, such as the averaging of local SGD."""
+"""Manual updates: made without an optimizer or after an optimizer step, such as local SGD's averaging."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from psgdsim.scripts.watcher.in_flight import storage_id
 from psgdsim.scripts.watcher.values import local_part
 
 SEND_OPS: Final = frozenset({"c10d::send", "c10d::reduce_", "c10d::allreduce_"})
-"""The calls that pass on the result of an update; gathers and barriers are more often those of a checkpoint."""
+"""The calls that pass on the result of an update; gathers and barriers more often belong to a checkpoint."""
 
 
 class UpdateDetector:
@@ -21,7 +21,7 @@ class UpdateDetector:
 
     Args:
         parameters: the parameters.
-        gradients: their gradients, if no optimizer will use them.
+        gradients: the parameters' gradients, unless meant for an optimizer.
 
     Attributes:
         has_begun: whether an update has begun since the last `pop_update`.
@@ -37,7 +37,7 @@ class UpdateDetector:
 
     @property
     def has_gradients(self) -> bool:
-        """Whether a use of the gradients would be noticed; FSDP, for one, has moved them elsewhere."""
+        """Whether a use of the gradients would be noticed; FSDP, for example, moves the gradients elsewhere."""
         return bool(self._grad_storages)
 
     def observe_op(self, op: Any, args: Any, kwargs: Any) -> None:
@@ -60,7 +60,7 @@ class UpdateDetector:
 
 
 def _storages(tensors: Iterable[torch.Tensor]) -> dict[int | None, StorageWeakRef]:
-    """Return storages by their address, which the weak reference keeps from being used again."""
+    """Return storages by address; the weak reference prevents reuse of the address."""
     dense = (tensor for tensor in map(local_part, tensors) if tensor.layout is torch.strided)
     return {storage_id(tensor): StorageWeakRef(tensor.untyped_storage()) for tensor in dense}
 

@@ -1,4 +1,4 @@
-"""The numbers that the watcher reads from a script: its losses and metrics."""
+"""The losses and metrics that the watcher reads from a script."""
 
 from __future__ import annotations
 
@@ -48,12 +48,12 @@ class LossTracker:
         return original(scaler, *args, **kwargs)
 
     def add(self, tensors: Any, grad_outputs: Any, *, is_averaged: bool) -> None:
-        """Keep the losses among the arguments of `backward`; they are read later, so that a GPU need not wait.
+        """Keep the losses among the arguments of `backward`; reading is deferred, so that a GPU need not wait.
 
         Args:
             tensors: the values that are differentiated.
-            grad_outputs: their own gradients, which a loss does not need.
-            is_averaged: whether the step divides the gradients by their number, as PyTorch's pipelines do.
+            grad_outputs: the gradients with respect to `tensors`, which a loss does not need.
+            is_averaged: whether the step divides the gradients by the number of losses, as PyTorch's pipelines do.
         """
         if collect_tensors([grad_outputs], []):
             return
@@ -72,7 +72,7 @@ class LossTracker:
         self._losses += [float(loss) for loss in totals if loss is not None]
 
     def pop_total(self) -> JsonNumber | None:
-        """Return the loss whose gradient the optimizer has used, and forget it; None if there is none."""
+        """Return and clear the loss whose gradient the optimizer has used; None if there is no loss."""
         numbers = [to_float(loss) for loss in self._losses]
         self._losses = []
         if not numbers:

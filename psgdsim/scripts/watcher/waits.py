@@ -1,4 +1,4 @@
-"""The waits that Python code makes, on a `Work` or a `Future`, and the callbacks that it attaches to them."""
+"""Record the waits and callbacks of Python code on a `Work` or a `Future`."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ def watch_waits(recorder: OpRecorder, *, is_ordered: bool) -> None:
 
     Args:
         recorder: records the waits and callbacks.
-        is_ordered: whether callbacks run at once and in order, as with NCCL. gloo runs them in its own threads, where
-            the collectives of two callbacks can overtake each other.
+        is_ordered: whether callbacks run at once and in order, as with NCCL. gloo runs callbacks in separate threads,
+            where the collectives of two callbacks can overtake each other.
     """
 
     def wait(original: Wrapper, handle: Any, *args: Any, **kwargs: Any) -> Any:
@@ -85,7 +85,7 @@ def _wrap_callback(
 
 @contextmanager
 def _entering_modes(modes: list[Any]) -> Iterator[None]:
-    """Enter those dispatch modes that this thread lacks."""
+    """Enter the dispatch modes that this thread lacks."""
     missing = [mode for mode in modes if mode not in _get_current_dispatch_mode_stack()]
     for mode in missing:
         _push_mode(mode)

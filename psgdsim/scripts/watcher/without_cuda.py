@@ -1,8 +1,8 @@
-"""Let a script that says `cuda` and `nccl` run on the CPU, over gloo.
+"""Let a script written for `cuda` and `nccl` run on the CPU, over gloo.
 
-A script that asks whether there is a GPU hears the truth, and so computes what it would under `torchrun` on the same
-CPU. It hears yes only if it has used one regardless, or has failed without. Libraries always hear the truth, and take
-their paths for the CPU.
+A script that checks for a GPU gets the true answer, and so computes the same as under `torchrun` on the same CPU. A
+GPU is reported only if the script has used a GPU regardless, or has failed without a GPU. Libraries always get the
+true answer, and take the CPU code paths.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class PretendGpu:
         return is_script_frame(frame) or (self.is_pretended and package_of(frame) != "torch")
 
     def redirect(self, device: Any) -> Any:
-        """Return the CPU in place of a GPU that is given by its name or its number; any other value as it is."""
+        """Return the CPU in place of a GPU given by name or number; return any other value unchanged."""
         if not (is_gpu(device) or type(device) is int):
             return device
         self.mark_used()
@@ -220,7 +220,7 @@ def _emulate_premul_sum(
     *args: Any,
     **kwargs: Any,
 ) -> Any:
-    """Multiply before the sum; NCCL does that within it, as FSDP asks it to for a divisor of the user's."""
+    """Multiply before the sum, in place of NCCL's `PREMUL_SUM`, which FSDP uses for a user-defined divisor."""
     if op == dist.ReduceOp.PREMUL_SUM:
         return original(output, input * op.__getstate__()[1], dist.ReduceOp.SUM, *args, **kwargs)
     return original(output, input, op, *args, **kwargs)

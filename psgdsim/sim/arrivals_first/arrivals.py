@@ -17,14 +17,14 @@ from psgdsim.sim.network.link_stats import LinkOccupancy, LinkSeries
 from psgdsim.sim.network.server_links import ServerLinks
 
 _REQUESTING: Final = -2
-"""A worker's version before it has requested the model, and its update number before its first gradient."""
+"""A worker's version before requesting the model, and the update number before the first gradient."""
 
 _LEAVING: Final = -1
-"""A worker's update number once its gradient has arrived after the last step."""
+"""The update number of a worker whose gradient has arrived after the last step."""
 
 
 FrameSize = tuple[int, int]
-"""The size of a whole frame, and of the tensors in it [byte]."""
+"""The total size and the tensor size of a frame [byte]."""
 
 
 @dataclass(frozen=True)
@@ -62,14 +62,14 @@ class WorkerStepColumns:
 class ArrivalLoop:
     """The event loop of a run, without values.
 
-    Workers request the model, compute and push, and get an immediate reply. After its last step, the server stops the
+    Workers request the model, compute and push, and get an immediate reply. After the last step, the server stops the
     workers one by one. Among simultaneous events, arrivals come first (at the server, then at workers, in the order of
     entering the links); then messages enter the links, in the order of sending.
 
     Args:
         draws: for each worker, a function from a computation's start time to its duration [s].
         frames: the sizes of the messages.
-        overhead: the size that each message adds to its frame on the links [byte].
+        overhead: the size added to each frame on the links [byte].
         links: the links, with no message in flight yet.
         occupancy: tracks which messages are on which links.
         series: records the activity of the links over time.
@@ -81,10 +81,10 @@ class ArrivalLoop:
         now: the time [s].
         num_workers: the number of workers.
         num_updates: how many gradients the server has applied.
-        num_stopped: how many workers it has told to stop.
+        num_stopped: how many workers the server has told to stop.
         idle: the total time with no message in flight, during which the server only waited [s].
-        last_update: for each worker, the index of its last applied gradient among all updates, from 0; negative before
-            its first gradient, and once one has arrived after the last step.
+        last_update: the index of each worker's last applied gradient among all updates, from 0; negative before
+            the worker's first gradient, and once a gradient has arrived after the last step.
     """
 
     def __init__(
@@ -226,7 +226,7 @@ class ArrivalLoop:
         self._replies.append((now + self._links.down.delay, worker, self._reply_bits))
 
     def _record_push(self, timeline: AsyncServerTimeline, worker: int, now: float) -> None:
-        """Record a worker's push, and the computation before it."""
+        """Record a worker's push and the preceding computation."""
         if self._version[worker] == _REQUESTING:
             timeline.record_message("push", worker, self.num_workers, 0.0, now, self._frames.request[0])
             return
@@ -248,7 +248,7 @@ class ArrivalLoop:
     # --- workers ----------------------------------------------------------------------------------------------
 
     def _receive_reply(self, worker: int, now: float) -> None:
-        """Handle the server's reply at a worker: end its step, and compute the next gradient."""
+        """Handle the server's reply: end the worker's step, and compute the next gradient."""
         update = self.last_update[worker]
         if self._timeline is not None:
             self._record_reply(self._timeline, worker, now)
@@ -270,7 +270,7 @@ class ArrivalLoop:
             self.idle += max(0.0, next_send - now)
 
     def _record_reply(self, timeline: AsyncServerTimeline, worker: int, now: float) -> None:
-        """Record the server's reply, and the end of the step that it completes."""
+        """Record the server's reply, and the end of the step that the reply completes."""
         update = self.last_update[worker]
         nbytes, _ = self._frames.stop if update == _LEAVING else self._frames.reply
         timeline.record_message("pull", self.num_workers, worker, self._replied_at[worker], now, nbytes)
@@ -288,7 +288,7 @@ class ArrivalLoop:
         self._first_pull[worker] = 0.0
 
     def _compute(self, worker: int, now: float) -> None:
-        """Draw the duration of a worker's next gradient, and schedule its push."""
+        """Draw the duration of a worker's next gradient, and schedule the push."""
         duration = self._draws[worker](now)
         self._last_duration[worker] = duration
         if not duration < math.inf:  # also true for NaN

@@ -63,7 +63,7 @@ class _UpdateResult(NamedTuple):
 
 
 class _UpdateTrace(NamedTuple):
-    """The trace of one update, with the shapes of its result and of the payload that the worker sends."""
+    """The trace of one update, with the shapes of the result and of the payload that the worker sends."""
 
     jaxpr: ClosedJaxpr
     result: _UpdateResult
@@ -77,7 +77,7 @@ _Carry = tuple[TrainState, list[Array]]
 class AsyncUpdateRunner:
     """The model and all workers' state. Raises `EngineNotApplicable` if an update cannot run in a compiled loop.
 
-    `payload` is what a worker sends, as shapes and dtypes. `has_marked` says whether the codec has marked any of the
+    `payload` has the shapes and dtypes that a worker sends. `has_marked` says whether the codec has marked any of the
     updates whose results have been read. A resumed run passes `saved`, the result of `state`; the gradients up to that
     checkpoint are not computed again. `file` takes the older losses of a long run.
     """
@@ -204,7 +204,7 @@ class AsyncUpdateRunner:
         self._num_done += num
 
     def _steps_and_samples(self, workers: Ints) -> tuple[Ints, Ints]:
-        """Return the step of each gradient, counted by its worker, and its sample ids."""
+        """Return the worker step and the sample ids of each gradient."""
         # Sorted by worker, each one's gradients are consecutive steps, whose samples one call returns.
         order = np.argsort(workers, kind="stable")
         present, firsts, counts = np.unique(workers[order], return_index=True, return_counts=True)
@@ -218,7 +218,7 @@ class AsyncUpdateRunner:
         return steps[unsort], ids[unsort]
 
     def _trace(self, row: AsyncWorkerState) -> _UpdateTrace:
-        """Trace an update, given a worker's initial state; raise `EngineNotApplicable` if no loop can run it."""
+        """Trace an update from a worker's initial state; raise `EngineNotApplicable` if unfit for a loop."""
         payload: Payload = None
 
         def update(*arguments: PyTree) -> _UpdateResult:
@@ -239,7 +239,7 @@ class AsyncUpdateRunner:
         return _UpdateTrace(jaxpr, result, payload)
 
     def _fixed_leaves(self, trace: _UpdateTrace) -> list[bool]:
-        """Return for each leaf of `AsyncWorkerState` whether an update keeps it; workers then share one copy."""
+        """Return which leaves of `AsyncWorkerState` no update changes; workers share one copy of each."""
         # Both the arguments and the result begin with the leaves of the server's state, and then those of
         # `AsyncWorkerState`.
         first = len(jax.tree.leaves(self._state))
@@ -250,7 +250,7 @@ class AsyncUpdateRunner:
     def _update(
         self, state: TrainState, local: AsyncWorkerState, worker: Array, ids: Array, step: Array, server_step: Array
     ) -> tuple[_UpdateResult, Payload]:
-        """Compute one gradient and apply it, as the programs of `parameter_server` do.
+        """Compute and apply one gradient, as the programs of `parameter_server` do.
 
         Args:
             state: the server's state.
@@ -342,7 +342,7 @@ def _replicate_state(row: AsyncWorkerState, is_fixed: Sequence[bool], num: int) 
 
 
 def _concat_batches(batches: Sequence[UpdateBatch]) -> UpdateBatch:
-    """Concatenate batches, without their padding."""
+    """Concatenate batches, dropping the padding."""
     # The empty arrays give the result its dtypes, also if there are no batches.
     workers = [np.zeros(0, np.int64)]
     losses = [np.zeros(0, np.float32)]

@@ -13,7 +13,7 @@ from psgdsim.base.types import Array
 from psgdsim.core.run_checkpoints import EARLIER_KEY
 
 MAX_INLINE_UPDATES: Final = 4096
-"""The most updates that a checkpoint holds itself."""
+"""The maximum number of updates stored directly in a checkpoint."""
 
 _DTYPES: Final = {"losses": "<f4", "marks": "<i4"}
 

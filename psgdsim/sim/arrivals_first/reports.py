@@ -18,7 +18,7 @@ from psgdsim.sim.network.max_min import Ints
 
 
 def _table_rows(table: Mapping[str, Array]) -> Iterator[dict[str, Any]]:
-    """Yield the rows of a table that is given by its columns."""
+    """Yield the rows of a table that is stored as columns."""
     for values in zip(*(column.tolist() for column in table.values()), strict=True):
         yield dict(zip(table, values, strict=True))
 
@@ -69,8 +69,8 @@ class WorkerRows:
 
         Args:
             workers: the workers of the gradients applied since then, shape (n,).
-            losses: their losses, shape (n,).
-            marks: their codec marks, shape (n,).
+            losses: the loss of each gradient, shape (n,).
+            marks: the codec mark of each gradient, shape (n,).
         """
         arrivals = self._arrivals
         columns = arrivals.columns
@@ -136,7 +136,7 @@ class WorkerRows:
             self._keep_last()
 
     def _count_steps(self, rank: Ints) -> Ints:
-        """Count new steps, given their ranks in ascending order; return the number of each within its worker."""
+        """Count a new step for each entry of `rank` (ascending); return the per-worker step numbers."""
         counts = np.bincount(rank, minlength=len(self._steps))
         firsts = np.cumsum(counts) - counts
         position = np.arange(len(rank)) - firsts[rank]
@@ -230,7 +230,7 @@ class ServerRows:
         self._idle = 0.0  # the server's total idle time until then [s]
 
     def end_step(self, staleness: Sequence[int]) -> dict[str, Any]:
-        """End the current step, given the staleness of its gradients, and return its row."""
+        """End the current step, given each gradient's staleness, and return the step's row."""
         arrivals = self._arrivals
         idle = arrivals.idle - self._idle
         seconds = arrivals.now - self._since

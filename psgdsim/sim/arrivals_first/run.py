@@ -1,4 +1,4 @@
-"""Run an experiment with an asynchronous server without running its programs."""
+"""Run an experiment with an asynchronous server without running the ranks' programs."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.strategies.async_updates import AsyncUpdates
 
 MAX_PENDING_STEPS: Final = 2**16
-"""The maximum number of worker steps that wait for their rows, when only each worker's last row is kept."""
+"""The maximum number of worker steps not yet turned into rows, if only each worker's last row is kept."""
 
 
 def wrote_checkpoint(saved: RunState) -> bool:
@@ -138,7 +138,7 @@ class _ArrivalsFirstRun:
         return self._outcome()
 
     def _interrupt(self, signum: int) -> None:
-        """End the run and keep its results so far; a second signal ends the process."""
+        """End the run and keep the partial results; a second signal ends the process."""
         self.interrupted = self.interrupted or Interrupted(signum)
         signal.signal(signum, signal.SIG_DFL)
 
@@ -187,7 +187,7 @@ class _ArrivalsFirstRun:
         return self._updates.has_marked and self._experiment.task.on_nonfinite != "skip"
 
     def _evaluate(self, step: int) -> TargetScore:
-        """Evaluate the model; return `Schedule.score` if it may end the run."""
+        """Evaluate the model; return `Schedule.score` if the score may end the run."""
         return self._evaluations.add(self._arrivals.now, step, [self._updates.params()])
 
     def _sent_nbytes(self) -> int:

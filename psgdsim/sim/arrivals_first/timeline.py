@@ -9,7 +9,7 @@ class AsyncServerTimeline:
     """The compute, send and receive events of each rank.
 
     Args:
-        num_workers: the number of workers; the server's rank follows theirs.
+        num_workers: the number of workers; this is also the server's rank.
         max_events: the maximum number of events kept per rank; with 0, dropped events are not counted either.
 
     Attributes:

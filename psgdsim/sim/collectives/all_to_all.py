@@ -17,7 +17,7 @@ from psgdsim.sim.ranks.services import SimContext
 
 
 class AnalyticAllToAll(AnalyticCollective):
-    """One stage of a collective of `direct`. Its first member claims all links, because it sends to all others."""
+    """One stage of a `direct` collective. The first member sends to all others, and so claims all links."""
 
     def __init__(
         self, run: SimContext, routes: GroupRouteCache, exchange: CollectiveSpec, tag: str, stage: AllToAllStage

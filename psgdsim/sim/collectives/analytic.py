@@ -1,6 +1,6 @@
-"""One collective of a group: a single event while nothing disturbs it, and simulated messages after that.
+"""One collective of a group: a single event while undisturbed, and simulated messages afterwards.
 
-Members claim their links as they enter. The last member computes each member's finish time, and all sleep until then.
+Members claim their links on entry. The last member computes each member's finish time, and all sleep until then.
 Other traffic on these links, a link change or a fault makes the collective *fall back* to messages. The same model
 then gives the progress of each message, and the network carries the remainder. So nothing is estimated, and a fault
 that never happens changes nothing.
@@ -36,14 +36,14 @@ from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.ranks.services import SimContext
 
 FALLBACK_TAG_PREFIX: Final = "rest of "
-"""The prefix that a collective's tag gets in its messages after a fallback."""
+"""The prefix added to a collective's tag for the messages sent after a fallback."""
 
 
 class SizedSender(Protocol):
     """A node that can send a message of given sizes without contents."""
 
     def frame_sizes(self, payload: Payload) -> MessageSizes:
-        """Return the size of a payload's frame and of the tensors in it [byte]."""
+        """Return a payload's frame size and tensor size [byte]."""
 
     async def send(self, dst: int, payload: Payload, *, tag: str, sizes: MessageSizes | None = None) -> None:
         """Send a message."""
@@ -239,7 +239,7 @@ class AnalyticCollective(ABC):
 
     @abstractmethod
     def _timing(self) -> tuple[RingTiming, Ints]:
-        """Return the timing, and the sizes that each member counts at its end; all have entered."""
+        """Return the timing, and the sizes that each member counts on finishing; all members have entered."""
 
     @abstractmethod
     def _hand_over(self, unfinished: Sequence[CollectiveMember]) -> tuple[RingTiming, Ints] | None:

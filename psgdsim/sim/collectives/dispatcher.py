@@ -1,4 +1,4 @@
-"""Decide which collectives of a run are analytic, and track the ranks in each of them."""
+"""Decide which collectives of a run are analytic, and track the ranks in each collective."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.ranks.services import SimContext
 
 FEW_MEMBERS: Final = 16
-"""Groups up to this size simulate their messages, which is cheap, if ranks overlap other work or links change."""
+"""Groups up to this size simulate each message, which is cheap, if ranks overlap work or links change."""
 
 
 class _StagedCollective:
@@ -42,7 +42,7 @@ class _StagedCollective:
 
 
 class CollectiveDispatcher:
-    """The matcher of each collective's members; without `has_shortcuts`, it handles only chunked rings."""
+    """The matcher of each collective's members; without `has_shortcuts`, only chunked rings are handled."""
 
     def __init__(self, run: SimContext, *, has_shortcuts: bool) -> None:
         self._run = run
@@ -59,7 +59,7 @@ class CollectiveDispatcher:
 
     @contextmanager
     def blocking(self, rank: int) -> Iterator[None]:
-        """Record that a rank does nothing beside its collective within a `with` block."""
+        """Record that a rank does nothing but run a collective within a `with` block."""
         self._blocking_ranks.add(rank)
         try:
             yield
@@ -69,7 +69,7 @@ class CollectiveDispatcher:
     def shortcut(
         self, node: RankProcess, exchange: CollectiveSpec, value: Payload, tag: str
     ) -> Coroutine[Any, Any, Any] | None:
-        """Return a rank's part in a collective; None if it must send the messages. The first member decides for all."""
+        """Return a rank's part in a collective; None if messages must be sent. The first member decides for all."""
         has_model = exchange.pattern.is_ring or exchange.pattern in ALL_TO_ALLS
         if exchange.chunk is None and not (self._is_enabled and has_model):
             return None

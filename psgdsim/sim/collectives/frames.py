@@ -1,4 +1,4 @@
-"""The sizes of a collective's messages. The last axis of each result has a frame and the tensors in it [byte]."""
+"""The sizes of a collective's messages. Each result's last axis has frame size and tensor size [byte]."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ ALL_TO_ALLS: Final = (
 
 
 def part_lengths(length: int | Ints, num: int) -> Ints:
-    """Return the lengths of the `num` parts of a vector, or a column of them for each of several vectors."""
+    """Return the lengths of the `num` parts of a vector; for several vectors, one column per vector."""
     return np.diff(np.multiply.outer(np.arange(num + 1), length) // num, axis=0)
 
 
 def part_frame_sizes(sizes_of: SizeFunction, vector: Array, lengths: Ints) -> Ints:
-    """Return the sizes of parts of a vector that have these lengths."""
+    """Return the sizes of vector parts with the given `lengths`."""
     distinct, inverse = np.unique(lengths, return_inverse=True)
     sizes = np.array([sizes_of(BlankValue((length, *vector.shape[1:]), vector.dtype)) for length in distinct.tolist()])
     return sizes[inverse.reshape(lengths.shape)]
@@ -46,7 +46,7 @@ def first_frames(pattern: CollectivePattern, parts: Ints) -> Ints:
 def ring_sent_sizes(frames: Ints, num_phases: int | Ints) -> Ints:
     """Return the total sizes that each member sends in `num_phases` ring phases, given its first message.
 
-    In phase p, member i sends what member i - p began with. So its total is a difference of two running sums.
+    In phase p, member i forwards the first message of member i - p. So each total is a difference of two running sums.
     """
     num = len(frames)
     sums = np.cumsum(np.concatenate([frames] * 3), axis=0)
@@ -60,7 +60,7 @@ class AllToAllStage(NamedTuple):
 
     Attributes:
         suffix: appended to the collective's tag to form the messages' tag.
-        sizes: the message sizes by sender and receiver; an axis on which they do not differ has length 1.
+        sizes: the message sizes by sender and receiver; an axis along which the sizes are equal has length 1.
         num_members: the number of members.
     """
 
@@ -84,7 +84,7 @@ class AllToAllStage(NamedTuple):
 def all_to_all_stages(
     sizes_of: SizeFunction, pattern: CollectivePattern, value: Payload, num: int
 ) -> list[AllToAllStage]:
-    """Return the all-to-alls of a collective, in their order."""
+    """Return the all-to-alls of a collective, in order."""
     if pattern is CollectivePattern.DIRECT_ALL_REDUCE:
         parts = part_frame_sizes(sizes_of, value, part_lengths(value.shape[0], num))
         if (parts == parts[0]).all():

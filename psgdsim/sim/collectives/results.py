@@ -1,4 +1,4 @@
-"""The results of collectives, computed once for all members, with the bits that their messages would give."""
+"""The results of collectives, computed once for all members, bit-identical to sending the messages."""
 
 from __future__ import annotations
 

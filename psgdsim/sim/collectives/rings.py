@@ -115,7 +115,7 @@ class AnalyticRing(_BaseAnalyticRing):
 
 
 class AnalyticChunkedRing(_BaseAnalyticRing):
-    """A ring that forwards chunks. Its bytes count once all members have entered.
+    """A ring that forwards chunks. The bytes are counted once all members have entered.
 
     There are too many chunks to simulate. After a fallback, each member therefore sends its remaining data as one long
     message, a *stream*, once all members have entered. The ring ends with the slowest stream, but not before one chunk

@@ -1,4 +1,4 @@
-"""The links that the messages of a group take, where an exact model of their times exists."""
+"""The links that a group's messages take, for cases that have an exact timing model."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ class GroupRouteCache:
         self._stars = lru_cache(MAX_GROUPS)(self._find_star)
 
     def ring_routes(self, ranks: Sequence[int]) -> RingRoutes | None:
-        """Return the paths around a ring; None if two of them share a link, or one is down."""
+        """Return the paths around a ring; None if two paths share a link, or a path is down."""
         self._refresh()
         return self._ring_routes(ranks)
 
     def star(self, ranks: Sequence[int]) -> StarAllToAll | None:
-        """Return the links of an all-to-all; None unless they form a star that its model describes."""
+        """Return the links of an all-to-all; None unless the links form a star that `StarAllToAll` models."""
         self._refresh()
         return self._stars(ranks)
 
@@ -49,7 +49,7 @@ class GroupRouteCache:
         return ChunkedRing(routes, nbits, 8.0 * exchange.chunk, num_laps)
 
     def nbits(self, stage: AllToAllStage) -> Floats:
-        """Return the messages of an all-to-all as `StarAllToAll` takes them [bit]."""
+        """Return the message sizes of an all-to-all in the form that `StarAllToAll` expects [bit]."""
         nbits = self._network.nbits(stage.sizes[..., 0])
         return np.broadcast_to(nbits, (stage.num_members, nbits.shape[1]))
 

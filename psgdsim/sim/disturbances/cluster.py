@@ -1,4 +1,4 @@
-"""The simulated network, connected to the ranks and to the changes that disturb it."""
+"""The simulated network, connected to the ranks and to the scenario's network changes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class FaultTarget(TransportEndpoint, Protocol):
 
 
 class SimCluster:
-    """The links of a run, and the messages on them.
+    """The links of a run, and the messages in flight.
 
     Args:
         experiment: the experiment to run.
@@ -51,7 +51,7 @@ class SimCluster:
     Attributes:
         physical: the scenario's topology.
         topology: the same with the virtual links that faults and changes act on.
-        links_of_fault: by the index of each fault that disconnects ranks, the virtual links that it takes down.
+        links_of_fault: the virtual links taken down by each fault that disconnects ranks, by fault index.
         downtimes: the absences of ranks that have crashed, or that a server has lost.
     """
 
@@ -91,7 +91,7 @@ class SimCluster:
         self.downtimes = DowntimeLog()
 
     def start(self) -> None:
-        """Schedule the changes of the network; those at time 0 take effect at once."""
+        """Schedule the network changes; changes at time 0 take effect immediately."""
         schedules = LinkScheduler(self.env, self.physical, self.conditions, self.event_log, self._request_check)
         for i, change in enumerate(self.experiment.changes):
             if isinstance(change, LinkSchedule):

@@ -40,7 +40,7 @@ class _ProgramControl(Protocol):
 
 
 class _ScheduledAction(NamedTuple):
-    """When a scheduled action happens [s], and whether it may stop a rank."""
+    """The time of a scheduled action [s], and whether the action may stop a rank."""
 
     time: float
     is_loss: bool
@@ -77,7 +77,7 @@ class SimFaultInjector:
         cluster.partitions.on_disconnect = self._on_disconnect
 
     def start(self) -> None:
-        """Schedule all faults; those at time 0 happen immediately."""
+        """Schedule all faults; faults at time 0 happen immediately."""
         for i, fault in enumerate(self._faults):
             if not fault.effects:
                 continue
@@ -95,14 +95,14 @@ class SimFaultInjector:
         self._call_at(self._env.now + seconds, action, is_loss=is_loss)
 
     def _call_at(self, time: float, action: Callable[[], None], *, is_loss: bool = False) -> None:
-        """Call `action` at `time` [s]: at once if that time has come, and never if it is infinite."""
+        """Call `action` at `time` [s]: immediately if that time has come, and never if `time` is infinite."""
         if time <= self._env.now:
             action()
         elif math.isfinite(time):
             self._env.call_first_at(time, self._track_action(time, action, is_loss=is_loss))
 
     def _track_action(self, time: float, action: Callable[[], None], *, is_loss: bool) -> Callable[[], None]:
-        """Wrap an action, so that `next_time` takes it into account until it is called."""
+        """Wrap an action, so that `next_time` accounts for the action until it is called."""
 
         def fire() -> None:
             del self._scheduled[fire]
@@ -117,7 +117,7 @@ class SimFaultInjector:
         return min((due.time for due in self._scheduled.values() if due.is_loss or not of_loss), default=math.inf)
 
     def next_step(self, ranks: Container[int]) -> float:
-        """Return the first step at whose start a fault will strike one of these ranks; infinite if there is none."""
+        """Return the first step at whose start a fault will strike any of `ranks`; infinite if there is none."""
         first = math.inf
         for step, triggers in self._step_triggers.items():
             if any(rank in ranks and self._cluster.nodes[rank].step < step for _, rank in triggers):
@@ -125,7 +125,7 @@ class SimFaultInjector:
         return first
 
     def _schedule_fault(self, i: int, target: int) -> None:
-        """Schedule a fault at its fixed time, or repeatedly at random times."""
+        """Schedule a fault at a fixed time, or repeatedly at random times."""
         when = self._faults[i].when
         is_loss = self._faults[i].may_lose_ranks
         generator = rng.stream(self._cluster.experiment.scenario.seed, "faults", i, target)
@@ -168,7 +168,7 @@ class SimFaultInjector:
     # --- effects ----------------------------------------------------------------------------------------------
 
     def _apply_fault(self, i: int, target: int, length: float) -> None:
-        """Apply the effects of fault `i` to one of its targets, for `length` [s]."""
+        """Apply the effects of fault `i` to one target, for `length` [s]."""
         fault = self._faults[i]
         cause = f"faults.{i}: {fault}"
         if fault.effect(DisconnectEffect):
@@ -206,7 +206,7 @@ class SimFaultInjector:
         self._take_down(rank, "restart", "it restarts", self._env.now + self._startup_time)
 
     def evict(self, rank: int, peer: int) -> None:
-        """Stop a worker that the coordinator has shut out; it starts again once it can reach its peer."""
+        """Stop a worker that the coordinator has shut out; the worker restarts once `peer` is reachable."""
 
         def admit() -> None:
             self._evicted.remove(rank)
@@ -219,7 +219,7 @@ class SimFaultInjector:
             self._cluster.partitions.when_connected(rank, peer, admit)
 
     def _on_disconnect(self, rank: int, other: int, since: float) -> None:
-        """Let a worker that has lost its server reconnect when the links are back, as a real one does."""
+        """Let a worker that has lost the server reconnect when the links are back, as a real worker does."""
         cluster, experiment = self._cluster, self._cluster.experiment
         if not rank < experiment.world_size <= other:
             return
@@ -229,7 +229,7 @@ class SimFaultInjector:
             self.evict(rank, other)
 
     def _take_down(self, rank: int, name: str, reason: str, back_at: float, at_step: int | None = None) -> None:
-        """End a rank's process, if it has one; the next is ready at `back_at` [s], or later if its host is frozen."""
+        """End a rank's process, if any; a new process is ready at `back_at` [s], or later if the host is frozen."""
         if rank not in self._back_at:
             freeze = self._frozen.pop(rank, None)
             if freeze is not None:
@@ -281,7 +281,7 @@ class SimFaultInjector:
             self._schedule_thaw(rank, Outage(now, length), cause)
 
     def _schedule_thaw(self, rank: int, freeze: Outage, cause: str) -> None:
-        """Let a frozen rank continue when the freeze ends, or lose it at the timeout."""
+        """Let a frozen rank continue when the freeze ends, or declare the rank lost at the timeout."""
         self._frozen[rank] = freeze
         timeout = self._cluster.experiment.scenario.real.heartbeat_timeout
 

@@ -58,7 +58,7 @@ class LinkConditions:
         self._current = [_LinkState(link.bandwidth, link.latency) for link in self._nominal]
 
     def set(self, source: int, links: Iterable[int], effect: LinkEffect) -> None:
-        """Set the effect of a source (a change or a fault, by index) on links, replacing its previous effect."""
+        """Set or replace the effect of a source (a change or a fault, by index) on `links`."""
         for link in links:
             last = self._effects[link].pop(source, NO_LINK_EFFECT)
             if last.factor == 0:
@@ -73,7 +73,7 @@ class LinkConditions:
                 self._update(link)
 
     def _update(self, link: int) -> None:
-        """Pass a link's state on to the network if it has changed."""
+        """Pass any change of a link's state on to the network."""
         before = self._current[link]
         state = self._combine_effects(link)
         if state == before:
@@ -126,7 +126,7 @@ class LinkScheduler:
         self._links_by_pattern: dict[tuple[str, ...], LinkIndices] = {}
 
     def start(self, source: int, schedule: LinkSchedule) -> None:
-        """Start a schedule; its entries for time 0 apply immediately."""
+        """Start a schedule; entries for time 0 apply immediately."""
         self._advance(source, schedule.repeated_updates())
 
     def _advance(self, source: int, entries: Iterator[LinkUpdate]) -> None:
@@ -156,7 +156,7 @@ class LinkScheduler:
             self._event_log.begin((source, names), "change", f"{names}: {entry.effect}")
 
     def _changes_link(self, link: int, effect: LinkEffect) -> bool:
-        """Return whether an effect on its own changes a link's nominal bandwidth or latency."""
+        """Return whether an effect alone changes a link's nominal bandwidth or latency."""
         nominal = self._topology.links[link]
         changes_bandwidth = effect.bandwidth not in {None, nominal.bandwidth} or effect.factor != 1
         changes_latency = effect.latency not in {None, nominal.latency}
@@ -164,7 +164,7 @@ class LinkScheduler:
 
 
 class _DelaySource(NamedTuple):
-    """A change that delays messages, with its index among the scenario's changes and the links that it affects."""
+    """A change that delays messages, its index among the scenario's changes, and the affected links."""
 
     source: int
     change: Jitter | PacketLoss
@@ -244,7 +244,7 @@ def _delay_sampler(
 
 
 class BackgroundTraffic:
-    """A generator of traffic that belongs to no rank; it calls `request_check` whenever a message starts."""
+    """A generator of traffic that belongs to no rank; `request_check` is called whenever a message starts."""
 
     def __init__(
         self,

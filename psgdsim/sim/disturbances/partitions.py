@@ -24,10 +24,10 @@ class _ReconnectWaiter(NamedTuple):
 
 
 class PartitionTracker:
-    """The links that are down, and the ranks that they disconnect after `timeout` [s].
+    """The links that are down, and the ranks that are therefore disconnected after `timeout` [s].
 
     `request_check` is called when ranks have lost each other, and `has_disconnected` records whether any have.
-    `on_disconnect` gets each such pair, the lower rank first, and the time at which its timeout began [s].
+    `on_disconnect` gets each such pair, the lower rank first, and the time at which the pair's timeout began [s].
     """
 
     def __init__(
@@ -117,7 +117,7 @@ class PartitionTracker:
         self._request_check()
 
     def _candidate_pairs(self, down: set[int]) -> Iterator[tuple[int, int]]:
-        """Yield, in order, the pairs of ranks whose routes may cross these links, with the lower rank first."""
+        """Yield, in order, the pairs of ranks whose routes may cross a link in `down`, lower rank first."""
         ranks = range(len(self._hosts))
         affected = self._affected_ranks(down)
         ordered = sorted(affected)
@@ -126,7 +126,7 @@ class PartitionTracker:
             yield from ((rank, other) for other in others)
 
     def _affected_ranks(self, down: set[int]) -> set[int]:
-        """Return ranks such that each message that crosses one of these links is from or to one of them."""
+        """Return a set of ranks with the sender or receiver of every message that crosses a link in `down`."""
         affected: set[int] = set()
         for index in down:
             link = self._network.topology.links[index]
@@ -172,7 +172,7 @@ class PartitionTracker:
 
     @staticmethod
     def _first_down_link(down: set[int], *routes: tuple[int, ...]) -> int | None:
-        """Return the first link on these routes that is in `down`; None if there is none."""
+        """Return the first link on `routes` that is in `down`; None if there is none."""
         return next((link for route in routes for link in route if link in down), None)
 
     def _cause(self, link: int) -> str:

@@ -1,8 +1,8 @@
-"""Background traffic on the group clock: how much its messages slow a collective down on average.
+"""Background traffic on the group clock: how much background messages slow a collective down on average.
 
-Background messages share links with the collective's flows, so the number in flight matters. That number grows while
-the collective takes their bandwidth, until their share is their offered rate again, or they reach `MAX_BACKGROUND`.
-The next collective finds that backlog, unless the links have been free for long enough.
+Background messages share links with the collective's flows, so the number in flight matters. While the collective
+takes bandwidth, that number grows until the background's share equals the offered rate again, or up to
+`MAX_BACKGROUND`. The next collective finds that backlog, unless the links have been free for long enough.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.network.network import SimNetwork
 
 NUM_GAPS: Final = 2**13
-"""The number of drawn gaps between messages that give their mean and variance."""
+"""The number of samples used to estimate the mean and variance of the gap between messages."""
 
 MAX_LOAD: Final = 0.8
 """On a fuller link, the number of messages in flight depends on the whole run so far."""
@@ -34,7 +34,7 @@ class BackgroundSource:
     """One source of background traffic, from `start` to `end` [s].
 
     Attributes:
-        links: the links that it loads.
+        links: the links that the source loads.
     """
 
     def __init__(self, change: BackgroundLoad, network: SimNetwork, generator: np.random.Generator) -> None:
@@ -63,19 +63,19 @@ class BackgroundSource:
         return 2 ** round(math.log2(num)) if num >= 1 else 0
 
     def record_collective(self, busy: Floats, begin: float, end: float) -> None:
-        """Record a collective from `begin` to `end` [s]; `busy` is its busy time on every link [s]."""
+        """Record a collective from `begin` to `end` [s] that occupies each link for `busy` [s]."""
         if held := float(busy[self.links].max()):
             self._backlog = min(self._backlog_at(begin) + held / self._mean_gap, MAX_BACKGROUND)
             self._held_until = end
 
     def _link_shares(self, bandwidth: Floats) -> Floats:
-        """Return the source's share of each of its links; a saturated link limits all shares."""
+        """Return the source's share of each link in `links`; a saturated link limits all shares."""
         offered = self._coefficients * self._rate / self._goodput / bandwidth[self.links]
         loads: Floats = offered * _SATURATED_LOAD / max(offered.max(), _SATURATED_LOAD)
         return loads
 
     def slowdown(self, bandwidth: Floats, weights: Floats, busy: Floats, backlog: int) -> Floats:
-        """Return the fraction by which the source prolongs a collective on each of its `links`.
+        """Return the fraction by which the source prolongs a collective on each link in `links`.
 
         Args:
             bandwidth: the bandwidth of every link [bit/s].
@@ -99,7 +99,7 @@ class BackgroundSource:
         return shares
 
     def load_per_second(self, bandwidth: Floats) -> LinkLoad:
-        """Return the source's load per second on all links, given their bandwidths [bit/s]."""
+        """Return the source's load per second on all links, given each link's bandwidth [bit/s]."""
         busy, nbits, peak = np.zeros((3, len(bandwidth)))
         busy[self.links] = self._link_shares(bandwidth)
         peak[self.links] = np.floor(self._coefficients)

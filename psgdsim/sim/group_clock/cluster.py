@@ -37,7 +37,7 @@ class CallCounts:
 
 
 class GroupClockCluster:
-    """The machines, links and faults of an experiment, and its records. `env` has the time of the slowest worker."""
+    """The machines, links, faults and records of an experiment. `env` has the time of the slowest worker."""
 
     def __init__(self, experiment: Experiment, on_estimate: OnEstimate, shapes: ShapeBackend | None = None) -> None:
         num = experiment.world_size

@@ -1,7 +1,7 @@
 """The disturbances of a collective: link changes and outages, frozen workers, random delays and competing collectives.
 
 A cost model holds for one state of the links. A disturbed collective is therefore simulated twice with a rough model
-of its messages, with and without the disturbances, and ends later by the difference.
+of the messages, with and without the disturbances, and ends later by the difference.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class CollectiveConditions:
 
     Args:
         freezes: returns the freezes that begin before a time [s]; None if no worker ever freezes.
-        keeps_rates: whether a message keeps the rate with which it has begun, as in the network model `ideal`.
+        keeps_rates: whether a message keeps its initial rate, as in the network model `ideal`.
 
     Attributes:
         stretch: how many times longer competing collectives make each worker's messages; None without any.
@@ -122,7 +122,7 @@ class CollectiveConditions:
         return ends
 
     def first_change(self, begins: Floats, ends: Floats, by_state: TimesByState, usual: NetworkState) -> Floats:
-        """Return when `by_state` first differs from its `usual` value during each message [s], or infinity."""
+        """Return when `by_state` first differs from `by_state(usual)` during each message [s], or infinity."""
         first = np.full(len(begins), math.inf)
         last = ends.max()
         for interval in self._intervals_from(begins.min()):
@@ -135,7 +135,7 @@ class CollectiveConditions:
     # --- frozen workers ---------------------------------------------------------------------------------------
 
     def first_freeze(self, begins: Floats, ends: Floats) -> Floats:
-        """Return the start of each worker's first freeze between its times [s]; infinity if it has none."""
+        """Return the start of each worker's first freeze between `begins` and `ends` [s], or infinity."""
         first = np.full(len(begins), math.inf)
         if (freezes := self._freezes_before(float(ends.max()))) is not None:
             is_met = (freezes.start < ends[freezes.position]) & (freezes.end > begins[freezes.position])
@@ -143,7 +143,7 @@ class CollectiveConditions:
         return first
 
     def frozen_since(self, times: Floats) -> Floats:
-        """Return each worker's time [s], or if it is frozen then, the start of that freeze."""
+        """Return `times` [s], moved back to the start of the freeze for each worker that is frozen then."""
         return np.minimum(times, self.first_freeze(times, times))
 
     def _freezes_before(self, time: float) -> FreezeSpans | None:

@@ -16,7 +16,7 @@ from psgdsim.sim.network.max_min import Floats, Ints
 
 
 class _StepColumns(NamedTuple):
-    """Rows of `steps.csv` as columns. Their last axis has the rows; `recorded` indexes `RankCounters._recorded`."""
+    """Rows of `steps.csv` as columns. The last axis has the rows; `recorded` indexes `RankCounters._recorded`."""
 
     rank: Ints
     step: Ints
@@ -33,7 +33,7 @@ class _StepColumns(NamedTuple):
 
 @dataclass
 class StepEndTotals:
-    """Each rank's totals at the end of its last step; a restart returns to the totals of its checkpoint."""
+    """The totals at the end of each rank's last step; a restart returns to the checkpoint's totals."""
 
     last: _StepColumns
     seconds: Floats
@@ -53,7 +53,7 @@ class RankCounters:
     """The counters of `num` workers, with all rows of the first `num_traced` and the last row of the others.
 
     Attributes:
-        sent: each rank's total of frames and of the tensors in them [byte].
+        sent: each rank's total frame size and tensor size [byte].
         seconds: each rank's time in each activity except waiting, which is the rest.
         samples: the number of samples in each rank's finished gradients.
     """
@@ -78,7 +78,7 @@ class RankCounters:
         return int(self._ended.last.step.max())
 
     def index(self, ranks: Ints) -> Ints | slice:
-        """Return an array index for `ranks`; for all ranks it is a slice, which is faster."""
+        """Return an array index for `ranks`: a slice, which is faster, if all ranks are included."""
         return slice(None) if len(ranks) == len(self.sent) else ranks
 
     def close_step(self, step: int, ranks: Ints, times: Floats, incarnations: Ints, recorded: Row) -> None:
@@ -107,7 +107,7 @@ class RankCounters:
         return RankCounterSnapshot(copy.deepcopy(self._ended), self.sent.copy(), len(self._row_blocks))
 
     def rewind(self, snapshot: RankCounterSnapshot) -> None:
-        """Drop the steps since a snapshot; their time goes to the next row, and their bytes stay counted."""
+        """Drop the steps since a snapshot; the lost time goes to the next row, and the bytes stay counted."""
         self._ended = copy.deepcopy(snapshot.ended)
         self.samples = snapshot.ended.samples.copy()
         del self._row_blocks[snapshot.num_blocks :]

@@ -84,11 +84,11 @@ class RandomDelays:
                 yield np.flatnonzero(kind_of.ravel() == kind), int(num), round_trip, size
 
     def means(self, pools: Ints) -> Floats:
-        """Return the mean delay of messages [s], given their `DelayEffects.pools`."""
+        """Return the mean delay of each message [s], given `DelayEffects.pools`."""
         means: Floats = self._pools.mean(axis=1)[pools].sum(axis=0)
         return means
 
     def draw(self, pools: Ints, num: int) -> Floats:
-        """Return `num` delays of each message along a new first axis [s], given their `DelayEffects.pools`."""
+        """Return `num` delays of each message along a new first axis [s], given `DelayEffects.pools`."""
         delays: Floats = self._pools[pools, self._generator.integers(POOL_SIZE, size=(num, *pools.shape))].sum(axis=1)
         return delays

@@ -1,4 +1,4 @@
-"""Determine whether the group clock's times equal those of simulated messages, or are estimates."""
+"""Determine whether the group clock gives the same times as simulated messages, or only estimates."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from psgdsim.sim.group_clock.costs.traffic import OVERLAP_TOLERANCE
 from psgdsim.sim.network.max_min import Bools, Floats
 
 OnEstimate = Callable[[CollectiveCostModel | None], None]
-"""Called with each estimated collective, and with None for any other estimate; it may raise `EngineNotApplicable`."""
+"""Called with each estimated collective, and with None for any other estimate; may raise `EngineNotApplicable`."""
 
 MAX_OVERLAP: Final = 0.02
-"""The share of the time for which fragile collectives may overlap; beyond it, tests had errors of up to 17 %."""
+"""The share of the time for which fragile collectives may overlap; with more, test errors reached 17 %."""
 
 
 class _OverlapTracker:
-    """The time for which fragile collectives have begun before their predecessors had ended."""
+    """The total time for which consecutive fragile collectives have overlapped."""
 
     def __init__(self) -> None:
         self._seconds = 0.0

@@ -1,8 +1,8 @@
 """The collectives in flight, which share links with each other.
 
-The clock follows the slowest worker. A collective is in flight from its last entry to its last end, and each of its
-groups is one fluid flow that loads all its links. Whenever the competitors change, the remaining time is recomputed,
-and the members of a group end that much later or earlier.
+The clock follows the slowest worker. A collective is in flight from the last member's entry to the last member's end.
+Each group is one fluid flow that loads all the group's links. Whenever the competitors change, the remaining time is
+recomputed, and the members of a group end that much later or earlier.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ class _FabricTransfer:
     """A collective whose last member enters `now`; arrays have an entry for each group.
 
     Attributes:
-        end: when its last member ends [s].
-        delay: how much later each group ends than it would alone [s]; None while there is no delay.
+        end: when the last member ends [s].
+        delay: how much later each group ends than without competitors [s]; None while there is no delay.
     """
 
     def __init__(self, cost: CollectiveCostModel, starts: Floats, ends: Floats, env: VirtualClock) -> None:
@@ -39,7 +39,7 @@ class _FabricTransfer:
 
     @cached_property
     def _solo_ends(self) -> tuple[Floats, Floats]:
-        """Each group's end, and when the clock would pass it if the group were as late as the slowest [s]."""
+        """Each group's end, and when the clock would pass that end if the group were as late as the slowest [s]."""
         groups = self.cost.groups
         ends = groups.group_max(self._ends)
         return ends, np.minimum(self._entered + ends - groups.group_max(self._starts), ends.max())
@@ -80,7 +80,7 @@ class CollectiveFabric:
         return None if collective.delay is None else cost.groups.broadcast(collective.delay)
 
     def forget(self) -> None:
-        """Drop the cached durations, and with them the references to cost models."""
+        """Drop the cached durations, which releases the references to cost models."""
         self._shared_seconds.cache_clear()
 
     def _reschedule(self) -> None:
@@ -128,11 +128,11 @@ def _contended_seconds(costs: tuple[CollectiveCostModel, ...]) -> list[Floats]:
 
 
 def _nonzero_seconds(cost: CollectiveCostModel) -> Floats:
-    """Return each group's seconds as a divisor; on unlimited links they are 0."""
+    """Return each group's duration as a safe divisor; on unlimited links, the true duration is 0."""
     return np.maximum(cost.seconds, 1e-30)
 
 
 def _utilisation(cost: CollectiveCostModel) -> Floats:
-    """Return a collective's use of each link. Its groups end at different times, so their mean rates may exceed 1."""
+    """Return a collective's use of each link, which may exceed 1 because groups end at different times."""
     group, link, busy, _ = cost.demand
     return np.bincount(link, busy / _nonzero_seconds(cost)[group], len(cost.load.busy)).astype(float)

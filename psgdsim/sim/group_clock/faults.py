@@ -250,7 +250,7 @@ class SlowdownSchedule:
                 del self._spans[rank]
 
     def may_delay(self, ends: Floats) -> bool:
-        """Return whether any span may delay work that ends at these times [s]."""
+        """Return whether any span may delay work that finishes at `ends` [s]."""
         return bool(self._spans) or (self.queue.next_time < math.inf and self.queue.next_time < ends.max())
 
     def delayed_ends(self, ranks: Ints, begins: Floats, ends: Floats) -> Floats:

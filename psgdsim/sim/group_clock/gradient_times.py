@@ -1,4 +1,4 @@
-"""The times of all workers' gradients. Each worker draws from its own stream, as it does in any other engine."""
+"""The times of all workers' gradients. Each worker has a separate random stream, as in all engines."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class GradientTimeSampler:
         self._drawn[0, ranks] = [self._draws[rank](begin, load) for rank, begin, load in calls]
 
     def put_back(self, ranks: Ints) -> None:
-        """Keep the last draws of `ranks` for their next gradients, because a fault has prevented their use."""
+        """Keep the last draws of `ranks` for the next gradients, because a fault has left the draws unused."""
         self._next[ranks] = np.maximum(self._next[ranks] - 1, 0)
 
 

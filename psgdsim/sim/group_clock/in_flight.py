@@ -1,4 +1,4 @@
-"""One collective of all groups: its cost model, and the delay from disturbances and competing collectives."""
+"""One collective of all groups: the cost model, and the delay from disturbances and competing collectives."""
 
 from __future__ import annotations
 
@@ -80,5 +80,5 @@ class InFlightCollective:
         return self._disturbed_timing()
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
-        """As `CollectiveCostModel.sent_before`; a worker that is frozen when it is stopped has sent nothing since."""
+        """As `CollectiveCostModel.sent_before`; a worker stopped while frozen has sent nothing since freezing."""
         return self.cost.sent_before(starts, self._conditions.frozen_since(stops))

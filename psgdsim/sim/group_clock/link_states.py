@@ -85,9 +85,9 @@ def _effect_column(effect: LinkEffect) -> Floats:
 
 
 class LinkChangeHistory:
-    """The states of the links over time; the changes run on a clock of their own.
+    """The states of the links over time; the changes run on a separate clock.
 
-    A recurring state is the same object, if it is one of the last `cache_size`.
+    A state that recurs within the last `cache_size` states is the same object.
 
     Attributes:
         nominal: the state of the topology.
@@ -111,7 +111,7 @@ class LinkChangeHistory:
         return self._interned(*(array.tobytes() for array in self._effects.combined()))
 
     def interval_at(self, time: float) -> LinkInterval:
-        """Return the state at a time [s], and how long it lasts at least."""
+        """Return the state at `time` [s], and an interval for which the state is known to last."""
         while (start := self._env.peek()) <= time:
             while self._env.peek() <= start:
                 self._env.step()

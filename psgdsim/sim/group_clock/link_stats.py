@@ -1,4 +1,4 @@
-"""The statistics of links, from the loads of whole collectives; each counts evenly from its start to its end."""
+"""Link statistics from the loads of whole collectives; each load is spread evenly from start to end."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from psgdsim.sim.network.link_stats import FIRST_WIDTH, MAX_ROWS, MIN_BINS, num_
 
 MAX_SPANS: Final = 4096
 MAX_LOADS: Final = 32
-"""Spans are collected up to these numbers before they go into the bins, which takes a pass over all links."""
+"""The limits up to which spans are buffered before binning, which takes a pass over all links."""
 
 
 class GroupLinkStats:
-    """The traffic of the links with these names."""
+    """The traffic of the links in `names`."""
 
     def __init__(self, names: Sequence[str]) -> None:
         self._names = names
@@ -51,7 +51,7 @@ class GroupLinkStats:
         self._spans.clear()
 
     def _widen_bins(self, time: float) -> None:
-        """Double the width of the bins until they cover a time [s]."""
+        """Double the bin width until the bins cover `time` [s]."""
         factor = 1
         while time > factor * self._width * len(self._bins):
             factor *= 2

@@ -30,7 +30,7 @@ class NetworkTimeline:
     """The state of a run's links over time.
 
     Attributes:
-        network: carries no messages; it has the paths and rates of the state last given to `apply`.
+        network: carries no messages, but has the paths and rates of the state last given to `apply`.
         nominal: the state of the topology.
         cache_size: the number of states whose cost models are cached.
         background: the sources of background traffic.
@@ -51,7 +51,7 @@ class NetworkTimeline:
         self._repaired = lru_cache(self.cache_size)(self._repair)
 
     def interval_at(self, time: float) -> LinkInterval:
-        """Return the state at a time [s], and how long it lasts at least."""
+        """Return the state at `time` [s], and an interval for which the state is known to last."""
         _, end, state = self._states.interval_at(time)
         cuts, next_cut = self.cuts.active_at(time)
         sources = tuple(

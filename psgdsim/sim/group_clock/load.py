@@ -16,7 +16,7 @@ class LinkLoad:
 
     Attributes:
         nbits: the bits that the link carries.
-        busy: the time of these bits at the link's full bandwidth [s].
+        busy: the time to carry `nbits` at the link's full bandwidth [s].
         occupied: the total time that messages spend on the link [s].
         peak_messages: the number of simultaneous messages on the link.
     """

@@ -66,11 +66,11 @@ class GroupMembership:
             self._loss = TrainingStopped(loss.time, RankFailed(f"rank {loss.rank}", f"step {step}", loss.reason))
 
     def all_reach(self, times: Floats) -> bool:
-        """Return whether all required workers reach `times` [s] before a fault stops them."""
+        """Return whether all required workers reach `times` [s] before being stopped by a fault."""
         return bool((times <= self.workers.stops).all())
 
     def raise_if_stopped(self, times: Floats, *, is_last: bool) -> None:
-        """Raise `TrainingStopped` once no worker can begin a further step; they have reached these times [s]."""
+        """Raise `TrainingStopped` once no worker can begin a further step; the workers have reached `times` [s]."""
         if self._loss is not None and (is_last or (times > self.workers.stops).all()):
             raise self._loss
 
@@ -96,12 +96,12 @@ class GroupMembership:
         return ()
 
     def restartable_ranks(self, ranks: set[int], _now: float = math.inf, /) -> set[int]:
-        """Return the subset of `ranks` that can restart together at a time [s]; empty if it is too small."""
+        """Return the subset of `ranks` that can restart together at a time [s]; empty if too few can."""
         return ranks if len(ranks) == self._world_size else set()
 
 
 class ElasticGroupMembership(GroupMembership):
-    """The members of an elastic run. The program's requests stand for those of all members."""
+    """The members of an elastic run. The single program makes requests on behalf of all members."""
 
     def __init__(self, cluster: GroupClockCluster) -> None:
         super().__init__(cluster)
@@ -153,7 +153,7 @@ class ElasticGroupMembership(GroupMembership):
             self._loss = TrainingStopped(now, error, is_final=self._quorum.state.has_timed_out(now))
 
     def apply_losses(self, step: int, before: float) -> None:  # noqa: ARG002 - the coordinator names the step
-        """Remove the groups that lose a rank before a time [s]; the others continue until their next vote."""
+        """Remove the groups that lose a rank before a time [s]; the other groups continue until the next vote."""
         outages = self._cluster.outages
         while self._loss is None and outages.peek(before):
             self._apply(outages.pop())
@@ -166,11 +166,11 @@ class ElasticGroupMembership(GroupMembership):
 
     @property
     def is_copying(self) -> bool:
-        """Whether new members wait for their state, which is all that the program may send."""
+        """Whether new members wait for a copy of the state, which is all that the program may send."""
         return bool(self._awaiting_state)
 
     async def commit(self, step: int, times: Floats) -> tuple[str, Floats]:
-        """Vote at these times [s]; return the verdict, and when each member has it."""
+        """Vote at `times` [s]; return the verdict, and when each member receives the verdict."""
         workers = self.workers
         is_copy = bool(self.state_payloads)
         if is_copy:
@@ -198,7 +198,7 @@ class ElasticGroupMembership(GroupMembership):
         return await self.workers.run_collective(times, lambda costs: costs.copy_cost(pairs, payloads), STATE_TAG)
 
     def _abort_step(self, loss: RankStatusChange, times: Floats, *, is_copy: bool) -> None:
-        """Stop a step that needs a vote: at the loss, or for members that are still in local steps, at its start."""
+        """Stop a step that needs a vote: at the loss, or at the step's start for members still in local steps."""
         workers = self.workers
         began = workers.step_starts
         self._cluster.on_estimate(None)  # the messages of this step would still occupy their links for a while
@@ -209,7 +209,7 @@ class ElasticGroupMembership(GroupMembership):
         workers.step_starts = np.maximum(began, loss.time)
 
     def regroup(self, step: int) -> View:
-        """Form the next view after a step; return it as the first worker sees it, with positions for ranks."""
+        """Form and return the next view after a step, as seen by the first worker, with positions for ranks."""
         now = self._request_views(step)
         while self._loss is None and self._quorum.state.is_revoked:
             now = self._wait_for_change(now)
@@ -297,7 +297,7 @@ class ElasticGroupMembership(GroupMembership):
         return self._quorum.state.from_time.values()
 
     def restartable_ranks(self, ranks: set[int], now: float = math.inf, /) -> set[int]:
-        """Return the subset of `ranks` that can restart together at `now` [s]; empty if it is too small."""
+        """Return the subset of `ranks` that can restart together at `now` [s]; empty if too few can."""
         state = self._quorum.state
         eligible = state.eligible(ranks, now)
         return eligible if state.are_enough(eligible) else set()

@@ -30,12 +30,12 @@ class GroupClockNode(Node):
     """Rank 0, with a clock for each worker. Anything that may differ between workers raises `EngineNotApplicable`.
 
     Args:
-        restored: the state that the program continues from; None for its initial one.
+        restored: the state that the program continues from; None for the initial state.
         fail: called with the error of a job that no coroutine waits for.
 
     Attributes:
-        times: each worker's time in the coroutine that is running [s]. Every operation sets it after it has waited,
-            so that each job keeps its own.
+        times: each worker's time in the coroutine that is running [s]. Every operation sets `times` after waiting,
+            so that each job keeps separate times.
         jobs: the spawned jobs that still run.
     """
 
@@ -177,7 +177,7 @@ def _refuse_message(tag: str) -> NoReturn:
 
 
 class _GroupClockJob:
-    """A job with its own times; a worker that waits for it continues at the later of the two."""
+    """A job with separate times; a waiting worker continues at the later of its time and the job's end."""
 
     def __init__(self, node: GroupClockNode, job: SimJob) -> None:
         self._node = node

@@ -16,7 +16,7 @@ from psgdsim.sim.recovery.saving import timed_schedule
 
 
 class GroupCheckpoint(NamedTuple):
-    """The first worker's state after a step, its size [byte], and a snapshot of the counters."""
+    """The first worker's state after a step, the state's size [byte], and a snapshot of the counters."""
 
     step: int
     state: PyTree
@@ -25,10 +25,10 @@ class GroupCheckpoint(NamedTuple):
 
 
 class GroupRestartManager:
-    """The manager that keeps the last checkpoint, and rolls the run back to it.
+    """The manager that keeps the last checkpoint, and rolls the run back on a restart.
 
     Attributes:
-        last: that checkpoint; at first, that of step 0 without a state.
+        last: the last checkpoint; initially a checkpoint of step 0 without a state.
         due_at: the time after which the next step that ends is saved [s].
         log: the restarts so far.
         now: the time that the latest wait for workers has reached [s].
@@ -57,7 +57,7 @@ class GroupRestartManager:
         return math.inf if every is None else (after // every + 1) * every
 
     def record_checkpoint(self, checkpoint: GroupCheckpoint | None, first_end: float, last_end: float) -> None:
-        """Record when the first and last worker wrote a checkpoint [s]; it is None if it stays incomplete."""
+        """Record when the first and last worker wrote a checkpoint [s]; `checkpoint` is None if incomplete."""
         self.due_at = first_end + self._interval
         if checkpoint is not None:
             self.last = checkpoint
@@ -96,7 +96,7 @@ class GroupRestartManager:
             outages.pop()
 
     def _wait_for_workers(self, stopped: TrainingStopped) -> set[int]:
-        """Wait for enough workers, and return them; none if the time is up."""
+        """Wait for enough workers, and return the ready ranks; an empty set if the time is up."""
         outages = self._cluster.outages
         all_ranks = set(range(self._experiment.world_size))
         max_time = self._schedule.max_time or math.inf

@@ -33,7 +33,7 @@ from psgdsim.sim.recovery.resuming import empty_checkpoint
 from psgdsim.sim.values.shapes import ShapeBackend
 
 FEW_IN_ALL_TO_ALL: Final = 64
-"""Estimates of all-to-alls are the least accurate, so up to this many workers send their messages instead."""
+"""Estimates of all-to-alls are the least accurate, so messages are simulated up to this many workers."""
 
 NOTICE_DELAY: Final = 15.0
 LONG_RUN_MINUTES: Final = 3
@@ -47,7 +47,7 @@ ESTIMATE_WARNING: Final = Diagnostic(
 
 
 class GroupClockRun:
-    """One run on the group clock, which also supplies the intermediate results for its journal.
+    """One run on the group clock, which also supplies the intermediate results for the journal.
 
     See `run_sim` and `StepTimer` for the arguments.
     """
@@ -78,7 +78,7 @@ class GroupClockRun:
         self._stopped_at: float | None = None  # when the run has ended, if no worker was training then [s]
 
     def run(self, *, keeps_series: bool = True, is_checked: bool = True) -> Outcome:
-        """Return the outcome, or raise `EngineNotApplicable` if the workers need their own programs or messages.
+        """Return the outcome, or raise `EngineNotApplicable` if the workers need separate programs or messages.
 
         Without `is_checked`, a user's program is trusted to be symmetric.
         """
@@ -98,7 +98,7 @@ class GroupClockRun:
         return outcome
 
     def _train(self) -> None:
-        """Run the program from the last checkpoint until it ends or fails."""
+        """Run the program from the last checkpoint to completion or failure."""
         env = self._cluster.env
         last = self._restarts.last
         steps = GroupStepHandler(self._cluster, self._members, self._restarts, self._report_progress)
@@ -184,7 +184,7 @@ class GroupClockRun:
             self._announce_if_long()
 
     def _announce_if_long(self) -> None:
-        """Say once how long a run of many steps will take, judging by its first ones."""
+        """Log once how long a run of many steps will take, extrapolating from the first steps."""
         schedule = self._experiment.task.schedule
         by_steps = self._cluster.counters.last_step / schedule.last_step
         done = max(by_steps, self._cluster.env.now / (schedule.max_time or math.inf))

@@ -47,7 +47,7 @@ class RoundSkipper:
         self._start: _RoundSnapshot | None = None
 
     def after_round(self, step: int, stop: float = math.inf) -> tuple[int, Counter[CollectiveCostModel]]:
-        """Skip repetitions of the round that just ended, before step `stop`; return their steps and collectives."""
+        """Skip repetitions of the last round, before step `stop`; return the skipped steps and collectives."""
         start = self._start
         collectives = self.collectives
         self.collectives = Counter()

@@ -57,7 +57,7 @@ class GroupStepHandler:
         cluster.timeline.step = self.step + 1
 
     def _times_before_stop(self, times: Floats) -> Floats:
-        """Return the `times` that workers reach before a fault stops them [s]; all `times` if none does."""
+        """Return the `times` reached before a fault stops the worker [s]; all `times` if none is reached."""
         is_reached = times <= self._members.workers.stops
         return times[is_reached] if is_reached.any() and not is_reached.all() else times
 
@@ -121,7 +121,7 @@ class GroupStepHandler:
         cluster.links.check_and_prune(float(workers.step_starts.min()), before)
 
     def _begin_step(self, step: int, times: Floats) -> None:
-        """Trigger the faults of a step in the order of time, because a loss keeps later workers from beginning it."""
+        """Trigger a step's faults in time order, because a loss keeps later workers from beginning the step."""
         workers = self._members.workers
         losses = sorted({loss.deadline for loss in self._cluster.outages.queue.due_in(step, workers.ranks, times)})
         for deadline in [*losses, math.inf]:

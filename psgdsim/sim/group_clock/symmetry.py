@@ -41,7 +41,7 @@ def check_symmetry(cluster: GroupClockCluster, costs: CostCache) -> None:
 
 
 class _RecordedCall(NamedTuple):
-    """A call's description; for a collective also its group layout, its relevant arrays, and its result."""
+    """A call's description; for a collective also the group layout, the relevant arrays, and the result."""
 
     text: str
     layout: Any = None
@@ -61,7 +61,7 @@ class _RecordedCall(NamedTuple):
 
 
 def _shapes_match(first: Any, second: Any) -> bool:
-    """Return whether two arrays are alike, as parts of a vector are: their lengths may differ by one."""
+    """Return whether two arrays match like parts of a vector, whose lengths may differ by 1."""
     if (first.dtype, first.shape[1:], len(first.shape)) != (second.dtype, second.shape[1:], len(second.shape)):
         return False
     return not first.shape or abs(first.shape[0] - second.shape[0]) <= 1
@@ -72,7 +72,7 @@ class _DryRunEnded(BaseException):
 
 
 class _DryRunNode(Node):
-    """One rank without peers, on which only sleeps take time. It compares its calls with the `expected` ones."""
+    """One rank without peers, on which only sleeps take time. Calls are compared with `expected`."""
 
     num_servers = 0
     fuses_steps = False
@@ -109,7 +109,7 @@ class _DryRunNode(Node):
             raise EngineNotApplicable(f"strategy ({self._difference})")
 
     def _record_call(self, call: _RecordedCall) -> _RecordedCall:
-        """Record a call, compare it with the corresponding call of rank 0, and return the latter."""
+        """Record a call, compare it with the corresponding call of rank 0, and return rank 0's call."""
         number = len(self.calls)
         if self._has_ended or number == MAX_CALLS:
             raise _DryRunEnded

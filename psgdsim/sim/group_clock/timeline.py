@@ -32,7 +32,7 @@ class GroupTimeline:
         return self.step <= self._last_step
 
     def add(self, kind: str, name: str, ranks: Ints, starts: Floats, ends: Floats) -> None:
-        """Record an event of each rank for which it takes time."""
+        """Record an event for each rank, omitting events of zero duration."""
         if not self.is_recording:
             return
         for rank, start, end in zip(ranks.tolist(), starts.tolist(), ends.tolist(), strict=True):
@@ -55,7 +55,7 @@ class GroupTimeline:
             self._events[rank].append(TraceEvent("receive", tag, begin, end, self.step))
 
     def truncate(self, ranks: Ints, stops: Floats) -> None:
-        """Drop the events that end after their ranks have stopped [s]."""
+        """Drop each rank's events that end after the rank's time in `stops` [s]."""
         if self.is_recording:
             for rank, stop in zip(ranks.tolist(), stops.tolist(), strict=True):
                 self._events[rank] = [event for event in self._events[rank] if event.end <= stop]
@@ -68,7 +68,7 @@ class GroupTimeline:
         cuts: LinkCutSchedule,
         end: float,
     ) -> None:
-        """Give each report its events, with the faults of a run that ends at a time [s]."""
+        """Add the events to each rank's report, including the faults up to the run's `end` [s]."""
         if not self._events:
             return
         faults = [(loss.rank, "crash", loss.time, loss.back_at) for loss in outages.history]

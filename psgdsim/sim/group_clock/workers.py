@@ -1,7 +1,7 @@
 """The clocks of the workers that train together, which advance with each kernel and collective.
 
-A fault interrupts nothing here. It cannot affect earlier events, so the step runs to its end, and `update_counters`
-then omits the work that a worker began after it was stopped.
+A fault interrupts nothing here. Earlier events cannot be affected, so the step runs to completion, and
+`update_counters` then omits the work that a worker began after being stopped.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from psgdsim.sim.ranks.coroutines import wait
 _TRANSFER: Final = ACTIVITIES.index("transfer")
 
 MAX_OPEN_COLLECTIVES: Final = 256
-"""The most collectives that are kept for a later fault while some are in flight across the ends of steps."""
+"""The most collectives kept for a later fault while collectives are in flight across step boundaries."""
 
 
 @dataclass(eq=False)
@@ -44,7 +44,7 @@ class _OpenCollective:
 
 
 class _KernelSpan(NamedTuple):
-    """A kernel of the current step; if it has drawn a time, `samples` are those of the first worker."""
+    """A kernel of the current step; if a time was drawn, `samples` is the first worker's sample count."""
 
     activity: Activity
     begins: Floats
@@ -58,7 +58,7 @@ class WorkerClocks:
     Arrays have one entry per rank, and are never changed in place.
 
     Attributes:
-        step_starts: when each worker began its current step [s].
+        step_starts: when each worker began the current step [s].
         stops: when a fault stops each worker [s]; infinite for workers that continue.
     """
 
@@ -209,7 +209,7 @@ class WorkerClocks:
     # --- booking ----------------------------------------------------------------------------------------------
 
     def update_counters(self, times: Floats) -> Counter[CollectiveCostModel]:
-        """Count the work since the last call, up to each worker's stop time; return the collectives in it."""
+        """Count the work since the last call, up to each worker's stop time; return the counted collectives."""
         counters = self._cluster.counters
         index = counters.index(self.ranks)
         collectives = Counter(self._step_collectives)

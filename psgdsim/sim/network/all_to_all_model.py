@@ -1,8 +1,8 @@
-"""An all-to-all on a star, in which every rank sends to all others at once: its times without simulated messages.
+"""The timing, without simulated messages, of an all-to-all on a star: every rank sends to all others at once.
 
-No downlink is slower than an uplink, and none carries more than N - 1 messages. So a sender's messages share its uplink
-equally, whatever the others do, until its shortest has arrived. Only the remainders of longer messages, their tails,
-compete for the downlinks. They get the max-min fair rates of the capacity that the other messages leave.
+No downlink is slower than an uplink, and none carries more than N - 1 messages. So a sender's messages share the uplink
+equally, whatever other senders do, until the shortest message has arrived. Only the remainders of longer messages, the
+tails, compete for the downlinks. Tails get the max-min fair rates of the capacity that the other messages leave.
 
 Matrices have a row per sender and a column per receiver, or a single column if all receivers are alike.
 """
@@ -26,9 +26,9 @@ _Number = TypeVar("_Number", bound=np.generic)
 
 
 class StarAllToAll:
-    """The all-to-all model of N ranks; `links` holds their uplinks and downlinks, with shape (2, N).
+    """The all-to-all model of N ranks; `links` holds the uplinks and downlinks, with shape (2, N).
 
-    The messages of rank i enter `delay[i]` after it sends them [s].
+    The messages of rank i enter `delay[i]` after being sent [s].
     """
 
     def __init__(self, topology: Topology, links: Ints) -> None:
@@ -48,7 +48,7 @@ class StarAllToAll:
 
     @staticmethod
     def for_hosts(topology: Topology, hosts: Sequence[int]) -> StarAllToAll | None:
-        """Return the star of the ranks on these hosts; None if the network is not one that the model describes."""
+        """Return the star of the ranks on `hosts`; None if the model does not describe the network."""
         # The routes around a ring reveal each host's uplink and its successor's downlink.
         successors = [*hosts[1:], hosts[0]]
         routes = [topology.route(src, dst) for src, dst in zip(hosts, successors, strict=True)]
@@ -71,7 +71,7 @@ class StarAllToAll:
         return bool(np.ptp(nbits, axis=1).max() / self._rate.min() <= self.delay.min())
 
     def timing(self, starts: Floats, nbits: Floats) -> tuple[RingTiming, Floats]:
-        """Return the timing, and when each message arrives [s]; `nbits[i, j]` is what rank i sends to rank j [bit]."""
+        """Return the timing, and when each message arrives [s]; rank i sends `nbits[i, j]` bits to rank j."""
         enters = starts + self.delay
         arrivals = self._arrivals(enters, nbits)
         return self._build_timing(starts, enters, arrivals, nbits), _as_square(arrivals)
@@ -99,7 +99,7 @@ class StarAllToAll:
         return RingTiming(ends, ends - starts - gaps, traffic)
 
     def _ends_and_gaps(self, starts: Floats, arrivals: Floats) -> tuple[Floats, Floats]:
-        """Return when each rank ends, and how long it waits with no message from or to it in flight [s]."""
+        """Return each rank's end time, and the time spent waiting with no incoming or outgoing message [s]."""
         order = np.argsort(starts)
         # Row k has each receiver's last arrival from the first k + 1 senders. It is then idle until the next starts.
         busy_until = np.maximum.accumulate(arrivals[order])
@@ -112,7 +112,7 @@ class StarAllToAll:
         return ends, gaps
 
     def _arrivals(self, enters: Floats, nbits: Floats) -> Floats:
-        """Return when each message arrives [s]; the diagonal has each sender's last arrival, for which it waits."""
+        """Return each message's arrival [s]; the diagonal has the last arrival that each sender waits for."""
         if nbits.shape[1] == 1:  # each sender's messages have one size, so there are no tails
             column: Floats = enters[:, None] + nbits / self._rate[:, None]
             return column
@@ -126,10 +126,10 @@ class StarAllToAll:
         return arrivals
 
     def _tail_arrivals(self, enters: Floats, heads: Floats, src: Ints, dst: Ints, left: Floats) -> Floats:
-        """Return when the tails arrive [s], which begin at their senders' `heads` with `left` bits.
+        """Return when the tails arrive [s], which begin at the senders' `heads` with `left` bits.
 
-        Tails that cannot meet in time form separate groups. Each group has its own clock and its own copy of the
-        links, so that one pass takes all groups to their next events.
+        Tails that cannot meet in time form separate groups. Each group has a separate clock and copy of the
+        links, so that one pass advances every group by one event.
         """
         now, group_of_sender = self._tail_groups(heads, left.max() / self._rate)
         group = group_of_sender[src]
@@ -166,7 +166,7 @@ class StarAllToAll:
         return begins[is_first], group[np.argsort(order)]
 
     def _spare_capacity(self, enters: Floats, heads: Floats, now: Floats) -> Floats:
-        """Return the capacity left for tails [bit/s]: for each group at its time, N uplinks and then N downlinks."""
+        """Return the capacity left for tails at each group's time `now` [bit/s]: N uplinks, then N downlinks."""
         is_sending = (enters <= now[:, None]) & (now[:, None] < heads)
         used = np.where(is_sending, self._rate, 0.0)
         # A downlink carries one message of every sender except its own rank.
@@ -183,7 +183,7 @@ class StarAllToAll:
     def _peak_messages(self, enters: Floats, arrivals: Floats) -> Ints:
         """Return the most messages that each uplink and downlink has at once.
 
-        A count peaks when messages enter, so time is measured in entries: entry k is that of the k-th sender.
+        A count peaks when messages enter, so time is measured in entries: entry k belongs to the k-th sender.
         """
         order = np.argsort(enters)
         entry = np.argsort(order)
@@ -201,12 +201,12 @@ class StarAllToAll:
 
 
 def _as_square(matrix: NDArray[_Number]) -> NDArray[_Number]:
-    """Return a matrix with a column per receiver, also if it has a single column."""
+    """Return a matrix with a column per receiver, broadcasting a single column."""
     return np.broadcast_to(matrix, (len(matrix), len(matrix)))
 
 
 def _diagonal(matrix: NDArray[_Number]) -> NDArray[_Number]:
-    """Return the entry of each rank for itself."""
+    """Return the entries whose sender and receiver are the same rank."""
     return _as_square(matrix).diagonal()
 
 
@@ -214,7 +214,7 @@ def _diagonal(matrix: NDArray[_Number]) -> NDArray[_Number]:
 class _AllToAllTraffic:
     """The traffic of an all-to-all; see `ring_model.AnalyticTraffic`. Each sender's rate is constant.
 
-    `amounts` are the matrices of the messages' bits, and of their seconds on the links.
+    `amounts` are the matrices of each message's size [bit] and time on the links [s].
     """
 
     star: StarAllToAll

@@ -1,7 +1,7 @@
 """Batches of messages that are sent together.
 
 Messages of equal size are carried as one aggregate flow until they share a link with other flows. The aggregate loads
-each link once per member that crosses it, and runs at the rate at which its first link saturates. This equals each
+each link once per member that crosses it, and runs at the rate at which the first link saturates. This equals each
 member's max-min fair rate if every member crosses a saturated link (Bertsekas and Gallager, "Data Networks", 2nd ed.
 1992, section 6.5.2).
 """
@@ -31,7 +31,7 @@ class MessageBatch:
         self._arrived: list[int] = []
 
     def record_arrivals(self, messages: Sequence[int]) -> None:
-        """Record the arrival of the messages with these indices."""
+        """Record the arrival of messages, given by index."""
         if not self._arrived:  # otherwise an event is already scheduled, and will report these too
             event = self._env.event()
             event.callbacks.append(self._report_arrivals)
@@ -45,7 +45,7 @@ class MessageBatch:
 
 
 class BatchDelivery:
-    """A subset of a batch's messages, by index, with their destination hosts; it acts as a `DeliveryEvent`."""
+    """A subset of a batch's messages, by index, with the destination hosts; used like a `DeliveryEvent`."""
 
     __slots__ = ("batch", "flow", "indices", "is_cancelled", "receivers")
 
@@ -62,7 +62,7 @@ class BatchDelivery:
 
 
 class AggregateFlow(Flow):
-    """Messages of equal size that start together; their paths have equal delays, and none crosses a link twice."""
+    """Messages of equal size that start together; all paths have equal delays and cross no link twice."""
 
     __slots__ = ("paths",)
 

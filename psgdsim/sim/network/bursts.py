@@ -1,7 +1,7 @@
 """Bursts: a sender's simultaneous messages end one after the other, and not together.
 
 A host hands its link tens of kilobytes of one connection at a time. Over a long message that evens out, so only the
-last burst of each is modelled: it waits until the earlier ones on the same link have had their time.
+last burst of each message is modelled: that burst waits for the earlier bursts on the same link.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ class BurstScheduler:
         self._free_at: dict[int, float] = {}  # by link: when its last turn ends [s]
 
     def reserve_turn(self, path: FlowPath, nbits: float, ready: float) -> float:
-        """Reserve the link for a burst that is ready at time `ready`, and return how long it waits [s]."""
+        """Reserve the link for a burst that is ready at time `ready`, and return the waiting time [s]."""
         link = path.route[0]
         rate = self._bandwidth[link] * path.goodput
         start = max(ready, self._free_at.get(link, 0.0))

@@ -30,8 +30,8 @@ class MessageCarrier(ABC):
 
     Args:
         env: the clock.
-        bandwidth: the bandwidth of each link [bit/s]; the owner updates it and then calls `set_bandwidth`.
-        latency: the latency of each link [s]; the owner updates it.
+        bandwidth: the bandwidth of each link [bit/s]; the owner updates an entry and then calls `set_bandwidth`.
+        latency: the latency of each link [s], updated by the owner.
         on_arrival: called with each message that has arrived.
         occupancy: an optional tracker of the number of messages on each link.
     """
@@ -56,17 +56,17 @@ class MessageCarrier(ABC):
 
     @abstractmethod
     def usage(self, now: float) -> Floats:
-        """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`.
+        """Return each link's carried bits and equivalent busy time at full bandwidth [s], up to `now`.
 
         `now` may be any time between the last change and the next. The result has shape (links, 2).
         """
 
 
 class FlowCarrier(MessageCarrier):
-    """A carrier in which a message becomes a flow once its latency has passed."""
+    """A carrier in which a message becomes a flow once the latency has passed."""
 
     def start(self, message: Flow) -> None:
-        """Admit a message after its latency."""
+        """Admit a message after the path's latency."""
         if message.path.delay > 0:
             self.env.timeout(message.path.delay, message).callbacks.append(self._after_latency)
         else:
@@ -103,7 +103,7 @@ class FluidCarrier(FlowCarrier):
         self._reschedule(finish)
 
     def cancel(self, message: Flow) -> None:
-        """Cancel a flow; the bits that it has carried so far stay counted."""
+        """Cancel a flow; the bits carried so far stay counted."""
         message.is_cancelled = True
         if message in self._links:
             self._links.end(message, self.env.now, is_complete=False)
@@ -168,7 +168,7 @@ class FluidCarrier(FlowCarrier):
 class IdealCarrier(MessageCarrier):
     """A carrier without contention: latency + size / bottleneck bandwidth (Hockney's alpha-beta model).
 
-    A change of bandwidth applies to messages that start after it.
+    A change of bandwidth applies to messages that start afterwards.
     """
 
     def __post_init__(self) -> None:
@@ -178,7 +178,7 @@ class IdealCarrier(MessageCarrier):
         self._stalled: dict[Flow, None] = {}  # stalled by a link without bandwidth
 
     def start(self, message: Flow) -> None:
-        """Schedule the arrival regardless of other traffic; if a link has no bandwidth, wait until it recovers."""
+        """Schedule the arrival regardless of other traffic; stall while a link has no bandwidth."""
         time = message.path.delay
         if message.nbits:
             bandwidths = [self.bandwidth[link] for link in message.path.route]
@@ -200,7 +200,7 @@ class IdealCarrier(MessageCarrier):
         self.on_arrival(message)
 
     def _count_so_far(self, message: Flow, now: float, carried: list[float], busy: list[float]) -> None:
-        """Count the bits that a message in flight has put on its links up to `now`."""
+        """Count the bits that a message in flight has put on the links up to `now`."""
         end, bandwidths = self._in_flight[message]
         left = 0.0
         if end > now:
@@ -208,7 +208,7 @@ class IdealCarrier(MessageCarrier):
         _count_bits(message, max(0.0, message.nbits - left), bandwidths, carried, busy)
 
     def set_bandwidth(self, link: int, bandwidth: float) -> None:  # noqa: ARG002 - any change may release them
-        """Retry the stalled messages; the others keep the bandwidths that they started with."""
+        """Retry the stalled messages; messages in flight keep the initial bandwidths."""
         stalled = self._stalled
         self._stalled = {}
         for message in stalled:
@@ -216,7 +216,7 @@ class IdealCarrier(MessageCarrier):
                 self.start(message)
 
     def cancel(self, message: Flow) -> None:
-        """Cancel a message; the bits that it has carried so far stay counted."""
+        """Cancel a message; the bits carried so far stay counted."""
         message.is_cancelled = True
         if message in self._in_flight:
             self._count_so_far(message, self.env.now, self._carried, self._busy)
@@ -234,7 +234,7 @@ class IdealCarrier(MessageCarrier):
 def _count_bits(
     message: Flow, nbits: float, bandwidths: Sequence[float], carried: list[float], busy: list[float]
 ) -> None:
-    """Count bits that a message has put on its links."""
+    """Count `nbits` on each link of a message's route."""
     for link, bandwidth in zip(message.path.route, bandwidths, strict=True):
         carried[link] += nbits
         busy[link] += nbits / bandwidth

@@ -1,13 +1,13 @@
 """A pipelined ring all-reduce: parts are forwarded in chunks, which hides the latency of each chunk.
 
-In phase p, rank i starts forwarding a part once its first chunk has arrived and its own link is free. It finishes when
-the whole part has been sent, including the last chunk that it received:
+In phase p, rank i starts forwarding a part once the first chunk has arrived and the rank's link is free. The rank
+finishes when the whole part has been sent, including the last chunk received:
 
     begin(i, p) = max(end(i, p - 1), begin(i - 1, p - 1) + chunk + latency)
     end(i, p) = max(begin(i, p) + part, end(i - 1, p - 1) + latency + chunk)
 
-This is a flow shop of equal jobs, which is fully determined by its first and last job. With few chunks in flight,
-the ring runs through its phases in several laps, one after the other, and so takes at least their `critical_path`.
+This is a flow shop of equal jobs, which is fully determined by the first and last job. With few chunks in flight,
+the ring runs through the phases in several consecutive laps, and so takes at least the laps' `critical_path`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from psgdsim.sim.network.ring_model import RingModel, RingRoutes, RingTiming, Ri
 def critical_path(delays: Floats, chunks: Floats, parts: Floats, num_phases: int, num_laps: float) -> Floats:
     """Return how long a part takes through all phases [s], given each hop's latency and times of chunk and part [s].
 
-    The hops are the first axis; a second one has several rings.
+    The hops are the first axis; an optional second axis has several rings.
     """
     # A part may start at any rank and goes almost twice around the ring, so three copies contain every walk.
     sums = np.cumsum(np.concatenate([delays + chunks] * 3), axis=0)
@@ -49,7 +49,7 @@ def streams_critical_path(
 def chunked_phases(
     starts: Floats, delay: Floats, chunk: Floats, lengths: Iterable[Floats]
 ) -> Iterator[tuple[Floats, Floats]]:
-    """Yield when each rank begins a part and when that arrives, given its times of a chunk and of each part [s]."""
+    """Yield the start and arrival of each rank's part, given the rank's times of a chunk and each part [s]."""
     free = starts  # when each rank's link is free
     first = starts  # when it has the first chunk of the part that it sends next
     last = starts  # when it has the last chunk

@@ -17,7 +17,7 @@ class LinkHolder(Protocol):
 
 
 class LinkClaims:
-    """The holder of each link and its number of messages, including those that still wait for their latency.
+    """Each link's holder and number of messages, including messages whose latency has not yet passed.
 
     `on_change` is called with a link just before its bandwidth or latency changes.
     """
@@ -28,14 +28,14 @@ class LinkClaims:
         self._num_messages = [0] * num_links
 
     def claim(self, claimant: LinkHolder, links: Sequence[int], enters: float) -> bool:
-        """Reserve links from the time `enters` on [s]; return False if other traffic uses them."""
+        """Reserve links from the time `enters` on [s]; return False if other traffic uses the links."""
         if self._evict_holders(links, enters) or any(self._num_messages[link] for link in links):
             return False
         self._holders.update(dict.fromkeys(links, claimant))
         return True
 
     def release(self, claimant: LinkHolder, links: Sequence[int]) -> None:
-        """Give up links, unless a later collective holds them already."""
+        """Release the links that no later collective has claimed."""
         for link in links:
             if self._holders.get(link) is claimant:
                 del self._holders[link]

@@ -29,7 +29,7 @@ _UNUSED_ROW: Final = {
 }
 """The columns of the table, with the values of an unused row, which never finishes.
 
-They are the granted rate [bit/s], the bits that were left when it was granted, the time of that grant [s], the finish
+The columns are the granted rate [bit/s], the bits that were left at the grant, the time of that grant [s], the finish
 time [s], and the path's penalty and ceiling. Sizes and rates are in gross bits, `nbits / goodput`.
 """
 
@@ -67,7 +67,7 @@ class Flow:
 class BottleneckQueue(ProcessorSharing[Flow]):
     """Flows that share one bottleneck link and share no link with flows outside the queue.
 
-    `limit` is a rate up to which none of their other links saturates [bit/s]; the true limit may since have grown.
+    `limit` is a rate up to which no other link of the flows saturates [bit/s]; the true limit may since have grown.
     """
 
     def __init__(self, link: int, limit: float) -> None:
@@ -77,7 +77,7 @@ class BottleneckQueue(ProcessorSharing[Flow]):
 
 
 class FlowTable:
-    """Flows with individual rates, and their finish times. Sizes and rates are in gross bits, `nbits / goodput`."""
+    """Flows with individual rates and finish times. Sizes and rates are in gross bits, `nbits / goodput`."""
 
     def __init__(self) -> None:
         self._flows: list[Flow | None] = []  # by row; rows are not reused until the table is rebuilt
@@ -152,7 +152,7 @@ class FlowTable:
         self._finish[row] = now + left / rate if rate > 0 else math.inf
 
     def update_rates(self, capacity: Floats, now: float) -> None:
-        """Give all flows their max-min fair rates, given the capacity of each link [bit/s]."""
+        """Assign max-min fair rates to all flows, given the capacity of each link [bit/s]."""
         rows = {name: column[: len(self._flows)] for name, column in self._columns.items()}
         is_live = np.isfinite(rows["left"])
         level = fair_levels(capacity, *self._flow_link_matrix(), rows["ceiling"], is_live)
@@ -202,7 +202,7 @@ class FlowTable:
         return [flow for flow in flows if flow is not None]
 
     def finish_time(self, flow: Flow) -> float:
-        """Return when a flow ends if its rate does not change [s]."""
+        """Return a flow's finish time at the current rate [s]."""
         return self._finish[flow.row]
 
     def rate(self, flow: Flow) -> float:

@@ -88,7 +88,7 @@ def _admit_flow(links: FluidLinks, flow: Flow, ends: Floats, now: float) -> None
 
 
 def _entry_times(network: Topology, flows: Iterable[FlowSpec], tcp: TcpModel | None) -> list[tuple[float, Flow]]:
-    """Validate the flows and return the time at which each enters the network, after its latency."""
+    """Validate the flows and return the time at which each flow enters the network, after the latency."""
     bandwidth = [link.bandwidth for link in network.links]
     paths = PathFactory(bandwidth, [link.latency for link in network.links], tcp)
     hosts = {name: i for i, name in enumerate(network.hosts)}

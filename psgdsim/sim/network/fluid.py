@@ -23,11 +23,11 @@ FEW_FLOWS: Final = 24
 """Up to this many flows are traversed link by link and solved in Python; more than this can form a queue."""
 
 TIME_TOLERANCE: Final = 4e-15
-"""Flows whose finish times have a smaller relative difference finish together, so rounding cannot separate them."""
+"""The relative difference below which finish times are equal, so that rounding cannot separate flows."""
 
 
 class FluidLinks:
-    """Links with the given bandwidths [bit/s], and the flows that share them."""
+    """Links with the given bandwidths [bit/s], shared by flows."""
 
     def __init__(self, bandwidths: Sequence[float]) -> None:
         self._bandwidth = list(bandwidths)
@@ -58,9 +58,9 @@ class FluidLinks:
     # --- events -----------------------------------------------------------------------------------------------
 
     def add(self, flow: Flow, now: float) -> float:
-        """Add a flow. If it is alone on its links it starts now; otherwise the next `update_rates` sets its rate.
+        """Add a flow. A flow that shares no link starts now; otherwise the next `update_rates` sets the rate.
 
-        Returns its finish time if nothing changes [s], or infinity if that is not known yet.
+        Returns the flow's finish time if nothing changes [s], or infinity if that is not known yet.
         """
         self._num_added += 1
         self._insert_flow(flow, flow.nbits / flow.path.goodput, now, self._num_added)
@@ -112,7 +112,7 @@ class FluidLinks:
                 self._dirty[link] = None
 
     def set_bandwidth(self, link: int, bandwidth: float, now: float) -> None:
-        """Change a link's capacity [bit/s]; 0 stalls all flows that cross it."""
+        """Change a link's capacity [bit/s]; 0 stalls all flows on the link."""
         for flow in self._flows_on[link]:
             self._account(flow, self._carried_bits(flow, now))
             if flow.queue is not None:
@@ -148,15 +148,15 @@ class FluidLinks:
     # --- queries ----------------------------------------------------------------------------------------------
 
     def rate(self, flow: Flow) -> float:
-        """Return the rate granted to a flow [bit/s]; with a TCP model, only part of it is payload."""
+        """Return the rate granted to a flow [bit/s]; with a TCP model, only part of the rate is payload."""
         if flow.queue is None:
             return self._table.rate(flow)
         return flow.queue.rate
 
     def usage(self, now: float) -> Floats:
-        """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`.
+        """Return each link's carried bits and equivalent busy time at full bandwidth [s], up to `now`.
 
-        The busy time includes acknowledgements and headers. Divided by the elapsed time, it is the utilisation.
+        The busy time includes acknowledgements and headers. The utilisation is busy time / elapsed time.
         """
         carried = list(self._carried)
         for flow in self._flows:
@@ -234,7 +234,7 @@ class FluidLinks:
         return list(flows)
 
     def _split_aggregates(self, now: float) -> None:
-        """Split aggregates into individual flows if they share a link with others or their members' rates differ."""
+        """Split into individual flows each aggregate that shares a link or whose members' rates differ."""
         aggregates = dict.fromkeys(
             flow for link in self._dirty for flow in self._flows_on[link] if isinstance(flow, AggregateFlow)
         )
@@ -278,7 +278,7 @@ class FluidLinks:
         return next(iter(flows)).queue
 
     def _join_queue(self, flow: Flow, now: float) -> None:
-        """Add a new flow to the queue on its links; if it also shares a link with other flows, dissolve the queue."""
+        """Add a new flow to the queue on its links; dissolve the queue if outside flows share the flow's links."""
         links = flow.path.links
         queues = {queue: None for queue in map(self._queue_on, links) if queue is not None}
         if not queues:
@@ -309,7 +309,7 @@ class FluidLinks:
         queue.enter(flow, left, now)
 
     def _dissolve_queue(self, queue: BottleneckQueue, now: float) -> None:
-        """Move the members of a queue back to the table; their rates must then be recomputed."""
+        """Move the members of a queue back to the table; the rates must then be recomputed."""
         del self._queues[queue]
         for flow in self._flows_on[queue.link]:
             if flow.queue is queue:
@@ -317,12 +317,12 @@ class FluidLinks:
                 self._table.add(flow, queue.bits_left(flow, now), now)
 
     def _queue_rate_limit(self, bottleneck: int) -> float:
-        """Return the common rate at which the flows on a bottleneck would saturate another of their links [bit/s]."""
+        """Return the common rate at which the flows on a bottleneck would saturate another link [bit/s]."""
         links = {link for flow in self._flows_on[bottleneck] for link in flow.path.links if link != bottleneck}
         return min([self._bandwidth[link] / len(self._flows_on[link]) for link in links], default=math.inf)
 
     def _try_queue(self, link: int, now: float) -> None:
-        """Turn the flows on a link into a queue if they qualify; otherwise back off before the next attempt."""
+        """Turn the flows on a link into a queue if possible; otherwise back off before the next attempt."""
         members = self._flows_on[link]
         if self._queue_backoff or len(members) <= FEW_FLOWS:
             self._queue_backoff = max(0, self._queue_backoff - 1)

@@ -46,7 +46,7 @@ class BinnedUsage(NamedTuple):
 class LinkSeries:
     """Link counters sampled at the edges of equal-width bins; the width doubles when the run outgrows the bins.
 
-    Counters are read only when time passes an edge. The code that advances the clock calls `advance` just before it
+    Counters are read only when time passes an edge. The code that advances the clock calls `advance` just before time
     passes `edge` [s]. Link rates are constant until the next event, so the counters at the edge are already known.
     """
 
@@ -92,7 +92,7 @@ class LinkSeries:
 
 
 class LinkOccupancy:
-    """The number of messages on each link, including those that are queued for it.
+    """The number of messages on each link, including queued messages.
 
     Counts that last for zero time are ignored.
     """
@@ -108,7 +108,7 @@ class LinkOccupancy:
         self._add(1, links, now)
 
     def leave(self, links: Iterable[int], now: float) -> None:
-        """Record that a message leaves the links that it entered."""
+        """Record that a message leaves the links that were passed to `enter`."""
         self._add(-1, links, now)
 
     def _add(self, change: int, links: Iterable[int], now: float) -> None:
@@ -147,9 +147,9 @@ class _CounterSource(Protocol):
 
 
 class LinkStats:
-    """Statistics of the first `num_links` links of a network, which are those of its scenario.
+    """Statistics of the first `num_links` links of a network, which are the scenario's links.
 
-    The code that advances the clock must call `series.advance` before it passes `series.edge`.
+    The code that advances the clock must call `series.advance` before time passes `series.edge`.
     """
 
     def __init__(self, network: _CounterSource, occupancy: LinkOccupancy, num_links: int) -> None:

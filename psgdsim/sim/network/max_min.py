@@ -2,10 +2,11 @@
 
 All rates rise together, each in inverse proportion to its flow's penalty, until a link saturates or a flow reaches its
 bound. The affected flows are frozen and the others keep rising (progressive filling; Bertsekas and Gallager, "Data
-Networks", 2nd ed. 1992, section 6.5.2). The height at which a flow is frozen is its level; its rate is level / penalty.
+Networks", 2nd ed. 1992, section 6.5.2). The height at which a flow is frozen is the flow's level; rate = level /
+penalty.
 
-Links need not be processed in order of level. A link is a local bottleneck for all its flows as soon as none of them
-would be frozen at a lower level elsewhere, because freezing other flows can only leave more capacity on their other
+Links need not be processed in order of level. A link is a local bottleneck as soon as no flow on the link
+would be frozen at a lower level elsewhere, because freezing other flows can only leave more capacity on the other
 links. `fair_levels` freezes all local bottlenecks of a round at once, in a few numpy calls. `fair_levels_scalar` avoids
 numpy, whose call overhead dominates for a handful of flows.
 """
@@ -34,15 +35,15 @@ def fair_levels(
 ) -> Floats:
     """Return the level of each flow.
 
-    Flows and links form a sparse matrix; `flow`, `link` and `weight` are its entries in any order.
+    Flows and links form a sparse matrix; `flow`, `link` and `weight` are the entries, in any order.
 
     Args:
         capacity: the capacity of each link.
         flow: the flow of each entry.
         link: the link of each entry.
         weight: each entry's coefficient / penalty, which is positive. Entries on unlimited links have no effect.
-        ceiling: the level at which each flow reaches its own bound; infinite without one.
-        is_live: a mask of the active flows (default: all); the levels of the others are meaningless.
+        ceiling: the level at which each flow reaches its rate bound; infinite without a bound.
+        is_live: a mask of the active flows (default: all); the levels of inactive flows are meaningless.
 
     Returns:
         The level of each flow.
@@ -86,7 +87,7 @@ def fair_levels(
 
 
 def _saturation_levels(left: Floats, use: NDArray[Any], previous: Floats) -> Floats:
-    """Return the level at which each link saturates; in exact arithmetic it never falls from one round to the next."""
+    """Return the level at which each link saturates; in exact arithmetic, no level falls between rounds."""
     share = np.full(len(left), np.inf)
     np.divide(left, use, out=share, where=use > 0)
     np.maximum(share, previous, out=share)
@@ -102,7 +103,7 @@ def _remaining_capacity(left: Floats, flow: Ints, link: Ints, weight: Floats, st
 
 
 def fair_levels_scalar(flows: Sequence[FlowPath], capacity: Sequence[float]) -> list[float]:
-    """Return `fair_levels`, faster for a few flows; `flows` must include all flows on their links."""
+    """Return `fair_levels`, faster for a few flows; `flows` must include all flows on the links involved."""
     use: dict[int, float] = {}
     for path in flows:
         for link, weight in zip(path.links, path.weights, strict=True):

@@ -1,4 +1,4 @@
-"""The network in virtual time: messages cross a topology's links and share them according to the network model."""
+"""The network in virtual time: messages cross and share a topology's links, as the network model defines."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _CARRIERS: dict[str, type[MessageCarrier]] = {"fluid": FluidCarrier, "fifo": Sto
 
 
 class DeliveryEvent(simpy.Event):
-    """The event of a message in flight; it fires when the whole message has arrived at `receivers` (host indices).
+    """The event that fires when a whole message has arrived at `receivers` (host indices).
 
     `receivers` is empty if no host is charged CPU time for the message. `has_burst_left` says that `flow` lacks the
     last burst.
@@ -89,7 +89,7 @@ class SimNetwork:
     # --- messages ---------------------------------------------------------------------------------------------
 
     def send(self, src: int, dst: int, nbytes: float, routes: Topology | None = None) -> DeliveryEvent:
-        """Send one message; the event fires when all of it has arrived.
+        """Send one message; the event fires when the whole message has arrived.
 
         `routes` has the same links as `topology`, but possibly different routes.
         """
@@ -105,8 +105,8 @@ class SimNetwork:
         """Send one message per entry of `srcs`, all starting now.
 
         This is equivalent to calling `send` for each, but faster if the messages have equal sizes and share no link
-        with others. At each instant at which messages arrive, `on_arrival` is called with their ascending indices in
-        `srcs`. It is called again if that causes further arrivals at the same instant.
+        with others. At each instant at which messages arrive, `on_arrival` is called with the ascending indices in
+        `srcs`. The call is repeated if it causes further arrivals at the same instant.
         """
         if not len(srcs) == len(dsts) == len(nbytes):
             raise ValueError(
@@ -134,7 +134,7 @@ class SimNetwork:
         )
 
     def nbits(self, nbytes: Ints) -> Floats:
-        """Return the size on the links, including headers, of frames with these sizes [bit]."""
+        """Return the size on the links, including headers, of frames of `nbytes` bytes [bit]."""
         nbits: Floats = 8.0 * nbytes + self._header_bits
         return nbits
 
@@ -159,16 +159,16 @@ class SimNetwork:
         return self._with_hops(self._paths.between(routes, src, dst), [routes.route(src, dst)])
 
     def _with_hops(self, path: FlowPath, routes: Sequence[Sequence[int]]) -> FlowPath:
-        """Add the tree of hops to a path if the carrier needs it, which only store and forward does."""
+        """Add the tree of hops to a path if the carrier needs hops, which only store and forward does."""
         if not self._has_hops:
             return path
         return path._replace(hops=hop_tree(routes))
 
     def multicast(self, src: int, dsts: Sequence[int], nbytes: float, routes: Topology | None = None) -> DeliveryEvent:
-        """Send one message to several hosts by native multicast: each link of the tree carries it once.
+        """Send one message to several hosts by native multicast: each link of the tree carries one copy.
 
-        It travels at the rate of its slowest branch, and the event fires when the last bit has reached the last host.
-        The TCP model treats it as one flow without acknowledgements.
+        The message travels at the rate of the slowest branch, and the event fires when the last bit has reached the
+        last host. The TCP model treats a multicast as one flow without acknowledgements.
         """
         topology = routes or self.topology
         branches = [topology.route(src, dst) for dst in dsts]
@@ -186,9 +186,9 @@ class SimNetwork:
         return delivery
 
     def cancel(self, delivery: DeliveryEvent) -> None:
-        """Cancel a message: it is removed from the network, and its event never fires.
+        """Remove a message from the network, so that the delivery event never fires.
 
-        Nothing happens if it has already arrived. The bits that links have carried stay counted.
+        Nothing happens if the message has already arrived. The bits that links have carried stay counted.
         """
         if delivery.triggered or delivery.is_cancelled:
             return
@@ -233,7 +233,7 @@ class SimNetwork:
         self._carrier.start(self._create_flow(delivery, path._replace(delay=wait), self._bursts.nbits))
 
     def _reserve_cpu(self, host: int) -> float:
-        """Queue one message's overhead on a host's CPU, and return the time at which it is done."""
+        """Queue one message's overhead on a host's CPU, and return the completion time."""
         until = max(self._cpu_free_at.get(host, 0.0), float(self._env.now)) + self._cpu_overhead
         self._cpu_free_at[host] = until
         return until
@@ -262,7 +262,7 @@ class SimNetwork:
     def set_link(self, link: int, *, bandwidth: float | None = None, latency: float | None = None) -> None:
         """Change a link's bandwidth [bit/s] or latency [s] from now on; None keeps the current value.
 
-        A bandwidth of 0 stalls all messages on the link until it changes again.
+        A bandwidth of 0 stalls all messages on the link until the bandwidth changes again.
         """
         self.claims.on_change(link)
         self.num_changes += 1
@@ -288,7 +288,7 @@ class SimNetwork:
         return self._bandwidth[link]
 
     def counters(self, now: float) -> Floats:
-        """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`.
+        """Return each link's carried bits and equivalent busy time at full bandwidth [s], up to `now`.
 
         `now` may be any time between the last event and the next, because rates are constant between events.
         """

@@ -11,19 +11,19 @@ from psgdsim.topologies.base import Topology
 
 
 class FlowPath(NamedTuple):
-    """A message's route and its parameters for sharing.
+    """A message's route and link-sharing parameters.
 
     Args:
-        route: the links that carry its bytes.
-        links: all links that it loads: the route, and the reverse route of its acknowledgements.
+        route: the links that carry the message's bytes.
+        links: all links that the message loads: the route, and the reverse route of the acknowledgements.
         coefficients: the load on each of `links` per unit of the granted rate.
-        penalty: its rate on a shared bottleneck is proportional to 1 / penalty.
-        ceiling: the upper bound on its rate times penalty; infinite without a bound.
+        penalty: the message's rate on a shared bottleneck is proportional to 1 / penalty.
+        ceiling: the upper bound on rate times penalty; infinite without a bound.
         weights: coefficients / penalty.
         goodput: payload per bit of the granted rate.
-        delay: the delay before it enters the network [s].
-        is_plain: whether it shares links without corrections: each link carries it once, and it has no bound.
-        hops: its route as a tree of hops, for store and forward.
+        delay: the delay before the message enters the network [s].
+        is_plain: whether sharing needs no corrections: each link carries the message once, and the rate has no bound.
+        hops: the route as a tree of hops, for store and forward.
     """
 
     route: tuple[int, ...]
@@ -39,7 +39,7 @@ class FlowPath(NamedTuple):
 
 
 class MessageRemainder(NamedTuple):
-    """The remainder of a message in flight: the time until it enters its links [s], and the bits left to carry."""
+    """The remainder of a message in flight: the delay before entering the links [s], and the bits left."""
 
     delay: float
     nbits: float
@@ -88,9 +88,9 @@ class PathFactory:
         return self.path(route)
 
     def path(self, route: Iterable[int], reverse: Iterable[int] = (), latency: float | None = None) -> FlowPath:
-        """Return the path of a message; by default its latency is the sum over the route [s].
+        """Return the path of a message; by default `latency` is the sum over the route [s].
 
-        `reverse` is the route of the acknowledgements, if they are modelled.
+        `reverse` is the route of the acknowledgements, if modelled.
         """
         route = tuple(route)
         if latency is None:
@@ -103,7 +103,7 @@ class PathFactory:
         """Return the path of a TCP flow.
 
         As in SimGrid, only a route with latency has a penalty and a window. A flow keeps its initial penalty when a
-        link changes, and a link that is down adds nothing to it.
+        link changes, and a link that is down adds nothing to the penalty.
         """
         load = _link_crossings(route)
         for link in reverse:

@@ -1,7 +1,7 @@
 """Messages that share one bottleneck link and therefore all progress at the same rate.
 
 Virtual time is the number of bits that a permanently active message would have carried. Each message's virtual finish
-time is known when it enters, so a heap of these times suffices for any number of messages. Source: processor sharing in
+time is known on entry, so a heap of finish times suffices for any number of messages. Source: processor sharing in
 virtual time, as in Parekh and Gallager, IEEE/ACM Trans. Networking 1(3), 1993.
 """
 
@@ -13,7 +13,7 @@ from heapq import heappop, heappush
 from typing import Final, Generic, TypeVar
 
 UNLIMITED_RATE: Final = 1e200
-"""The rate of an unlimited message [bit/s]; it is finite because infinity would produce NaN in time arithmetic."""
+"""The rate of an unlimited message [bit/s]; finite because infinity would give NaN in time arithmetic."""
 
 Key = TypeVar("Key", bound=Hashable)
 

@@ -1,9 +1,9 @@
 """An analytic ring all-reduce: finish times and link traffic without simulated messages, if no link is shared.
 
-In phase p, rank i sends chunk i - p to its successor, which takes time t, and continues once it has received a chunk
+In phase p, rank i sends chunk i - p to its successor, which takes time t, and continues after receiving a chunk
 from its predecessor: end(i, p) = start(i, p) + t and start(i, p + 1) = max(end(i, p), end(i - 1, p)). This recurrence
 is linear in the max-plus algebra, so each phase is one vectorized step for all ranks. A rank is always sending or
-waiting for a message in flight, except from end(i, p) to start(i - 1, p) if its predecessor starts that late. Source:
+waiting for a message in flight, except from end(i, p) to start(i - 1, p) if the predecessor starts that late. Source:
 Baccelli, Cohen, Olsder and Quadrat, "Synchronization and Linearity", Wiley 1992, section 1.2.
 """
 
@@ -32,9 +32,9 @@ MAX_SPANS: Final = 256
 
 
 class RingRoutes:
-    """The paths from each rank of a ring to its successor; no two of them share a link.
+    """The paths from each rank of a ring to its successor; no two paths share a link.
 
-    A message of rank i enters after `delay[i]`, and each of its bits then takes `seconds_per_bit[i]` [s].
+    A message of rank i enters after `delay[i]`, and each bit then takes `seconds_per_bit[i]` [s].
     `have_equal_rates` is true if all ranks have the same rate.
     """
 
@@ -54,7 +54,7 @@ class RingRoutes:
         return frozenset(self._link.tolist())
 
     def _counters_per_bit(self, bandwidth: Sequence[float]) -> Floats:
-        """Return what one bit adds to the counters of each link in `_link`; see `link_counters`."""
+        """Return the counter increments per bit for each link in `_link`; see `link_counters`."""
         rows = []
         for path, seconds_per_bit in zip(self.paths, self.seconds_per_bit.tolist(), strict=True):
             for link, coefficient in zip(path.links, path.coefficients, strict=True):
@@ -76,8 +76,8 @@ class RingRoutes:
     def link_counters(self, nbits: Floats) -> Floats:
         """Return the link counters after each rank i has sent `nbits[i]` bits.
 
-        Each link's row holds the bits that it has carried, the equivalent busy time at full bandwidth [s], and the time
-        during which it had a message [s].
+        Each link's row holds the carried bits, the equivalent busy time at full bandwidth [s], and the time
+        during which the link had a message [s].
         """
         amounts = np.zeros((self._num_links, 3))
         amounts[self._link] = nbits[self._rank, None] * self._per_bit
@@ -85,7 +85,7 @@ class RingRoutes:
 
 
 def uncontended_rate(path: FlowPath, bandwidth: Sequence[float]) -> float:
-    """Return the rate that sharing grants a message that is alone on its links [bit/s]; infinite without a limit."""
+    """Return the rate granted to a message without competing traffic [bit/s]; infinite without a limit."""
     levels = (bandwidth[link] / weight for link, weight in zip(path.links, path.weights, strict=True))
     return min(path.ceiling, *levels, math.inf) / path.penalty
 
@@ -99,7 +99,7 @@ class AnalyticTraffic(Protocol):
 
     @property
     def total(self) -> Floats:
-        """The link counters at its end; see `RingRoutes.link_counters`."""
+        """The link counters at the end of the traffic; see `RingRoutes.link_counters`."""
 
     @property
     def peak_messages(self) -> Ints | int:
@@ -157,7 +157,7 @@ class RingTraffic:
 
 @dataclass(frozen=True)
 class RingTiming:
-    """Each rank's finish time [s], its time spent sending or waiting for messages in flight [s], and the traffic."""
+    """Each rank's finish time and time spent sending or waiting for messages in flight [s], and the traffic."""
 
     ends: Floats
     transfer: Floats
@@ -235,7 +235,7 @@ class RingModel:
         self._windows = np.lib.stride_tricks.sliding_window_view(sizes, len(seconds_per_bit))[::-1]
 
     def bits_sent_by(self, moments: Ints) -> Floats:
-        """Return the bits that each rank has sent by one of its sample times, given by index."""
+        """Return the bits that each rank has sent by a sample time; `moments` has the time's index per rank."""
         return self._bits_sent_in(self._phases[moments])
 
     def _bits_sent_in(self, num_phases: int | Ints) -> Floats:
@@ -300,7 +300,7 @@ class RingModel:
         return RingState(timing, num_begun, num_arrived, np.maximum(entry - now, 0.0), (1 - progress) * nbits, unsent)
 
     def _phase_durations(self) -> Iterator[Floats]:
-        """Return each phase's transmission times [s]: that of the last rank's message, then those of all ranks."""
+        """Return each phase's transmission times [s]: first for the last rank's message, then for all ranks."""
         rows = itertools.chain.from_iterable(itertools.repeat(self._windows))
         if self._seconds_per_bit is None:
             return rows
@@ -313,7 +313,7 @@ def _prepend_last(vector: Floats) -> Floats:
 
 
 def _sum_in_ring_order(vectors: Sequence[Array] | Array) -> Array:
-    """Sum each element in ring order, starting at the rank with its chunk's index, as the messages would."""
+    """Sum each element in ring order, as the messages would: the sum of chunk i starts at rank i."""
     if len(vectors[0]) >= 2**31:  # too long for jax's indices; such a model is simulated without values
         return sum(vectors[1:], vectors[0])
     stacked: Array = vectors

@@ -8,7 +8,7 @@ from psgdsim.sim.network.network import DeliveryEvent
 
 
 class SendBuffers:
-    """The message that a rank has left in its buffer for each peer; a buffer holds one of up to `nbytes`."""
+    """A rank's send buffers, one per peer; each buffer holds one message of up to `nbytes`."""
 
     def __init__(self, nbytes: float) -> None:
         self._nbytes = nbytes
@@ -21,7 +21,7 @@ class SendBuffers:
         return None if arrival is None or arrival.processed or is_lost else arrival
 
     def try_buffer(self, dst: int, nbytes: int, arrival: simpy.Event) -> bool:
-        """Keep a message until its arrival, and return whether there was room for it."""
+        """Buffer a message until `arrival` if there is room, and return whether there was room."""
         has_room = nbytes <= self._nbytes and self.pending_arrival(dst) is None
         if has_room:
             self._arrivals[dst] = arrival

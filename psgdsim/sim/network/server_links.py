@@ -40,7 +40,7 @@ class SharedLink(ProcessorSharing[int]):
         self.set_rate(min(self._ceiling, self._capacity / len(self)), now)
 
     def finish(self) -> int:
-        """Remove the message that finishes at `next_finish`, and return its worker."""
+        """Remove the message that finishes at `next_finish`, and return the message's worker."""
         now = self.next_finish
         worker = super().finish()
         self._total[worker] += self._size[worker]
@@ -61,7 +61,7 @@ class SharedLink(ProcessorSharing[int]):
 class ServerRoutes:
     """The routes from all workers to a server, or back.
 
-    Each message enters after `delay` [s]. It crosses its worker's private links (one row of `private` per worker) and
+    Each message enters after `delay` [s], and crosses the worker's private links (one row of `private` per worker) and
     the `common` links. `link` models the bottleneck.
     """
 
@@ -78,7 +78,7 @@ class ServerRoutes:
 
     @staticmethod
     def for_host_pairs(topology: Topology, pairs: Sequence[tuple[int, int]]) -> ServerRoutes | None:
-        """Return the direction for these (src, dst) host pairs, or None if their messages would differ in rate."""
+        """Return the routes for the (src, dst) host `pairs`, or None if the messages would differ in rate."""
         routes = [topology.route(*pair) for pair in pairs]
         num = len(routes)
         counts = np.zeros(len(topology.links), int)
@@ -120,7 +120,7 @@ def _share_only_common(common: list[int], private_links: list[list[int]], routes
 
 
 class ServerLinks:
-    """Both directions between a server and its workers, and their link counters.
+    """Both directions between a server and its workers, with the link counters.
 
     `now` is the time up to which all events have been processed [s].
     """
@@ -157,7 +157,7 @@ class ServerLinks:
         return self._by_route[route]
 
     def counters(self, now: float) -> Floats:
-        """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`."""
+        """Return each link's carried bits and equivalent busy time at full bandwidth [s], up to `now`."""
         nbits = np.zeros(len(self._bandwidth))
         for direction in (self.up, self.down):
             by_worker = direction.link.carried(now)

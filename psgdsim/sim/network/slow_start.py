@@ -13,7 +13,7 @@ from psgdsim.sim.network.paths import FlowPath
 from psgdsim.sim.network.ring_model import uncontended_rate
 
 IDLE_TIMEOUT: Final = 0.2
-"""A connection restarts after being idle for this long plus one round trip; it is Linux's minimum timeout [s]."""
+"""Linux's minimum timeout [s]: a connection restarts after being idle this long plus one round trip."""
 
 
 class SlowStart:
@@ -46,15 +46,15 @@ class SlowStart:
         return lost
 
     def extra_delays(self, paths: Sequence[FlowPath], nbytes: Ints, starts: Floats) -> Floats:
-        """Apply `extra_delay` to one message on each of several connections, given their sizes [byte]."""
+        """Apply `extra_delay` to one message on each of several connections, given the message sizes [byte]."""
         messages = zip(paths, nbytes.tolist(), starts.tolist(), strict=True)
         return np.array([self.extra_delay(path, 8.0 * size, start) for path, size, start in messages], np.float64)
 
 
 def ramp_up_window(nbits: float, rate: float, round_trip: float, window: float) -> tuple[float, float]:
-    """Return the time that a message loses while the window limits it [s], and the final window [bit].
+    """Return the time that a message loses while limited by the window [s], and the final window [bit].
 
-    Each window is sent at the full `rate` [bit/s]. Its acknowledgements arrive one round trip after it began, and
+    Each window is sent at the full `rate` [bit/s]. The acknowledgements arrive one round trip after sending began, and
     double the window.
     """
     lost = 0.0

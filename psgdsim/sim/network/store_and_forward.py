@@ -16,7 +16,7 @@ from psgdsim.sim.network.max_min import Floats
 
 
 class _MessageAtHop(NamedTuple):
-    """A message, or one copy of a multicast, at one link of its route; `hop` indexes `message.path.hops`."""
+    """A message, or one copy of a multicast, at one link of the route; `hop` indexes `message.path.hops`."""
 
     message: Flow
     hop: int
@@ -54,7 +54,7 @@ class _LinkQueue:
             self._set_timer()
 
     def _set_timer(self) -> None:
-        """Schedule the end of the current message; on a link that is down, only an empty one ends."""
+        """Schedule the end of the current message; on a link that is down, only an empty message ends."""
         if self._bits_left == 0:
             seconds = 0.0
         elif self._bandwidth > 0:
@@ -92,7 +92,7 @@ class _LinkQueue:
         return min(self._bits_left, self._bandwidth * elapsed)
 
     def usage(self, now: float) -> tuple[float, float]:
-        """Return the bits carried until a time, and for how long the link was busy with them."""
+        """Return the link's carried bits and busy time up to `now`."""
         done = self._bits_since_change(now)
         if not done:
             return self._carried, self._busy
@@ -109,7 +109,7 @@ class _LinkQueue:
             self._set_timer()
 
     def drop(self, message: Flow) -> None:
-        """Remove a message; if it was being transmitted, start the next one."""
+        """Remove a message; if it was being transmitted, start the next message."""
         remaining = deque(copy for copy in self._waiting if copy.message is not message)
         num = len(self._waiting) - len(remaining)
         if not num:
@@ -134,7 +134,7 @@ class StoreAndForward(MessageCarrier):
         self._num_unreached: dict[Flow, int] = {}  # destinations that each message has not reached yet
 
     def start(self, message: Flow) -> None:
-        """Queue a message at the first link of each branch of its route."""
+        """Queue a message at the first link of each branch of the route."""
         self._num_unreached[message] = len([hop for hop in message.path.hops if not hop.next_hops])
         if not message.path.hops:  # it crosses no link, so no queue would deliver it
             self.env.timeout(message.path.delay, message).callbacks.append(lambda timer: self._finish(timer.value))

@@ -1,6 +1,6 @@
 """Messages between ranks, and which ranks can still reach each other.
 
-After a rank has lost a peer, every `send` to that peer and every `recv` from it fails, by the same rules as in real
+After a rank has lost a peer, every `send` to and every `recv` from that peer fails, by the same rules as in real
 mode: messages that have already arrived can still be received; a receive from any rank reports each loss once; and a
 multicast that the network copies reaches the remaining ranks.
 """
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False, slots=True)
 class InFlightMessage:
-    """A message in flight; its event fires on arrival, and fails if the destination rank is lost.
+    """A message in flight; `event` fires on arrival, and fails if the destination rank is lost.
 
     A multicast, or a message for the relay to copy, ignores lost receivers.
     """
@@ -47,7 +47,7 @@ class InFlightMessage:
 
 
 class TransportEndpoint(Protocol):
-    """The parts of a rank's node that its messages act on."""
+    """The parts of a rank's node that the transport uses."""
 
     rank: int
     host: int
@@ -62,8 +62,8 @@ class TransportEndpoint(Protocol):
 class SimTransport:
     """The transport of messages from rank to rank.
 
-    `deliver` is called with each message that arrives, and `delay` gives the delay in addition to the network's own
-    time. `lost` maps each rank to the peers that it has lost, and the causes.
+    `deliver` is called with each message that arrives, and `delay` gives the delay in addition to the network's
+    transfer time. `lost` maps each rank to its lost peers and the causes.
     """
 
     def __init__(
@@ -101,7 +101,7 @@ class SimTransport:
     # --- sending ----------------------------------------------------------------------------------------------
 
     def send(self, src: int, dst: int, message: Message, nbytes: int) -> simpy.Event:
-        """Send a message to one rank; the event fires when it has arrived."""
+        """Send a message to one rank; the event fires on arrival."""
         cause = self.lost_peers(src).get(dst)
         if cause is not None:
             raise PeerLost(src, dst, cause)
@@ -132,7 +132,7 @@ class SimTransport:
         return delivery
 
     def multicast(self, src: int, dsts: Sequence[int], message: Message, nbytes: int) -> simpy.Event:
-        """Send a message to several ranks at once; the event fires when the sender is done with it."""
+        """Send a message to several ranks at once; the event fires when the sender is done."""
         reached = [dst for dst in dsts if dst not in self.lost_peers(src)]
         transfer = InFlightMessage(src, reached, message, nbytes, self._env.now, self._env.event(), is_group=True)
         if self._topology.multicast == "native":
@@ -144,7 +144,7 @@ class SimTransport:
         return self._start(transfer, lambda: self._network.send_over_links(route, nbytes), (RELAY,))
 
     def _multicast_starter(self, transfer: InFlightMessage) -> Callable[[], DeliveryEvent]:
-        """Return a function that starts a native multicast to the receivers that remain when it is called."""
+        """Return a function that starts a native multicast to the receivers that remain at call time."""
 
         def begin() -> DeliveryEvent:
             hosts = [self._nodes[dst].host for dst in transfer.dsts]
@@ -167,7 +167,7 @@ class SimTransport:
         self._start(copy, lambda: self._network.send_over_links(route, nbytes), (dst,))
 
     def _start(self, transfer: InFlightMessage, begin: Callable[[], DeliveryEvent], ends: Sequence[int]) -> simpy.Event:
-        """Put a message on the network after its extra delay, if any."""
+        """Put a message on the network after any extra delay."""
         self._register(transfer)
         delays = [] if self._delay is None else [self._delay(transfer.src, end, transfer.nbytes) for end in ends]
         self._start_after(max(delays, default=0.0), transfer, begin)
@@ -220,7 +220,7 @@ class SimTransport:
             self._deliver(dst, message)
 
     def _cancel(self, transfer: InFlightMessage, error: PeerLost | None) -> None:
-        """Cancel a message; its sender gets `error`, or no error if that is None."""
+        """Cancel a message; the send fails with `error`, unless `error` is None."""
         transfer.is_over = True
         del self._in_flight[transfer]
         for dst in transfer.dsts:
@@ -267,7 +267,7 @@ class SimTransport:
             self._record_loss(other, rank, cause)
 
     def cancel_relay_uploads(self, rank: int, cause: str) -> None:
-        """Cancel a rank's uploads to a relay that it cannot reach."""
+        """Cancel a rank's uploads to an unreachable relay."""
         for transfer in list(self._in_flight):
             is_upload = transfer.src == rank and transfer.is_group and not transfer.dsts
             if is_upload and not transfer.event.triggered:
@@ -275,7 +275,7 @@ class SimTransport:
                 self._cancel(transfer, PeerLost(rank, peer, cause))
 
     def _drop_receiver(self, transfer: InFlightMessage, rank: int, cause: str, *, is_stuck: bool = False) -> None:
-        """Remove a receiver from a message; cancel the message if none remain, or resend it if it was stuck."""
+        """Remove a receiver from a message; cancel the message if no receiver remains, or resend if `is_stuck`."""
         has_other_receivers = transfer.is_group and len(transfer.dsts) > 1
         if transfer.event.triggered or has_other_receivers:
             transfer.dsts.remove(rank)

@@ -1,4 +1,4 @@
-"""Virtual links: extra links on the routes between certain hosts, which limit or block their traffic.
+"""Virtual links: extra links on the routes between certain hosts, which limit or block traffic.
 
 Cutting cables alone cannot model a partition, because hosts on one side may need the same cables that must not carry
 traffic to the other side. Likewise, a TCP rate limit applies to a single connection. Both are modelled as links that
@@ -29,7 +29,7 @@ class VirtualTopology:
 
     Args:
         physical: the network without virtual links.
-        topology: the network with virtual links on its routes; they come after its own links.
+        topology: the network with virtual links on the routes; virtual links come after the physical links.
         unlimited: the same links, with routes that omit the virtual links for TCP rate limits.
         links_by_fault: the virtual links that each fault takes down, by fault index.
     """
@@ -41,7 +41,7 @@ class VirtualTopology:
 
 
 def with_virtual_links(experiment: Experiment) -> VirtualTopology:
-    """Build an experiment's network, with the virtual links that its changes and faults need."""
+    """Build an experiment's network, with the virtual links that the changes and faults need."""
     physical = experiment.topology.build(experiment.num_ranks)
     builder = _VirtualLinkBuilder(physical)
     links_by_fault = {
@@ -71,7 +71,7 @@ def all_routes(topology: Topology) -> Iterator[tuple[RouteEnds, tuple[int, ...]]
 
 
 VirtualLinkRule = Callable[[int, int], tuple[int, ...]]
-"""`(src, dst)` hosts by index -> the virtual links between them."""
+"""A function from `(src, dst)` host indices to the virtual links between the two hosts."""
 
 
 class _VirtualLinkBuilder:
@@ -105,7 +105,7 @@ class _VirtualLinkBuilder:
         return (*out_of.values(), *into.values())
 
     def add_rate_limits(self, index: int, loss: PacketLoss) -> None:
-        """Add a link to each lossy route, with the highest rate that TCP reaches between its two hosts."""
+        """Add a link to each lossy route, with the highest rate that TCP reaches between the two hosts."""
         physical = self._physical
         lossy = frozenset(links_matching("links", loss.links, physical))
         between = {}
@@ -119,7 +119,7 @@ class _VirtualLinkBuilder:
         self.limits.append(lambda src, dst: between.get((src, dst), ()))
 
     def topology(self, rules: Sequence[VirtualLinkRule]) -> Topology:
-        """Return the topology with the virtual links of the given rules on its routes."""
+        """Return the topology whose routes include the virtual links of `rules`."""
         physical = self._physical
         if not rules:
             return physical

@@ -1,4 +1,4 @@
-"""The call of a kernel, as every kind of simulated node makes it."""
+"""The kernel call that all kinds of simulated nodes share."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from psgdsim.sim.values import ValueBackend
 def call_kernel(
     run: NodeContext, values: ValueBackend, kernel: Kernel, arguments: tuple[Any, ...], log: RankLog
 ) -> Any:
-    """Return the result of a kernel from a backend; `log` counts the updates that its `judge` replaces."""
+    """Return a kernel's result from a backend; `log` counts the updates that the kernel's `judge` replaces."""
     if kernel.forwards is not None:
         return tuple([arguments[place] for place in kernel.forwards])
     if kernel.chained is not None and run.has_values:

@@ -1,4 +1,4 @@
-"""The message of a deadlock: who waits for what."""
+"""The error message of a deadlock, which describes each rank's wait."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The intermediate results of a running simulation; reading them computes nothing except evaluations."""
+"""The intermediate results of a running simulation; a read computes nothing except evaluations."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ class SimLiveResults:
         )
 
     def _traced_nodes(self) -> list[tuple[BaseSimNode, Sequence[int]]]:
-        """Return the nodes that keep all step rows, each with the ranks that it keeps them for."""
+        """Return the nodes that keep all step rows, each with the ranks whose rows are kept."""
         nodes = (node for node in dict.fromkeys(self._nodes) if node.log.keeps_rows)
         num = 1 if self._is_untraced else None
         return [(node, node.ranks[:num]) for node in nodes]
 
     def rows(self, every: int) -> Iterator[dict[str, Any]]:
-        """Yield the step rows since the last call, as far as their values have been computed."""
+        """Yield the step rows since the last call, as far as the values have been computed."""
         for node, ranks in self._traced_nodes():
             index = self._num_reported.get(node, 0)
             yield from self._archive.sampled_rows(node, index, every)

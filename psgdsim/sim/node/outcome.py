@@ -36,7 +36,7 @@ class _OutcomeContext(SimContext, Protocol):
 
 
 def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
-    """Return a run's outcome; without `can_compute`, it has only the values that are already computed."""
+    """Return a run's outcome; without `can_compute`, only values that are already computed are included."""
     reports = _rank_reports(run, can_compute=can_compute)
     outcome = Outcome(
         time=run.experiment.end_time(reports),

@@ -1,4 +1,4 @@
-"""The running programs of a simulation: they start, end, crash, freeze and restart."""
+"""The life cycle of a simulation's programs: start, end, crash, freeze and restart."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ class ProgramSupervisor:
     """The supervisor that starts, stops and restarts the program of each node.
 
     Attributes:
-        running: by node, its latest program, which may have ended.
+        running: each node's latest program, which may have ended.
         awaited: the nodes whose program runs or will run again; the run is over when there are none.
         must_look: whether a check for a deadlock is due.
-        unnoticed: the first loss that the strategy cannot survive, but whose rank was back before any other missed it.
+        unnoticed: the first loss that the strategy cannot survive, but whose rank was back before any peer noticed.
     """
 
     def __init__(self, run: _SupervisorContext, launch: ProgramFactory) -> None:
@@ -83,7 +83,7 @@ class ProgramSupervisor:
         self.awaited.clear()
 
     def fail(self, rank: int, error: BaseException) -> None:
-        """End the run because of an error in a program, unless it restarts from a checkpoint."""
+        """End the run because of an error in a program, unless the run can restart from a checkpoint."""
         run = self._run
         if self._is_late_partition(error):
             self.awaited.clear()
@@ -105,7 +105,7 @@ class ProgramSupervisor:
         return not self.running[self._run.nodes[rank]].is_done
 
     def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
-        """Stop a rank's program immediately, and report the cause to the others; it may be due back `at_step`."""
+        """Stop a rank's program at once, and report the cause to the peers; the rank may be due back `at_step`."""
         run = self._run
         node = run.nodes[rank]
         run.meetings.fall_back_for_rank(rank)
@@ -123,7 +123,7 @@ class ProgramSupervisor:
             self._continue_without(node, at_step)
 
     def _continue_without(self, node: RankProcess, at_step: int | None) -> None:
-        """Report a crash to each component that waits for the rank; any of them may fail the run."""
+        """Report a crash to each component that waits for the rank; any component may fail the run."""
         run = self._run
         if run.experiment.is_server_driven and not run.members.leader.is_up:
             self.fail(node.rank, RankFailed(f"rank {node.rank} (server)", f"step {node.log.step}", node.fate))
@@ -169,7 +169,7 @@ class ProgramSupervisor:
             run.faults.begin_step(rank, 1)
 
     async def _run_from_checkpoint(self, node: RankProcess) -> None:
-        """Wait for the restart of all ranks, and continue after its checkpoint."""
+        """Wait for the restart of all ranks, and continue from the checkpoint."""
         step, state = await self._run.restarts.wait_for_start(node)
         node.begin_after(step, state)
         self._run.faults.begin_step(node.rank, step + 1)
@@ -195,7 +195,7 @@ class ProgramSupervisor:
 
     @property
     def have_ended(self) -> bool:
-        """Whether all programs have ended, except those that restarted too late to be told of the run's end."""
+        """Whether all programs have ended, except programs that restarted too late to learn of the run's end."""
         if not self.awaited:
             return True
         if not self._is_training_over:

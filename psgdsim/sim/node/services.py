@@ -1,4 +1,4 @@
-"""The parts of a simulation that its nodes use."""
+"""The parts of a simulation that nodes use."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from psgdsim.sim.values import ValueBackend
 
 
 class NodeContext(SimContext, Protocol):
-    """A simulation as its nodes see it; `Simulation` documents the parts."""
+    """A node's view of the simulation; `Simulation` documents the parts."""
 
     programs: ProgramSupervisor
     steps: StepEndHandler

@@ -27,8 +27,8 @@ from psgdsim.sim.values.async_torch import wait_for
 class SimNode(RankProcess):
     """One rank of the event-driven engine.
 
-    Each operation that a frozen process could not begin first waits for `thaw`. The test is written out in each of
-    them, because a call would slow down every message.
+    Each operation that a frozen process could not begin first waits for `thaw`. The test is written out in each
+    operation, because a call would slow down every message.
     """
 
     def __init__(self, run: NodeContext, rank: int) -> None:
@@ -43,7 +43,7 @@ class SimNode(RankProcess):
     # --- values -----------------------------------------------------------------------------------------------
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        """Run the kernel now, and let the time pass that the machine needs for it."""
+        """Run the kernel now, and wait for the kernel's duration on the simulated machine."""
         if self.thaw is not None:
             await self.sleep_until(self.thaw)
         start = self.now
@@ -128,14 +128,14 @@ class SimNode(RankProcess):
         self.log.add_event("send", tag, start, nbytes=nbytes)
 
     def _count_sent(self, payload: Payload, tag: str, sizes: MessageSizes | None = None, *, copies: int = 0) -> int:
-        """Count a message as sent, and return the size of its frame [byte]."""
+        """Count a message as sent, and return the frame size [byte]."""
         wire.check_tag(tag)
         nbytes, tensor_nbytes = sizes or self.frame_sizes(payload)
         self.log.count_sent(nbytes, tensor_nbytes, copies=copies)
         return nbytes
 
     def frame_sizes(self, payload: Payload) -> MessageSizes:
-        """Return the size of a payload's frame and of the tensors in it [byte]."""
+        """Return a payload's frame size and tensor size [byte]."""
         return self._run.sizes.measure(payload)
 
     def _check_peer(self, dst: int) -> None:
@@ -182,7 +182,7 @@ class SimNode(RankProcess):
             return await operation(self, vector, tag=tag)
 
     def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
-        """Return a collective as one event of its group, if there is an exact model of it."""
+        """Return a collective as one event for the whole group, if an exact model exists."""
         return self._run.meetings.shortcut(self, exchange, value, tag)
 
     async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:

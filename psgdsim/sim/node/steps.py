@@ -55,7 +55,7 @@ class StepEndHandler:
         )
 
     async def end(self, node: BaseSimNode) -> bool:
-        """Return whether a node continues after the step that it has ended."""
+        """Return whether a node continues after ending a step."""
         run = self._run
         if run.failure.error is not None:
             # The run is over, and a program that never waits would not notice.
@@ -100,7 +100,7 @@ class StepEndHandler:
     # --- evaluations ------------------------------------------------------------------------------------------
 
     def evaluate(self, step: int, time: float) -> TargetScore:
-        """Evaluate the first counting rank's models; return `Schedule.score` if they may end the run."""
+        """Evaluate the first counting rank's models; return `Schedule.score` if the score may end the run."""
         run = self._run
         if not run.has_values:
             return None if self._verdict is None else self._verdict(step, time)
@@ -108,7 +108,7 @@ class StepEndHandler:
         return run.evaluations.add(time, step, run.members.leader.models, num_awaited)
 
     def _collect_replicas(self, step: int, time: float) -> int:
-        """Give an evaluation the workers' models; return how many workers it must wait for instead."""
+        """Give an evaluation the workers' models; return how many workers the evaluation must wait for instead."""
         run = self._run
         strategy = run.experiment.strategy
         if strategy.models.is_personal:

@@ -62,12 +62,12 @@ class StepBarrier:
 
     @property
     def have_all_ended(self) -> bool:
-        """Whether the programs of all counting ranks have ended, except those that are permanently lost."""
+        """Whether the programs of all counting ranks have ended, except on permanently lost ranks."""
         return len(self._ended_ranks) >= self._members.num_expected
 
     @property
     def has_final_model(self) -> bool:
-        """Whether the run's last step has ended on some rank."""
+        """Whether the run's last step has ended on any rank."""
         return not self._continues
 
     @property
@@ -80,7 +80,7 @@ class StepBarrier:
         return node in self._arrived
 
     def record_end(self, ranks: Sequence[int]) -> None:
-        """Record that the program of these ranks has ended."""
+        """Record that the program of `ranks` has ended."""
         counting = [rank for rank in ranks if rank in self._experiment.counting_ranks]
         if counting:
             self._ended_ranks += counting
@@ -122,10 +122,10 @@ class StepBarrier:
         self._passed_step = max(self._passed_step, step)
 
     async def decide(self, node: BaseSimNode) -> bool:
-        """Return whether a node continues after its step; ranks wait only if an evaluation must be judged first.
+        """Return whether a node continues after a step; ranks wait only if an evaluation must be judged first.
 
         Otherwise, in lock step, the first rank to end a step decides for all. Models are evaluated as soon as the first
-        rank has them, in zero virtual time, so that measuring does not affect the run. A leading server decides
+        rank has the models, in zero virtual time, so that measuring does not affect the run. A leading server decides
         alone, and waits for no worker.
         """
         step = node.step
@@ -149,7 +149,7 @@ class StepBarrier:
         return not is_last
 
     async def _decide_as_leader(self, server: BaseSimNode) -> bool:
-        """Decide whether a leading server's step ends the run, and release the workers that wait for it."""
+        """Decide whether a leading server's step ends the run, and release the workers waiting for the decision."""
         await server.catch_up()
         continues = self._evaluate_and_decide(server.step)
         self._verdict = ServerVerdict(server.step, continues)
@@ -159,7 +159,7 @@ class StepBarrier:
         return continues
 
     async def _decide_async(self, node: BaseSimNode) -> bool:
-        """Let an asynchronous rank decide by its own step and time; the end is a barrier for all counting ranks."""
+        """Decide by an asynchronous rank's local step and time; the end is a barrier for all counting ranks."""
         step = node.step
         is_first = node is self._members.leader  # the others count their own steps, which are not evaluated
         is_evaluation = is_first and self.is_evaluation(self._env.now, step)
@@ -194,7 +194,7 @@ class StepBarrier:
         return bool(opened.value)
 
     def _open_if_complete(self) -> None:
-        """Open the barrier once all ranks but permanently lost ones have arrived; fail the run if some never will."""
+        """Open the barrier once all ranks not permanently lost have arrived; fail the run if a rank never will."""
         num = self._num_arrived
         if not num or num + len(self._ended_ranks) < self._members.num_expected:
             return

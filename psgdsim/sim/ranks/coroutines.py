@@ -1,8 +1,9 @@
 """Run coroutines on SimPy's events.
 
 A program awaits `wait(event)`, which yields the event to the runner here; the runner resumes the program
-when the event fires. SimPy's own `Process` would do for the plain case, but it rebuilds the exceptions of failed
-processes from their arguments, and cannot end a coroutine at once without losing what it was about to receive.
+when the event fires. SimPy's `Process` would do for the plain case, but rebuilds the exceptions of failed
+processes from the exceptions' arguments, and cannot end a coroutine at once without losing a value about to be
+received.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ def wait(event: simpy.Event) -> Generator[simpy.Event, Any, Any]:
 
 
 class CoroutineRunner:
-    """A running coroutine; the constructor runs it up to its first suspension.
+    """A running coroutine, which the constructor advances to the first suspension.
 
     `on_end` is called once, with this object, when the coroutine has returned, failed or been cancelled. `result` and
     `error` are set by then.
@@ -113,7 +114,7 @@ class CoroutineRunner:
         return self.result
 
     def cancel(self) -> None:
-        """Cancel the coroutine at its current `await` and run its `finally` blocks; do nothing if it has ended.
+        """Cancel the coroutine at the current `await` and run the `finally` blocks; do nothing if already ended.
 
         Awaits in `finally` blocks are also aborted and take no time. An exception raised there becomes the coroutine's
         error.
@@ -133,7 +134,7 @@ class CoroutineRunner:
         self._end(None, self._close())
 
     def _close(self) -> Exception | None:
-        """Close the coroutine, however many `finally` blocks await something; return the error it ended with."""
+        """Close the coroutine, however many `finally` blocks await something; return the error raised, if any."""
         coroutine: Any = self._coroutine
         for _ in range(MAX_CLOSE_ATTEMPTS):
             try:
@@ -161,7 +162,7 @@ class CoroutineRunner:
 
 
 async def gather(env: simpy.Environment, coroutines: Sequence[Coroutine[Any, Any, Any]]) -> list[Any]:
-    """Run coroutines at the same time and return their results in order; the first error cancels the others."""
+    """Run coroutines concurrently and return the results in order; the first error cancels the rest."""
     if len(coroutines) == 1:
         return [await coroutines[0]]
     finished = env.event()
@@ -188,7 +189,7 @@ async def gather(env: simpy.Environment, coroutines: Sequence[Coroutine[Any, Any
 class SimJob:
     """A coroutine that a program spawned (see `node.Job`).
 
-    The job stays in `siblings` until it ends. `fail` is called with its error if no coroutine is waiting for it.
+    The job stays in `siblings` while running. `fail` is called with the job's error if no coroutine awaits the job.
     """
 
     def __init__(
@@ -217,12 +218,12 @@ class SimJob:
         self._report_unhandled()
 
     def _report_unhandled(self) -> None:
-        """Report the job's error if no coroutine is waiting for it, so that it is never lost."""
+        """Report the job's error if no coroutine awaits the job, so that the error is never lost."""
         if self._unhandled_error is not None and not self._num_waiters:
             self._fail(self._unhandled_error)
 
     def cancel(self) -> None:
-        """Cancel the job at its current `await`."""
+        """Cancel the job at the current `await`."""
         self._runner.cancel()
 
     async def wait(self) -> Any:

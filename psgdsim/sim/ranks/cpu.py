@@ -1,4 +1,4 @@
-"""A rank's CPU: it runs one computation at a time, at a speed that may change meanwhile."""
+"""A rank's CPU, which runs one computation at a time, at a speed that may change meanwhile."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class SimCpu:
     """A CPU that runs computations in FIFO order.
 
     Attributes:
-        slowdown: the ratio of a computation's duration to its duration at full speed.
+        slowdown: the ratio of a computation's actual duration to the duration at full speed.
         durations: the full-speed durations of the computations begun in the current step [s].
         previous_durations: the same for the previous step.
     """
@@ -45,7 +45,7 @@ class SimCpu:
     async def run(self, seconds: Callable[[float], float]) -> None:
         """Run one computation; if the caller is cancelled, the computation is dropped and the next begins.
 
-        `seconds` maps the computation's start time to its duration at full speed [s].
+        `seconds` maps the computation's start time to the duration at full speed [s].
         """
         done = ImmediateEvent(self._env)
         if self._done is not None:
@@ -101,7 +101,7 @@ class SimCpu:
                 done.succeed()  # not at once: others are still to begin
 
     def slow_down(self, factor: float) -> None:
-        """Make all computations, even the running one, take `factor` times as long; infinity halts them."""
+        """Make running and future computations take `factor` times as long; infinity halts the CPU."""
         if self._done is not None:
             now = float(self._env.now)
             self._seconds_left = max(0.0, self._seconds_left - (now - self._since) / self.slowdown)
@@ -111,7 +111,7 @@ class SimCpu:
             self._set_timer()
 
     def stop(self) -> None:
-        """Drop all computations; none of their events fires."""
+        """Drop all computations without firing the completion events."""
         self._queue.clear()
         self.durations = []
         self._done = None

@@ -1,4 +1,4 @@
-"""Deferred validity checks of results, run once their values have been computed."""
+"""Deferred validity checks of results, run once the values have been computed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from psgdsim.sim.values.shapes import BlankValue
 
 
 class DeferredChecks:
-    """The pending checks of a run; they trigger no computation before the run ends."""
+    """The pending checks of a run, which trigger no computation before the run ends."""
 
     def __init__(self) -> None:
         self._pending: deque[tuple[Value, Callable[[Any], bool], RankLog]] = deque()
@@ -33,7 +33,7 @@ class DeferredChecks:
         return result
 
     def finish(self) -> None:
-        """Run all pending checks; any of them may raise an error."""
+        """Run all pending checks; any check may raise an error."""
         while self._pending:
             self._check_oldest()
 

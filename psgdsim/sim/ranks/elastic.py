@@ -44,7 +44,7 @@ class ElasticMembership(SimMembership):
     """Membership that connects the simulated workers to a `Quorum`; `fail(rank, error)` ends the run.
 
     Attributes:
-        on_leave: called with a rank of a broken group when it stops training, so that no barrier waits for it.
+        on_leave: called with each rank of a broken group that stops training, so that no barrier waits for the rank.
     """
 
     is_elastic = True
@@ -91,7 +91,7 @@ class ElasticMembership(SimMembership):
 
     @property
     def leader(self) -> RankProcess:
-        """The member that has ended the most steps, or the first of them to get there."""
+        """The member that has ended the most steps; in a tie, the member that got there first."""
         return self._nodes[self._leader_rank]
 
     @property
@@ -160,7 +160,7 @@ class ElasticMembership(SimMembership):
         return value
 
     def describe_waits(self, node: RankProcess) -> list[str]:
-        """Describe what a worker waits for from the coordinator."""
+        """Describe a worker's pending requests to the coordinator."""
         waits = []
         if node.rank in self._state.votes:
             waits.append("the others' votes")
@@ -228,7 +228,7 @@ class ElasticMembership(SimMembership):
         return self._state.next_change()
 
     def commit_until(self, step: int, time: float) -> None:
-        """Record that all members vote for the rounds up to a step, the last of them at `time` [s]."""
+        """Record that all members vote for the rounds up to a step, with the last vote at `time` [s]."""
         before_rounds = (self._steps.repeats_from or 1) - 1
         if (step - before_rounds) % self._steps.period:  # the local steps of islands have no votes
             return
@@ -251,7 +251,7 @@ class ElasticMembership(SimMembership):
         return self._state.eligible(ranks, now)
 
     def are_enough(self, ranks: set[int], _num_left: int) -> bool:
-        """Return whether these workers may train without the others."""
+        """Return whether `ranks` may train without the other workers."""
         return self._state.are_enough(ranks)
 
     def admit(self, ranks: Collection[int]) -> None:
@@ -261,7 +261,7 @@ class ElasticMembership(SimMembership):
         self._leader_rank = min(ranks)
 
     def checkpoint_source(self, rank: int, saved: Collection[int]) -> int:
-        """Return the rank whose saved state a worker reads: itself, or its peer in the first complete group."""
+        """Return the rank whose saved state a worker reads: `rank`, or its peer in the first complete group."""
         groups = self._state.groups
         candidates = map(groups.group_of, itertools.chain([rank], range(0, self._state.size, groups.size)))
         group = next(group for group in candidates if all(member in saved for member in group))

@@ -12,10 +12,10 @@ from psgdsim.sim.values.handles import explain_handle_error
 
 
 class FailureState:
-    """The first error of a run; later errors are mostly its consequences.
+    """The first error of a run; later errors are mostly consequences of the first.
 
     Attributes:
-        error: that error; None while the run continues.
+        error: the first error; None while the run continues.
         signum: the signal that has asked the run to stop, or 0.
     """
 
@@ -45,7 +45,7 @@ class FailureState:
         self._location = ""
 
     def interrupt(self, signum: int) -> None:
-        """End the run and keep its results so far; a second signal ends the process."""
+        """End the run and keep the partial results; a second signal ends the process."""
         self.signum = signum
         if not processes.is_distributed():  # several processes must stop after the same step
             self.fail_run(Interrupted(signum))

@@ -9,7 +9,7 @@ from psgdsim.core import wire
 from psgdsim.sim.values import Value
 
 MessageSizes = tuple[int, int]
-"""The size of a frame, and that of the tensors in it [byte]."""
+"""The size of a whole frame, and the size of the tensors in the frame [byte]."""
 
 
 class FrameSizeCache:
@@ -22,7 +22,7 @@ class FrameSizeCache:
         self._cache: dict[Any, MessageSizes] = {}
 
     def measure(self, payload: Payload) -> MessageSizes:
-        """Return the size of a payload's frame and of the tensors in it [byte]; neither depends on the values.
+        """Return a payload's frame size and tensor size [byte]; neither depends on the values.
 
         Raises:
             CodecError: the payload cannot be serialized.

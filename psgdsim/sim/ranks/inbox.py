@@ -1,4 +1,4 @@
-"""A simulated rank's messages: their order of delivery, and the receives that wait for them."""
+"""A simulated rank's incoming messages: the order of delivery, and the pending receives."""
 
 from __future__ import annotations
 
@@ -26,9 +26,10 @@ class _PendingMessage:
 
 
 class OrderedInbox(Mailbox):
-    """A mailbox that delivers each sender's messages in the order they were sent, like one TCP connection.
+    """A mailbox that delivers each sender's messages in send order, like one TCP connection.
 
-    The network lets a small message overtake a large one; the mailbox holds it back until the large one arrives.
+    The network lets a small message overtake a large one; the mailbox holds the small message back until the large
+    message arrives.
     """
 
     def __init__(self, env: simpy.Environment, rank: int) -> None:
@@ -47,11 +48,11 @@ class OrderedInbox(Mailbox):
 
     @property
     def has_timeouts(self) -> bool:
-        """Whether a waiting receive has a timeout, so that it ends even without a message."""
+        """Whether a waiting receive has a timeout, and so ends even without a message."""
         return bool(self._timed_waiters)
 
     def expect(self, message: Message, stream: Hashable, *, is_shared: bool = False) -> None:
-        """Record that a message has been sent, after all earlier ones in the same stream of its sender.
+        """Record that a message has been sent, after the sender's earlier messages in the same stream.
 
         `is_shared` means that other ranks receive the same object.
         """
@@ -61,7 +62,7 @@ class OrderedInbox(Mailbox):
         queue.append(pending)
 
     def put(self, message: Message) -> None:
-        """Deliver a message in new containers, and any that waited for it; or hold it until earlier ones arrive."""
+        """Deliver a message in new containers, then any held behind it; or hold it until earlier messages arrive."""
         pending = self._pending.get(id(message))
         if pending is None:
             super().put(_copy(message))
@@ -76,7 +77,7 @@ class OrderedInbox(Mailbox):
         """Wait for a message that has not come yet.
 
         Raises:
-            PeerLost: its sender is lost meanwhile.
+            PeerLost: the sender is lost meanwhile.
             RecvTimeout: `timeout` [s] passes first.
         """
         arrived = ImmediateEvent(self._env)
@@ -110,7 +111,7 @@ class OrderedInbox(Mailbox):
             arrived.fire(None)
 
     def forget(self, src: int) -> None:
-        """Drop the pending messages of a lost rank, including those held back behind a lost message."""
+        """Drop the pending messages of a lost rank, including messages held back behind a lost message."""
         for key in [key for key in self._streams if key[0] == src]:
             for pending in self._streams.pop(key):
                 del self._pending[id(pending.message)]

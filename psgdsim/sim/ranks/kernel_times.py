@@ -23,7 +23,7 @@ class KernelTimes:
         draw: the compute model's function that draws the time of a gradient.
         rank_rows: the batch size that this time refers to.
         speed: the relative speed of the rank's machine; 1 for the machine that the compute model describes.
-        codec_rate: a codec's throughput in bytes per second; None if it takes no time.
+        codec_rate: a codec's throughput in bytes per second; None if codecs take no time.
         update_rate: the same for sums and updates.
         codec_device: the device on which codecs take time, if there is no `codec_rate`.
     """
@@ -74,7 +74,7 @@ class KernelTimes:
         return lambda begin: self.draw_duration(kernel, *self.measure(kernel, arguments, result), begin)
 
     def measure(self, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> tuple[float, float | None]:
-        """Return a call's amount of work, and its share of the time if it is one of several kernels.
+        """Return a call's amount of work and, in a computation of several kernels, the call's share of the time.
 
         The amount is in seconds for a codec on a device, in bytes for other codecs and for an update, and otherwise in
         batches of `rank_rows` samples.

@@ -80,7 +80,7 @@ class SimMembership(ABC):
         return await Node.consult(node, request)
 
     def describe_waits(self, _node: RankProcess, /) -> list[str]:
-        """Describe what a worker waits for from the coordinator."""
+        """Describe a worker's pending requests to the coordinator."""
         return []
 
     @abstractmethod
@@ -104,7 +104,7 @@ class SimMembership(ABC):
         return math.inf, math.inf
 
     def commit_until(self, step: int, time: float) -> None:  # noqa: B027
-        """Record that all members vote for the rounds up to a step, the last of them at `time` [s]."""
+        """Record that all members vote for the rounds up to a step, with the last vote at `time` [s]."""
 
     # --- restarts ---------------------------------------------------------------------------------------------
 
@@ -122,7 +122,7 @@ class SimMembership(ABC):
 
     @abstractmethod
     def are_enough(self, ranks: set[int], num_left: int, /) -> bool:
-        """Return whether these ranks may restart without the others; `num_left` were up when training stopped."""
+        """Return whether `ranks` may restart without the others; `num_left` ranks were up when training stopped."""
 
     @abstractmethod
     def admit(self, ranks: Collection[int]) -> None:
@@ -181,7 +181,7 @@ class FixedMembership(SimMembership):
             self._lost_ranks.add(node.rank)
 
     def are_enough(self, ranks: set[int], num_left: int) -> bool:
-        """Return whether all ranks are up or, if the strategy survives losses, more than when it stopped."""
+        """Return whether all ranks are up or, if the strategy survives losses, more than when training stopped."""
         num_ranks = self._experiment.num_ranks
         if len(ranks) == num_ranks:
             return True
@@ -191,7 +191,7 @@ class FixedMembership(SimMembership):
         return ranks.issuperset(servers) and len(ranks) > max(num_left, len(servers))
 
     def admit(self, ranks: Collection[int]) -> None:
-        """Continue with these ranks, and with the ranks that will still come back."""
+        """Continue with `ranks`, and with the ranks that will still come back."""
         for node in self._nodes:
             if not node.is_up:
                 self.record_crash(node, None)

@@ -26,7 +26,7 @@ class PersonalModels:
         self._latest[rank] = dict(local)
 
     def end_step(self, nodes: Sequence[BaseSimNode]) -> None:
-        """Set aside the latest parameters of the workers that have not lost them in a crash."""
+        """Commit the workers' latest parameters, except parameters lost in a crash."""
         self.committed = self.latest(nodes)
         self._latest = dict(self.committed)
 
@@ -41,5 +41,5 @@ class PersonalModels:
         self._restored = dict(saved)
 
     def take_restored(self, rank: int) -> Mapping[str, Any]:
-        """Return a worker's parameters in the restored checkpoint, for its first process only."""
+        """Return a worker's parameters in the restored checkpoint, for the worker's first process only."""
         return self._restored.pop(rank, {})

@@ -1,4 +1,4 @@
-"""The process of a single rank: it computes, waits, freezes, crashes and restarts."""
+"""The process of a single rank, which computes, waits, freezes, crashes and restarts."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ class RankProcess(BaseSimNode):
     """The state of one rank that faults, restarts, shortcuts and skips act on; `SimNode` adds a program's operations.
 
     Attributes:
-        host: the index of its host.
-        times: the durations of its kernels.
-        processor: its CPU.
-        mailbox: the messages that it has received.
-        jobs: the coroutines that its program has spawned, and that still run.
-        thaw: while it is frozen, the event that fires when it continues; otherwise None.
-        restored: the state that its program continues from after a restart; None for the initial one.
+        host: the index of the rank's host.
+        times: the durations of the rank's kernels.
+        processor: the rank's CPU.
+        mailbox: the received messages.
+        jobs: the coroutines that the program has spawned, and that still run.
+        thaw: the event that fires when the current freeze ends; None if the rank is not frozen.
+        restored: the state that the program continues from after a restart; None for the initial state.
     """
 
     def __init__(self, experiment: Experiment, env: VirtualClock, topology: Topology, rank: int) -> None:
@@ -105,13 +105,13 @@ class RankProcess(BaseSimNode):
         self.begin_after(0, None)
 
     def begin_after(self, step: int, state: PyTree) -> None:
-        """Let the program continue from its state after a step."""
+        """Let the program continue from `state`, after `step`."""
         self.step = step
         self.log.step = step + 1
         self.restored = state
 
     def loss(self, remark: str = "") -> RankFailed:
-        """Return the error of a run that cannot continue without this rank; `suffix` follows `down_reason`."""
+        """Return the error of a run that cannot continue without this rank; `suffix` follows `fate`."""
         return RankFailed(f"rank {self.rank}", f"step {self.log.step}", self.fate + remark)
 
     def reports(self, read: Callable[[Any], Any], digests: DigestCache | None) -> list[RankReport]:

@@ -19,13 +19,13 @@ class BaseSimNode(Node):
 
     Attributes:
         ranks: the ranks that the node stands for.
-        log: the log of these ranks.
+        log: the log of the node's ranks.
         models: the first rank's models at the last checkpoint.
         step: the last step that ended.
         incarnation: the number of processes that the node has had.
         is_up: whether the node's process is alive.
         is_returning: whether the node is down, but will be up again.
-        down_reason: why the node is down.
+        fate: why the node is down.
     """
 
     def __init__(self, experiment: Experiment, ranks: range, clock: Callable[[], Any]) -> None:
@@ -42,12 +42,12 @@ class BaseSimNode(Node):
 
     @property
     def earliest(self) -> float:
-        """The earliest time of any of its ranks [s]."""
+        """The earliest time among the node's ranks [s]."""
         return self.now
 
     @property
     def first_time(self) -> float:
-        """The time of its first rank [s]."""
+        """The time of the node's first rank [s]."""
         return self.now
 
     @property
@@ -61,7 +61,7 @@ class BaseSimNode(Node):
         """Whether the node is blocked until a message arrives or the other ranks reach a barrier."""
 
     def models_of_each(self) -> list[Sequence[Params]]:
-        """Return the models of each of its ranks at the last checkpoint."""
+        """Return each rank's models at the last checkpoint."""
         return [self.models]
 
     def rows_of_each(self, rows: Sequence[Row]) -> Iterable[list[Row]]:
@@ -79,7 +79,7 @@ class BaseSimNode(Node):
 
     @abstractmethod
     def reports(self, read: Callable[[Any], Any], digests: DigestCache | None) -> list[RankReport]:
-        """Return the report of each of its ranks.
+        """Return one report for each rank of the node.
 
         Args:
             read: turns values into numbers.

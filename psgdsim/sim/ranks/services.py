@@ -18,7 +18,7 @@ from psgdsim.sim.ranks.process import RankProcess
 
 
 class SimContext(Protocol):
-    """A simulation as the lower layers see it; higher ones extend this, and `Simulation` documents the parts."""
+    """The lower layers' view of a simulation, which higher layers extend; `Simulation` documents the parts."""
 
     experiment: Experiment
     env: VirtualClock

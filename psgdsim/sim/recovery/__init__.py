@@ -2,5 +2,5 @@
 
 In virtual time, `saving` collects the ranks' states; after a fatal loss, `restarts` replaces all processes and
 `rewinding` drops the later results. On disk, `resuming` saves the live values that `rank_values` tracks, and a resumed
-run replays its clock up to them. Read `saving` first for restarts, and `resuming` for the files.
+run replays the clock up to the checkpoint. Read `saving` first for restarts, and `resuming` for the files.
 """

@@ -1,4 +1,4 @@
-"""A log of the data that steers a rank's program: the values that it read, and value-dependent shapes."""
+"""A log of the data that steers a rank's program: the values read, and value-dependent shapes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A rank's values in a run that is checkpointed: each call has a number, under which its live results are saved."""
+"""A rank's values in a checkpointed run: calls are numbered, and live results are saved by call number."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MAX_LARGE_READS: Final = 4
 """A rank's checkpoints keep this many reads of more than `LARGE_READ_NBYTES` bytes, such as the initial model's."""
 
 ResultKey = tuple[int, int]
-"""The index of a call, and the index of a leaf in its result."""
+"""The index of a call, and the index of a leaf in the call's result."""
 
 
 class ResumableBackend:
@@ -38,7 +38,7 @@ class ResumableBackend:
 
     Attributes:
         has_caught_up: whether the rank has made all calls that were saved.
-        no_replay_reason: why its calls cannot be replayed without their values; empty if they can.
+        no_replay_reason: why the rank's calls cannot be replayed without values; empty if a replay is possible.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class ResumableBackend:
         return result
 
     def _replay_call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
-        """Return blank values for a call that the run has made before it was saved."""
+        """Return blank values for a call that the run made before the checkpoint."""
         if self._shapes.cached_trace(kernel, arguments) is not None:
             return self._shapes.call(kernel, arguments)
         encoded = self._decisions.replay_next()
@@ -169,7 +169,7 @@ class VectorizedResumableBackend(ResumableBackend):
     """The value backend of all ranks in a checkpointed run of the vectorized engine.
 
     Saving computes nothing, or rounding would depend on when a run is saved. A deferred call keeps its inputs alive,
-    so these are saved, and the resumed run defers the call again.
+    so the inputs are saved, and the resumed run defers the call again.
     """
 
     _values: VectorizedBackend
@@ -210,7 +210,7 @@ class VectorizedResumableBackend(ResumableBackend):
 
 
 def _is_large(value: PyTree) -> bool:
-    """Return whether a value has arrays with many numbers; scalars and flags are what programs branch on."""
+    """Return whether a value has large arrays, ignoring the scalars and flags that programs branch on."""
     arrays = [leaf for leaf in jax.tree.leaves(value) if getattr(leaf, "shape", ()) and leaf.dtype != bool]
     return sum(array_nbytes(leaf) for leaf in arrays) > LARGE_READ_NBYTES
 
@@ -220,7 +220,7 @@ def _is_per_rank(arguments: tuple[Any, ...]) -> bool:
 
 
 def _load_tensors(saved: Mapping[str, Any]) -> dict[ResultKey, Any]:
-    """Return the saved tensors, keyed by the call that returned them and the leaf of its result."""
+    """Return the saved tensors, keyed by call index and by leaf index in the call's result."""
     tensors = dict(saved["tensors"])
     for calls, leaves, values in saved["scalars"].values():
         tensors |= zip(zip(calls.tolist(), leaves.tolist(), strict=True), values, strict=True)
@@ -228,7 +228,7 @@ def _load_tensors(saved: Mapping[str, Any]) -> dict[ResultKey, Any]:
 
 
 def _encode_tree(tree: Any, data: Callable[[Any], Any]) -> Any:
-    """Encode a tree as plain data: its structure, and the dtype, data and shape of each array."""
+    """Encode a tree as plain data: the structure, and the dtype, data and shape of each array."""
     plain, leaves = outline(tree)
     return [plain, [[str(leaf.dtype), data(leaf), *leaf.shape] for leaf in leaves]]
 

@@ -1,4 +1,4 @@
-"""The record of a run's restarts, and the reasons to give up on them."""
+"""The record of a run's restarts, and the reasons to stop restarting."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class RestartLog:
         self._may_run_out = self._max_time is not None and any(fault.outages for fault in experiment.faults)
 
     def record_stop(self, now: float, saved_step: int, last_step: int, saved_at: float) -> None:
-        """Record that training stops [s], given its checkpoint's step and time, and the last step that has ended."""
+        """Record that training stops [s], given the checkpoint's step and time, and the last step that has ended."""
         if self.records:  # the reading of the checkpoint may have been cut short
             before = self.records[-1]
             self.records[-1] = before._replace(wait_s=min(before.wait_s, now - before.time))

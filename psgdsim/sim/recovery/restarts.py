@@ -1,6 +1,6 @@
 """Restarts from the last checkpoint, after a loss that the strategy does not survive.
 
-All processes are replaced. The new ones wait until enough of them are there, read the checkpoint, and begin their
+All processes are replaced. The new processes wait until enough ranks are up, read the checkpoint, and begin the
 programs as in a resumed real run. The clock continues, but the results of the steps after the checkpoint are dropped.
 """
 
@@ -21,14 +21,14 @@ from psgdsim.sim.recovery.saving import SimCheckpointer
 
 
 class ProgramStart(NamedTuple):
-    """The step after which a program begins, and the result of its `Node.restore`; None for its initial state."""
+    """The step after which a program begins, and the result of `Node.restore` (None for the initial state)."""
 
     step: int = 0
     state: PyTree = None
 
 
 class _RestartCause(NamedTuple):
-    """The loss that has stopped training, and the rank that has reported it."""
+    """The loss that has stopped training, and the reporting rank."""
 
     rank: int
     error: BaseException
@@ -44,7 +44,7 @@ class RestartManager:
     Attributes:
         records: the restarts so far.
         is_out_of_time: whether `max_time` has ended the run during a wait for workers.
-        absence_known_at: up to this time a restart needs no `checkpoint`, because it waits for workers that never
+        absence_known_at: up to this time a restart needs no `checkpoint`, because the run waits for workers that never
             began.
     """
 
@@ -85,7 +85,7 @@ class RestartManager:
         return next((index for index in reversed(range(len(rows))) if rows[index]["step"] <= run.saving.last.step), 0)
 
     def on_crash(self, node: RankProcess) -> None:
-        """Restart at once if the strategy needs all ranks; otherwise its programs decide whether to continue."""
+        """Restart at once if the strategy needs all ranks; otherwise the programs decide whether to continue."""
         self._has_loss = True
         if not self._run.experiment.strategy.recovery.tolerates_loss:
             self.try_restart(node.rank, node.loss())
@@ -179,7 +179,7 @@ class RestartManager:
         ready.succeed((run.saving.last, ranks, seconds))
 
     async def wait_for_start(self, node: RankProcess) -> ProgramStart:
-        """Wait until a new process may start, and return its program's step and state."""
+        """Wait until a new process may start, and return the program's step and state."""
         if self._cause is None:
             return ProgramStart()
         checkpoint, ranks, seconds = await wait(self._ready)

@@ -1,10 +1,10 @@
 """Checkpointing and resuming of simulations.
 
-A coroutine's local variables cannot be restored, but the scenario determines what programs do. A resumed simulation
-therefore replays its clock from the start and skips all computations that were already done. A checkpoint holds the
-tensors that were still referenced, each keyed by the call that returned it, and the few numbers that programs had read,
-because these determine the control flow. If programs compute outside pure kernels, a replay would need all arrays that
-they have ever read. Such a checkpoint holds no values, and the run is computed again.
+A coroutine's local variables cannot be restored, but the scenario determines the programs' behaviour. A resumed
+simulation therefore replays the clock from the start and skips all computations that were already done. A checkpoint
+holds the tensors that were still referenced, keyed by the producing call, and the few numbers that programs had read,
+which determine the control flow. If programs compute outside pure kernels, a replay would need every array ever read.
+Such a checkpoint holds no values, and the run is computed again.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _NO_REPLAY_KEY: Final = "obstacle"
 
 
 def no_replay_reason(saved: RunState) -> str:
-    """Return why a checkpoint holds no values; empty if it does."""
+    """Return why a checkpoint holds no values; empty if the checkpoint has values."""
     return str(saved.ranks[0].get(_NO_REPLAY_KEY, ""))
 
 
@@ -77,12 +77,12 @@ def _copies_masters(experiment: Experiment) -> bool:
 
 
 def empty_checkpoint(step: int) -> RunState:
-    """Return a checkpoint from which a run is resumed by simulating it from the start."""
+    """Return a checkpoint that makes a resumed run simulate from the start."""
     return RunState(step, {0: {CURRENT_CALLS_KEY: True, _TIMING_KEY: None, "ends": []}}, [])
 
 
 def previous_end_steps(saved: RunState) -> list[int]:
-    """Return the steps at which a run has ended, before it was extended."""
+    """Return the steps at which a run ended before being extended."""
     return list(saved.ranks[0]["ends"])
 
 
@@ -92,7 +92,7 @@ def is_vectorized_checkpoint(saved: RunState) -> bool:
 
 
 class ResumeManager:
-    """The manager that checkpoints a simulation on the scenario's schedule, and resumes it."""
+    """The manager that checkpoints a simulation on the scenario's schedule, and resumes from a checkpoint."""
 
     def __init__(self, experiment: Experiment, values: ValueBackend, journal: RunJournal | None) -> None:
         self._saved = experiment.resumed
@@ -132,13 +132,13 @@ class ResumeManager:
         return is_over or step in self._previous_end_steps
 
     def rewind(self, step: int) -> None:
-        """Allow the run to end before the checkpoint that it has resumed from, because it goes back to a step."""
+        """Record a rollback to `step`, which allows a resumed run to end before the step of the checkpoint."""
         if self.has_caught_up:
             self._min_end_step = min(self._min_end_step, step)
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether all ranks have passed the point at which they were saved."""
+        """Whether all ranks have passed the point at which the checkpoint was saved."""
         return all(values.has_caught_up for values in self._backends.values())
 
     def check_caught_up(self) -> None:
@@ -152,7 +152,7 @@ class ResumeManager:
         return (0, []) if self._saved is None else (self._saved.step, self._saved.evals)
 
     def backend_for(self, node: BaseSimNode) -> ValueBackend:
-        """Return the `ValueBackend` that computes a node's values; vectorized workers share it with servers."""
+        """Return the `ValueBackend` for a node's values; vectorized workers and servers share one backend."""
         rank = node.ranks[0]
         values = self._values
         if isinstance(values, ParallelBackend):
@@ -187,7 +187,7 @@ class ResumeManager:
         self.save(step, ranks, evals())
 
     def is_due(self, step: int, *, is_end: bool) -> bool:
-        """Return whether to save after a step; raise if it ends a resumed run before its checkpoint."""
+        """Return whether to save after a step; raise if a resumed run would end before the checkpoint's step."""
         if is_end and step < self._min_end_step:
             self._refusal = ScenarioError(
                 f"the run would end after step {step}, before its checkpoint of step {self._min_end_step}"
@@ -203,7 +203,7 @@ class ResumeManager:
         return is_end or is_late or self._schedule.is_checkpoint(step)
 
     def ensure_checkpoint(self, step: int) -> None:
-        """Write an empty checkpoint if a rolled-back run has none, so that it can be extended from the start."""
+        """Write an empty checkpoint if a rolled-back run has none, so the run can be extended from the start."""
         if self._journal is not None and not self._has_file:
             self._journal.save(empty_checkpoint(step))
 

@@ -1,4 +1,4 @@
-"""Take a run back to a checkpoint: its logs, evaluations, members and connections."""
+"""Roll a run's logs, evaluations, members and connections back to a checkpoint."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def rewind(run: RewindContext, checkpoint: SimCheckpoint) -> None:
 
 
 def reconnect(run: RewindContext, ranks: Collection[int]) -> None:
-    """Reconnect the new processes of these ranks, and clear their notifications of earlier losses."""
+    """Reconnect the new processes of `ranks`, and clear the notifications of earlier losses."""
     for node in run.nodes:
         if node.is_up:
             node.mailbox = OrderedInbox(run.env, node.rank)

@@ -1,7 +1,7 @@
-"""Move the older step rows of a long simulation to the run's file of rows, which also releases their values.
+"""Move the older step rows of a long simulation to the run's row file, which also releases the rows' values.
 
-Checkpoints then hold a link to these rows instead of their values. A resumed run makes the same rows again, blank, as
-it replays its clock, and drops those that the file has.
+Checkpoints then hold a link to the archived rows instead of the values. While replaying the clock, a resumed run makes
+the same rows again, blank, and drops the rows that are already in the file.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ ARCHIVE_INTERVAL: Final = 1024
 """The number of new rows after which a node's rows are moved."""
 
 NUM_RECENT_ROWS: Final = 128
-"""The latest rows stay in memory, because progress reports read them, and their values may still be deferred."""
+"""The number of latest rows kept in memory, for progress reports and because values may be deferred."""
 
 
 def is_row_computed(row: Row) -> bool:
@@ -49,7 +49,7 @@ class RowArchive:
                 self._thresholds[node] = len(node.log.rows) + ARCHIVE_INTERVAL
 
     def _drop_replayed(self, node: BaseSimNode, at_most: int) -> int:
-        """Drop the rows that the file has from before the run was resumed; return their number."""
+        """Drop the rows that were archived before the run was resumed; return the number dropped."""
         num = min(at_most, len(self._series.get(node.ranks[0], ())) - node.log.num_released)
         node.log.release_rows(num)
         return num
@@ -74,7 +74,7 @@ class RowArchive:
         return {LOGS_KEY: {rank: series.to_state() for rank, series in self._series.items()}} if self._series else {}
 
     def reports(self, node: BaseSimNode, read: Callable[[Any], Any], digests: DigestCache | None) -> list[RankReport]:
-        """Return the `BaseSimNode.reports` of a node that has stopped, with all their rows."""
+        """Return the `BaseSimNode.reports` of a node that has stopped, including the archived rows."""
         self._drop_replayed(node, max(0, len(node.log.rows) - 1))
         reports = node.reports(read, digests)
         for report in reports:

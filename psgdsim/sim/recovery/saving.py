@@ -19,7 +19,7 @@ from psgdsim.sim.ranks.services import SimContext
 
 
 class CheckpointShard(NamedTuple):
-    """One rank's shard of a checkpoint: its program's state, the state's size [byte], and its models."""
+    """One rank's shard of a checkpoint: the program's state, the state's size [byte], and the models."""
 
     state: PyTree
     nbytes: int
@@ -28,7 +28,7 @@ class CheckpointShard(NamedTuple):
 
 @dataclass
 class SimCheckpoint:
-    """The states after a step by rank, each rank's place in its log, and the workers' local parameters."""
+    """The states after a step by rank, each rank's log position, and the workers' local parameters."""
 
     step: int = 0
     ranks: dict[int, CheckpointShard] = field(default_factory=dict)
@@ -41,7 +41,7 @@ class SimCheckpoint:
         return self.ranks[min(self.ranks)]
 
     def has_all(self, writers: Collection[int]) -> bool:
-        """Return whether the checkpoint has a shard from each of these ranks."""
+        """Return whether the checkpoint has a shard from each rank in `writers`."""
         return len(self.ranks) >= len(writers) and all(rank in self.ranks for rank in writers)
 
 
@@ -53,7 +53,7 @@ class TimedAsState(NamedTuple):
 
 
 def timed_schedule(experiment: Experiment) -> Schedule:
-    """Return a run's schedule, without checkpoints if these would take no time and never be read."""
+    """Return a run's schedule, omitting checkpoints that would take no time and never be read."""
     if experiment.times_checkpoints:
         return experiment.task.schedule
     return replace(experiment.task.schedule, checkpoint_every=None, checkpoint_seconds=None)
@@ -107,7 +107,7 @@ class SimCheckpointer:
         return step in self._incomplete
 
     async def write(self, node: RankProcess, step: int, state: PyTree) -> int | None:
-        """Simulate writing a rank's state, and return its size [byte]; None if the step is not saved."""
+        """Simulate writing a rank's state, and return the size [byte]; None if the step is not saved."""
         if not self._is_due(step, node.now):
             return None
         nbytes = state_nbytes(state.large if isinstance(state, TimedAsState) else state)
@@ -118,14 +118,14 @@ class SimCheckpointer:
         return nbytes
 
     def reading_seconds(self) -> float:
-        """Return how long the ranks take to read the last checkpoint, each its own part [s]."""
+        """Return how long the ranks take to read the last checkpoint, one shard per rank [s]."""
         if self._settings is None or not self._settings.read_rate:
             return 0.0
         nbytes = max((shard.nbytes for shard in self.last.ranks.values()), default=0)
         return float(nbytes / self._settings.read_rate)
 
     def add_shard(self, node: RankProcess, state: PyTree, nbytes: int) -> None:
-        """Store the state that a rank has written at the end of its step."""
+        """Store the state that a rank has written at the end of a step."""
         checkpoint = self._incomplete.get(node.step)
         if checkpoint is None:  # a later one was completed while the rank wrote this one
             return

@@ -1,10 +1,10 @@
-"""`timed_as`: each rank runs its program twice, with the large model for the clock and the small one for the values.
+"""`timed_as`: each rank's program runs twice, with the large model for the clock and the small model for the values.
 
-The timed node runs the large model without values, on the simulated machines and links. Its times and bytes are those
-of a run of the model `sized`. The follower trains the small model in zero time, and catches up whenever a timed node
-ends a step and needs the loss and the models. `replayed` gives it the timed node's order of events. `lock_step` is for
-strategies whose values do not depend on that order, and lets the two models differ in their buckets and fragments. Read
-`coupling` first.
+The timed node runs the large model without values, on the simulated machines and links. Times and bytes are the same as
+in a run of the model `sized`. The follower trains the small model in zero time, and catches up whenever a timed node
+ends a step and needs the loss and the models. `replay` gives the follower the timed node's order of events. `lock_step`
+is for strategies whose values do not depend on that order, and lets the two models differ in buckets and fragments.
+Read `coupling` first.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ from psgdsim.strategies.base import Program
 
 
 class FollowerStepResult(NamedTuple):
-    """A follower's results at the end of a step: its recorded tensors, its models and its state."""
+    """A follower's recorded tensors, models and state at the end of a step."""
 
     recorded: dict[str, Array]
     models: Sequence[Params]
@@ -35,7 +35,7 @@ class FollowerStepResult(NamedTuple):
 
 
 class FollowerCollective(NamedTuple):
-    """A collective of followers: the contributions so far by rank, and the event of its result."""
+    """A collective of followers: the contributions so far by rank, and the event that delivers the result."""
 
     vectors: dict[int, Array]
     done: simpy.Event
@@ -46,10 +46,10 @@ class ModelCoupling(ABC):
 
     Attributes:
         shapes: the backend of the timed nodes' values.
-        env: schedules the followers' coroutines; its time stays 0.
-        free_followers: by rank, the followers that exchange their own messages.
-        next_step: fires when these followers may begin their next step.
-        collectives: their unfinished collectives, by operation and tag.
+        env: schedules the followers' coroutines; this clock stays at 0.
+        free_followers: by rank, the followers that exchange messages directly.
+        next_step: fires when the free followers may begin the next step.
+        collectives: the free followers' unfinished collectives, by operation and tag.
     """
 
     def __init__(self, services: NodeContext) -> None:
@@ -61,13 +61,13 @@ class ModelCoupling(ABC):
         self.collectives: dict[tuple[object, str], FollowerCollective] = {}
 
     def run_until_idle(self) -> None:
-        """Run the followers' coroutines until all of them wait."""
+        """Run the followers' coroutines until all are waiting."""
         while self.env.event_heap:
             self.env.step()
 
     @abstractmethod
     def run(self, program: Program, node: SimNode, first_step: int) -> Coroutine[Any, Any, None]:
-        """Run a rank's program, or restart it, with both models."""
+        """Run or restart a rank's program with both models."""
 
     @abstractmethod
     def advance(self) -> None:
@@ -99,7 +99,7 @@ class FollowerNode(Node):
         self._runners: dict[CoroutineRunner, None] = {}
 
     def start(self, coroutine: Coroutine[Any, Any, Any], *, is_program: bool = False) -> CoroutineRunner:
-        """Start a coroutine; the error of a program ends the run, and its end cancels its jobs."""
+        """Start a coroutine; a program's error ends the run, and a program's end cancels the spawned jobs."""
 
         def on_end(runner: CoroutineRunner) -> None:
             self._runners.pop(runner, None)
@@ -114,7 +114,7 @@ class FollowerNode(Node):
         return runner
 
     def stop(self) -> None:
-        """Cancel all its coroutines."""
+        """Cancel all coroutines of the follower."""
         for runner in list(self._runners):
             runner.cancel()
 
@@ -142,7 +142,7 @@ class FollowerNode(Node):
         self._recorded |= recorded_columns(self.rank, tensors)
 
     def keep_local(self, local: Mapping[str, Any]) -> None:
-        """Declare this worker's local parameters; those of the large model are not kept."""
+        """Declare this worker's local parameters; the large model's local parameters are not kept."""
         self._node.keep_local(local)
 
     def saved_local(self) -> Mapping[str, Any]:

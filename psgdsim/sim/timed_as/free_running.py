@@ -1,4 +1,4 @@
-"""Followers that do not wait for their timed nodes, and exchange their own messages instantly."""
+"""Followers that do not wait for the timed nodes, and exchange messages directly and instantly."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ class FreeRunningFollower(FollowerNode):
 
     @property
     def now(self) -> float:
-        """The time of its timed node [s]."""
+        """The time of the follower's timed node [s]."""
         return self._node.now
 
     def stop(self) -> None:
-        """Cancel all its coroutines, and drop its messages."""
+        """Cancel the follower's coroutines, and empty the mailbox."""
         super().stop()
         for job in list(self._jobs):
             job.cancel()

@@ -1,4 +1,4 @@
-"""Followers whose values do not depend on time: they make each step together, when the first timed node ends it."""
+"""Followers with time-independent values, which run a step together when the first timed node ends it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from psgdsim.strategies.base import Program
 
 
 class LockStepCoupling(ModelCoupling):
-    """A coupling whose followers exchange their own messages, instantly."""
+    """A coupling whose followers exchange messages directly and instantly."""
 
     async def run(self, program: Program, node: SimNode, first_step: int) -> None:  # noqa: ARG002 - no restarts
         """Run a rank's program with both models."""

@@ -1,8 +1,8 @@
-"""Followers that repeat the operations of their timed nodes, with the same outcomes and in the same order.
+"""Followers that repeat the operations of the timed nodes, with the same outcomes and in the same order.
 
-A timed node logs each operation when it calls it, and again when it resumes from it. The follower's next operation must
-be the same one. It waits if the timed node's did, and ends with the same sender, timeout or lost peer. Within
-`Node.as_one`, the two may differ: the follower exchanges its own messages there, and shares only the outcome.
+A timed node logs each operation at the call, and again on resuming. The follower's next operation must be the same. The
+follower waits if the timed node did, and gets the same sender, timeout or lost peer. Within `Node.as_one`, the two
+nodes may differ: the follower exchanges separate messages there, and shares only the outcome.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 @dataclass(eq=False, slots=True)
 class _LoggedOperation:
-    """One operation of a timed node; `resumed` exists if the follower must wait for its outcome."""
+    """One operation of a timed node; `resumed` exists if the follower must wait for the outcome."""
 
     name: str
     resumed: ImmediateEvent | None = None
@@ -45,7 +45,7 @@ class _LoggedOperation:
 
 @dataclass(eq=False, slots=True)
 class _PayloadPair:
-    """The payloads of one message. The timed node sends it; its follower adds `small` before any receive."""
+    """One message's payloads. The timed node sends the pair; the follower adds `small` before any receive."""
 
     large: Payload
     small: Payload = None
@@ -60,7 +60,7 @@ class ReplayCoupling(ModelCoupling):
     """A coupling whose followers replay a log.
 
     Attributes:
-        log: the starts, resumptions and ends of the timed nodes' coroutines: a follower, the time [s], and its action.
+        log: the starts, resumptions and ends of the timed nodes' coroutines: a follower, the time [s], and an action.
     """
 
     def __init__(self, services: NodeContext) -> None:
@@ -70,7 +70,7 @@ class ReplayCoupling(ModelCoupling):
         self._followers: list[_ReplayFollower] = []
 
     async def run(self, program: Program, node: SimNode, first_step: int) -> None:
-        """Run a rank's program, or restart it, with both models."""
+        """Run or restart a rank's program with both models."""
         experiment = self.services.experiment
         if not self._followers:
             self._add_followers()
@@ -116,7 +116,7 @@ class _LoggingTimedNode(TimedNode):
 
     @types.coroutine
     def _run_and_log(self, name: str, operation: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
-        """Await an operation of the simulated rank, and log its outcome and whether it has waited."""
+        """Await an operation of the simulated rank, and log the outcome and whether the operation had to wait."""
         call = _LoggedOperation(name)
         if name == "checkpoint":  # it replays the log before it has an outcome, so the follower always waits for that
             call.resumed = ImmediateEvent(self._pairs.env)
@@ -206,7 +206,7 @@ class _ReplayFollower(FollowerNode):
     Attributes:
         time: the timed node's time at the place that the follower has reached [s].
         calls: the timed node's operations after that place.
-        payloads: the payloads of the sends among these operations.
+        payloads: the payloads of the sends among `calls`.
         rows: the rows that the timed node has closed with `end_step` since then.
     """
 

@@ -1,6 +1,6 @@
 """Backends that compute the values of a simulated run; virtual time does not depend on the backend.
 
-A program holds `handles` instead of arrays. Its node passes each kernel call to a `ValueBackend`, which returns new
+A program holds `handles` instead of arrays. The node passes each kernel call to a `ValueBackend`, which returns new
 handles. `eager` computes at once, `parallel` and `async_torch` overlap the gradients of different ranks, `vectorized`
 batches all ranks into one call, and `shapes` infers only shapes. Read `handles` first, then `eager`.
 """
@@ -29,7 +29,7 @@ class ValueBackend(Protocol):
     """A backend that computes the values of a run."""
 
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
-        """Return the result of a kernel, a pytree of handles; it may be computed later."""
+        """Return the result of a kernel as a pytree of handles; the contents may be computed later."""
 
     def read(self, value: PyTree) -> PyTree:
         """Return the contents of a value, or of a pytree of values."""

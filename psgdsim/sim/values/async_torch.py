@@ -1,8 +1,8 @@
 """Run the simulation ahead of PyTorch's gradients, so that the gradients of different ranks overlap.
 
-A compiled function with a callback returns only with its result. Such a gradient is therefore called in another thread,
-and the program gets handles at once. Other kernels wait in the same way if they need its result. The functions and
-their arguments are the same as in the eager backend, and so are the bits.
+A compiled function with a callback blocks until the result is ready. Such a gradient is therefore called in another
+thread, and the program gets handles at once. Kernels that need the gradient wait in the same way. The functions and
+arguments are the same as in the eager backend, and so are the bits.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class FutureValue(Value):
 
 
 class AsyncTorchBackend(EagerBackend):
-    """The event-driven engine's backend for a PyTorch model; it computes `num_threads` gradients at a time."""
+    """The event-driven engine's backend for a PyTorch model, which computes `num_threads` gradients at a time."""
 
     def __init__(self, num_threads: int) -> None:
         super().__init__()
@@ -83,7 +83,7 @@ class AsyncTorchBackend(EagerBackend):
         return _AsyncCallCache(kernel, weakref.proxy(self))
 
     def defer(self, kernel: Kernel, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef] | None:
-        """Start a call, and return its handles and their structure; None if it is better made at once."""
+        """Start a call, and return the result's handles and structure; None if the call is better made at once."""
         awaited = {leaf.future for leaf in leaves if type(leaf) is FutureValue and leaf.result is None}
         is_gradient = kernel.kind == "gradient"
         if not (is_gradient or awaited) or self._has_own_settings:
@@ -125,7 +125,7 @@ class AsyncTorchBackend(EagerBackend):
 
 
 def wait_for(tree: PyTree) -> None:
-    """Return when the values in a pytree have been computed, or raise their error."""
+    """Wait until the values in a pytree have been computed; raise the error of a failed computation."""
     for leaf in jax.tree.leaves(tree):
         if type(leaf) is FutureValue:
             leaf.future.result()
@@ -148,7 +148,7 @@ class _AsyncCallCache(KernelCallCache):
 
 
 class _AsyncCall:
-    """A call that runs after the calls that it depends on; unreferenced results are dropped."""
+    """A call that runs once all dependencies have ended; unreferenced results are dropped."""
 
     def __init__(self, kernel: Kernel, leaves: list[Leaf], tree: TreeDef, traced: TracedKernel) -> None:
         self._kernel = kernel
@@ -165,7 +165,7 @@ class _AsyncCall:
         return handles
 
     def start(self, awaited: set[Future[None]], submit: Callable[[Callable[[], None]], object]) -> None:
-        """Pass the call to `submit` once the calls that it depends on have ended."""
+        """Pass the call to `submit` once the `awaited` calls have ended."""
         # The extra count is this method's own, so the call also starts if nothing is awaited.
         num_left = len(awaited) + 1
         lock = threading.Lock()

@@ -1,6 +1,6 @@
 """Defer consecutive calls of a kernel that continue from each other's state, and compute them in one call.
 
-See `Kernel.chained`. The bits do not depend on where a chain is cut, so it may be computed at any time.
+See `Kernel.chained`. The bits do not depend on where a chain is cut, so a chain may be computed at any time.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _InputShapes = tuple[tuple[int, ...], ...]
 
 
 class ChainedValue(Value):
-    """A result of a deferred call; `chain` becomes None once it is computed."""
+    """A result of a deferred call; `chain` becomes None once the result is computed."""
 
     __slots__ = ("__weakref__", "_array", "_index", "chain", "code", "dtype", "shape")
 
@@ -35,14 +35,14 @@ class ChainedValue(Value):
         self.code = code
 
     def set_array(self, array: Array, index: int | None = None) -> None:
-        """Store the tensor, or the array that has it at `index`."""
+        """Store the tensor, given as `array` or as `array[index]`."""
         self._array = array
         self._index = index
         self.chain = None
 
     @property
     def is_ready(self) -> bool:
-        """Whether its call is no longer deferred."""
+        """Whether the call that produces this value is no longer deferred."""
         return self.chain is None
 
     @property
@@ -95,7 +95,7 @@ class ChainScheduler:
         return scalar, jax.tree.unflatten(tree, leaves)
 
     def force(self, chain: CallChain) -> None:
-        """Start a chain, and the oldest others on the remaining cores or devices, before its result is awaited."""
+        """Start a chain whose result is needed, and the oldest other chains on the remaining cores or devices."""
         self._run(chain)
         for other in list(itertools.islice(self._open.values(), self._num_at_once - 1)):
             self._run(other)
@@ -106,7 +106,7 @@ class ChainScheduler:
 
 
 class _ChainedCall(NamedTuple):
-    """A deferred call: its inputs, and weak references to its scalar result and to the leaves of its state."""
+    """A deferred call: the inputs, and weak references to the scalar result and to the state's leaves."""
 
     inputs: Sequence[PyTree]
     scalar: weakref.ref[ChainedValue]
@@ -133,20 +133,20 @@ class CallChain:
         self.calls: list[_ChainedCall] = []
 
     def is_continued_by(self, owner: ChainScheduler, leaves: Sequence[Leaf], shapes: _InputShapes) -> bool:
-        """Return whether a call continues this chain, given the leaves of its state and the shapes of its inputs."""
+        """Return whether a call continues this chain, given the call's state leaves and input shapes."""
         last = [ref() for ref in self.calls[-1].state]
         is_alike = owner is self._owner and shapes == self._shapes and len(leaves) == len(last)
         return is_alike and all(map(operator.is_, leaves, last))
 
     def add(self, inputs: Sequence[PyTree]) -> list[ChainedValue]:
-        """Defer a call; return handles for its scalar result and for the leaves of its state."""
+        """Defer a call; return handles for the scalar result and for the state's leaves."""
         results = [ChainedValue(self, *spec) for spec in self._types]
         scalar, *state = map(weakref.ref, results)
         self.calls.append(_ChainedCall([unwrap(snapshot_leaf(value)) for value in inputs], scalar, state))
         return results
 
     def force(self) -> None:
-        """Compute the calls, because one of their results is needed."""
+        """Compute the calls, because a result is needed."""
         self._owner.force(self)
 
     def run(self) -> None:
@@ -160,7 +160,7 @@ class CallChain:
                 start = stop
 
     def _compute(self, calls: list[_ChainedCall], handles: list[ChainedValue | None]) -> None:
-        """Compute consecutive calls; fill in their scalars, and the `handles` of the last call's state."""
+        """Compute consecutive calls; fill in the scalar results, and the `handles` of the last call's state."""
         assert self._kernel.chained is not None
         # Any rank may trigger this, so the device is the one that was the default when the chain began.
         with jax.default_device(self._device):

@@ -17,14 +17,14 @@ MESH_AXIS: Final = "rows"
 """The only axis of the mesh."""
 
 MEMORY_PARTS: Final = 16
-"""A chunk takes at most one of this many parts of an accelerator's memory; the estimates of its size are rough."""
+"""A chunk takes at most 1 / `MEMORY_PARTS` of an accelerator's memory; chunk size estimates are rough."""
 
 ASSUMED_NBYTES: Final = 4 << 30
-"""The memory of an accelerator that does not report it [byte]."""
+"""The memory size assumed for an accelerator that reports none [byte]."""
 
 
 class DeviceMesh:
-    """The devices that `num_rows` rows are sharded over: the largest number of devices that divides it."""
+    """The devices that rows are sharded over: the largest number of devices that divides `num_rows`."""
 
     def __init__(self, num_rows: int) -> None:
         devices = jax.devices() if processes.is_distributed() else jax.local_devices()
@@ -33,7 +33,7 @@ class DeviceMesh:
 
     @property
     def names(self) -> list[str]:
-        """The names of the devices; those of other processes are only known by their model."""
+        """The names of the devices; devices of other processes are only known by model."""
         local = jax.local_devices()
         return [device_name(device, is_local=device in local) for device in self._devices]
 
@@ -54,7 +54,7 @@ class DeviceMesh:
         return jax.sharding.Mesh(self._devices, (MESH_AXIS,))
 
     def put(self, array: Array, *, is_row: bool) -> Array:
-        """Shard or replicate an array; return it unchanged if it is already placed correctly."""
+        """Shard or replicate an array; an array that is already placed correctly is returned unchanged."""
         if self.num_devices == 1:
             return array
 
@@ -72,7 +72,7 @@ class DeviceMesh:
         return jax.make_array_from_single_device_arrays(shape, sharding, parts)
 
     def synchronize(self, rows: Array) -> Array:
-        """Return the results of all rows; with several processes, wait for them and replicate per-row scalars."""
+        """Return the results of all rows; with several processes, wait until ready and replicate per-row scalars."""
         if not processes.is_distributed():
             return rows
         if rows.ndim == 1:
@@ -80,9 +80,9 @@ class DeviceMesh:
         return rows.block_until_ready()
 
     def shard_function(self, function: Callable[..., PyTree], are_rows: Sequence[bool]) -> Callable[..., PyTree]:
-        """Return a function that is run on all devices, on each with its part of the rows; totals are added up.
+        """Return a function that runs on each device's shard of the rows; totals are summed over the devices.
 
-        Its signature is `(consts, inputs, weights) -> (leaves of all rows, totals)`; `are_rows` marks the per-row
+        The signature is `(consts, inputs, weights) -> (leaves of all rows, totals)`; `are_rows` marks the per-row
         inputs.
         """
         if self.num_devices == 1:

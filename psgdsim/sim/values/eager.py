@@ -1,4 +1,4 @@
-"""Compute values eagerly: each call runs when its program makes it, with the same function as in real mode."""
+"""Compute values eagerly: each call runs immediately, with the same function as in real mode."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ UNCOMPILED_NBYTES: Final = 256 << 20
 """The same size limit for a decoder on the host, whose calls take longer."""
 
 PURGE_THRESHOLD: Final = 1024
-"""At this many cached calls, or twice as many as after the last purge, those that cannot recur are purged."""
+"""At this many cached calls, or twice as many as after the last purge, calls that cannot recur are purged."""
 
 
 class EagerBackend:
@@ -77,7 +77,7 @@ def call_per_element(call: Callable[[Kernel, Arguments], PyTree], kernel: Kernel
 
 
 class KernelCallCache:
-    """The call cache of one kernel; it references arguments and results weakly, except the last few results."""
+    """The call cache of one kernel; arguments and results are referenced weakly, except the last few results."""
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
@@ -94,7 +94,7 @@ class KernelCallCache:
             self._on_host = kernel.on_host
 
     def result(self, arguments: Arguments) -> PyTree:
-        """Return the cached result of an identical call if it is still alive, otherwise run the kernel."""
+        """Return the cached result of an identical call if still alive, otherwise run the kernel."""
         leaves, tree = jax.tree_util.tree_flatten(arguments)
         key: Hashable = None
         objects: list[Leaf] = []
@@ -115,7 +115,7 @@ class KernelCallCache:
         return result_tree.unflatten(results)
 
     def _key(self, leaves: list[Leaf], tree: TreeDef) -> tuple[Hashable, list[Leaf]]:
-        """Return a call's key and the arrays whose ids it contains; the key is None if one of them may change."""
+        """Return a call's key and the arrays whose ids are in the key; the key is None if an array may change."""
         key: list[Hashable] = [tree]
         objects = []
         num_used = len(leaves)
@@ -134,7 +134,7 @@ class KernelCallCache:
         return tuple(key), objects
 
     def _count_unused(self, leaves: list[Leaf], tree: TreeDef) -> int:
-        """Return the number of leaves of the template, or 0 if a trace shows that the kernel reads their contents."""
+        """Return the number of leaves of the template, or 0 if a trace shows that the kernel reads the contents."""
         if tree in self._num_unused:
             return self._num_unused[tree]
         num: int = tree.children()[-1].num_leaves
@@ -147,7 +147,7 @@ class KernelCallCache:
         return num
 
     def _num_fitting(self, leaves: list[Leaf], tree: TreeDef, first: int) -> int | None:
-        """Return how many results memory allows; None if they may depend on the template, from leaf `first` on."""
+        """Return how many results fit in memory; None if results may depend on the template, from leaf `first`."""
         if self._kernel.has_template == "unread":
             nbytes: int = sum(array_nbytes(leaf) for leaf in leaves[first:])
             return UNCOMPILED_NBYTES // max(1, nbytes)
@@ -157,7 +157,7 @@ class KernelCallCache:
         return RETAINED_NBYTES // max(1, traced.nbytes)
 
     def _run(self, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef]:
-        """Run the kernel; return the leaves of its result, with handles for arrays, and its structure."""
+        """Run the kernel; return the result's leaves, with handles for arrays, and the result's structure."""
         arguments = tree.unflatten(list(map(leaf_array, leaves)))
         result = NotImplemented
         if self._on_host is not None:
@@ -191,7 +191,7 @@ class _CachedCall:
         return all(ref() is not None for ref in (*self._objects, *self._leaves))
 
     def result_of(self, objects: list[Leaf]) -> PyTree:
-        """Return the result if the call had these arguments and the result is still alive, otherwise None."""
+        """Return the result if the call had the arguments `objects` and the result is still alive, otherwise None."""
         # Equal ids are not enough: a new object may have the id of one that has been freed.
         own_objects = map(operator.call, self._objects)
         if not all(map(operator.is_, own_objects, objects)):
@@ -211,7 +211,7 @@ def _reference(leaf: Leaf) -> Callable[[], Leaf]:
 
 
 def make_read_only(results: list[Array]) -> None:
-    """Protect the numpy arrays among a kernel's results, because `Node.read` returns them without a copy."""
+    """Make the numpy arrays among a kernel's results read-only, because `Node.read` makes no copy."""
     for array in results:
         if type(array) is np.ndarray:
             array.flags.writeable = False

@@ -1,4 +1,4 @@
-"""The evaluations of a simulated run; they take no virtual time, so they can be deferred."""
+"""The evaluations of a simulated run, which take no virtual time and so can be deferred."""
 
 from __future__ import annotations
 
@@ -25,9 +25,10 @@ MAX_DEFERRED: Final = 32
 
 @dataclass(eq=False)
 class ModelSnapshot:
-    """The models at the end of a step, and their evaluation rows once these are computed.
+    """The models at the end of a step, and the evaluation rows once computed.
 
-    If the evaluation needs the models of all workers, `replicas` has them by rank, and `num_awaited` is their number.
+    If the evaluation needs the models of all workers, `replicas` has the models by rank, and `num_awaited` is the
+    number of workers.
     """
 
     time: float
@@ -49,7 +50,7 @@ class ModelSnapshot:
 
 
 class _RowsByStep:
-    """A reader of step-ordered rows, which may be on disk; it makes one pass unless the run rolls back."""
+    """A reader of step-ordered rows, which may be on disk; one pass suffices unless the run rolls back."""
 
     def __init__(self, rows: Sequence[dict[str, Any]]) -> None:
         self._rows = rows
@@ -76,7 +77,7 @@ class _RowsByStep:
 class SimEvaluations:
     """Evaluate models immediately if the result may end the run, otherwise later, when more can be batched.
 
-    For a resumed run, `saved` holds the step of the checkpoint and the evaluation rows up to it.
+    For a resumed run, `saved` holds the step of the checkpoint and the evaluation rows up to that step.
     """
 
     def __init__(
@@ -94,13 +95,13 @@ class SimEvaluations:
         self._log = EvaluationLog(self._task.schedule, None if journal is None else journal.row_file)
 
     def evaluate_initial(self) -> None:
-        """Evaluate the initial models, if the scenario asks for it."""
+        """Evaluate the initial models, if requested by the scenario."""
         self._log.add(self._saved.at(0))
         if self._task.schedule.evaluates_start and not self._log.rows:
             self._deferred.append(ModelSnapshot(0.0, 0, self._experiment.initial_models(), {}))
 
     def add_replicas(self, step: int, replicas: Mapping[int, Sequence[Params]]) -> None:
-        """Keep workers' models, by rank, for the evaluation of a step; they may arrive before or after `add`."""
+        """Keep workers' models, by rank, for the evaluation of a step; models may arrive before or after `add`."""
         if step > self._last_saved_step:
             self._replicas.setdefault(step, {}).update(replicas)
             self._run_deferred(len(self._deferred))
@@ -143,7 +144,7 @@ class SimEvaluations:
             self._deferred.append(ModelSnapshot(time, step, models, replicas))
 
     def _run_deferred(self, num: int, *, is_end: bool = False) -> list[dict[str, Any]]:
-        """Run the `num` oldest deferred evaluations, as far as they await no workers, and release their models."""
+        """Run the `num` oldest deferred evaluations, up to the first that awaits workers; release the models."""
         todo = list(takewhile(lambda snapshot: is_end or snapshot.is_complete, self._deferred[:num]))
         self._deferred = self._deferred[len(todo) :]
         for snapshot in todo:
@@ -171,14 +172,14 @@ class SimEvaluations:
     def ready_rows(self) -> Sequence[dict[str, Any]]:
         """Return, in order, the rows of all evaluations whose models are ready, without computing other values.
 
-        This call does not release the models early: batching, and therefore rounding, must not depend on when it is
-        made.
+        This call does not release the models early: batching, and therefore rounding, must not depend on when the call
+        is made.
         """
         ready = takewhile(lambda snapshot: snapshot.is_ready, self._deferred)
         return self._log.rows.copy(row for snapshot in ready for row in self._evaluate(snapshot))
 
     def rows(self, *, has_failed: bool = False) -> Sequence[dict[str, Any]]:
-        """Return one row per evaluation and model, in order; a failed run drops its deferred evaluations."""
+        """Return one row per evaluation and model, in order; a failed run drops the deferred evaluations."""
         if has_failed:
             return chain_rows([self._log.rows, *(snapshot.rows or [] for snapshot in self._deferred)])
         self._run_deferred(len(self._deferred), is_end=True)

@@ -1,8 +1,8 @@
 """Make the calls of a PyTorch model in forked copies of this process, one call per core at a time.
 
-Threads would share Python's lock and the generators that dropout and transforms draw from. A fork has its own, and
-inherits the module, its frozen parameters and the data without a copy or a pickle, as a `DataLoader`'s worker does.
-A call seeds the generators itself, so its bits do not depend on where it is made.
+Threads would share Python's lock and the generators that dropout and transforms draw from. A fork has a copy of both,
+and inherits the module, the frozen parameters and the data without a copy or a pickle, as a `DataLoader`'s worker does.
+Each call seeds the generators, so the result is bit-identical in any process.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from psgdsim.sim.values.fork_worker import ForkCallError, ForkWorker
 T = TypeVar("T")
 
 WARM_UP_SECONDS: Final = 0.2
-"""Calls are made in this process until they have taken this long [s]; a shorter run would not repay the forks."""
+"""The total time of calls in this process before forking [s]; a shorter run would not repay the forks."""
 
 MEMORY_SHARE: Final = 0.5
 """The forks may take this share of the memory that this process does not use."""
@@ -42,7 +42,7 @@ TIMEOUT_FACTOR: Final = 5
 
 
 def requested_processes() -> int | None:
-    """Return the number in `PROCESSES_VARIABLE`, if it is set."""
+    """Return the number in `PROCESSES_VARIABLE`, if set."""
     text = os.environ.get(PROCESSES_VARIABLE, "")
     if text and (not text.isdecimal() or int(text) == 0):
         raise PsgdsimError(f"{PROCESSES_VARIABLE}: expected a number of processes, at least 1; got {text!r}")
@@ -57,14 +57,14 @@ def num_processes(host: HostExecutor | None) -> int:
 
 
 def has_thread_local_config() -> bool:
-    """Return whether a `with` block has changed jax's settings for this thread; other threads would lack them."""
+    """Return whether a `with` block has given this thread jax settings that other threads would lack."""
     with ThreadPoolExecutor(1) as other:
         return bool(other.submit(lambda: jax.config.values).result() != jax.config.values)
 
 
 @contextlib.contextmanager
 def use_fork_pool(host: HostExecutor | None) -> Iterator[Callable[[Callable[[], T]], T]]:
-    """Spread a host's calls over the cores within a block; no fork outlives it.
+    """Spread a host's calls over the cores within a block; no fork outlives the block.
 
     Yields:
         A function that runs a part of the simulation. The calls that no fork makes then come from the block's thread.
@@ -81,7 +81,7 @@ def use_fork_pool(host: HostExecutor | None) -> Iterator[Callable[[Callable[[], 
 
 
 class ForkPool:
-    """Forks started on demand: one at first, then as many as their peak memory allows, up to `max_forks`.
+    """Forks started on demand: one at first, then as many as peak memory use allows, up to `max_forks`.
 
     With `max_forks` of 1, or once a fork has failed where this process does not, all calls are made in this process.
     With `start_process`, new processes take the place of forks.
@@ -179,7 +179,7 @@ class ForkPool:
         self._context.run(warn, "reduced-parallelism", message)
 
     def _acquire_fork(self, function: str) -> ForkWorker:
-        """Return an idle fork or a new one, once the memory allows another call of a function."""
+        """Return an idle or new fork, once the memory allows another call of a function."""
         with self._changed:
             self._changed.wait_for(lambda: len(self._forks) - len(self._idle) < self._num_allowed(function))
             if self._is_closed:

@@ -1,4 +1,4 @@
-"""A forked copy of this process that makes calls of a PyTorch model; their arrays pass through shared memory."""
+"""A forked copy of this process that makes calls of a PyTorch model; arrays pass through shared memory."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ POLL_SECONDS: Final = 0.5
 
 
 class ForkCallError(PsgdsimError):
-    """A call has raised an error in a fork, or hangs there; it may still work in this process."""
+    """A call has raised an error in a fork, or hangs there; the call may still work in this process."""
 
 
 class _ArraySpec(NamedTuple):
-    """One array of a call, without its contents."""
+    """The name, shape and dtype of one array of a call."""
 
     name: str
     shape: tuple[int, ...]
@@ -47,7 +47,7 @@ class _ArraySpec(NamedTuple):
 
 
 class ForkWorker:
-    """One fork, or else a process from `start`, with the memory that it shares with this process."""
+    """One fork, or else a process from `start`, with the memory shared with this process."""
 
     def __init__(
         self, compute: Callable[[HostCall], None], others: Sequence[ForkWorker], start: StartProcess | None
@@ -83,7 +83,7 @@ class ForkWorker:
         """Make a call, and return the most memory that the fork has added so far [byte].
 
         Raises:
-            ForkCallError: the call has raised an error, or the fork has not used its CPU for `timeout` seconds.
+            ForkCallError: the call has raised an error, or the fork has used no CPU time for `timeout` seconds.
         """
         fixed = {name: array for name, array in call.outputs.items() if array is not None}
         request = _encode_request(call.function, _array_specs(call.inputs), _array_specs(fixed))
@@ -123,7 +123,7 @@ class ForkWorker:
         return self._exit_message
 
     def kill(self) -> None:
-        """Stop the fork; the call that it makes fails."""
+        """Stop the fork; a call in progress fails."""
         if not self._exit_message:
             with contextlib.suppress(OSError):
                 signals.send(self._pid, signals.KILL)
@@ -142,7 +142,7 @@ class ForkWorker:
 
 
 def _describe_exit(code: int) -> str:
-    """Describe an exit code; a negative one is the number of the signal that ended the process."""
+    """Describe an exit code; a negative code is the number of the signal that ended the process."""
     if code >= 0:
         return f"exit code {code}"
     if code == -signals.KILL:
@@ -156,13 +156,13 @@ def _array_specs(arrays: dict[str, Array]) -> tuple[_ArraySpec, ...]:
 
 @functools.lru_cache(maxsize=64)
 def _encode_request(function: str, inputs: tuple[_ArraySpec, ...], outputs: tuple[_ArraySpec, ...]) -> bytes:
-    """Encode a call without its contents, which pass through shared memory."""
+    """Encode a call without the array contents, which pass through shared memory."""
     specs = [[(slot.name, slot.shape, slot.dtype.name) for slot in slots] for slots in (inputs, outputs)]
     return msgspec.msgpack.encode([function, specs])
 
 
 class _SharedCallMemory:
-    """Memory for the arrays of one call; it grows as calls need."""
+    """Memory for the arrays of one call, which grows on demand."""
 
     def __init__(self, file: int) -> None:
         self.file = file

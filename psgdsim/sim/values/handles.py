@@ -31,7 +31,7 @@ def type_code(shape: tuple[int, ...], dtype: DType) -> int:
 
 
 class Value:
-    """A tensor held by a program; its shape and dtype are known, but its contents require `Node.read`."""
+    """A tensor held by a program; shape and dtype are known, but the contents require `Node.read`."""
 
     __slots__ = ()
 
@@ -51,7 +51,7 @@ class Value:
         return np.asarray(self.array)
 
     def __repr__(self) -> str:
-        """Return dtype and shape, and the contents if they exist, for a debugger; it starts no computation."""
+        """Return dtype, shape and any computed contents, for a debugger, without starting a computation."""
         kind = f"{self.dtype}{list(self.shape)}"
         is_shown = self.is_ready and hasattr(self.array, "__array__") and isinstance(self.dtype, np.dtype)
         if not is_shown:
@@ -87,7 +87,7 @@ class Value:
 
 
 def explain_handle_error(error: BaseException) -> BaseException:
-    """Return a program's error, or advice if a library such as PyTorch has refused a value by its class."""
+    """Return a program's error, or advice if a library such as PyTorch has rejected the type of a handle."""
     names = "|".join(kind.__name__ for kind in Value.__subclasses__())
     if not (isinstance(error, TypeError) and re.search(rf"\b({names})\b", str(error))):
         return error
@@ -161,7 +161,7 @@ def to_numpy(tree: PyTree) -> PyTree:
 
 
 def contents_if_ready(leaf: Leaf) -> Leaf:
-    """Return a leaf's contents if they are ready, otherwise None; this never triggers a computation."""
+    """Return a leaf's contents if ready, otherwise None; this never triggers a computation."""
     if not isinstance(leaf, Value):
         return leaf
     return leaf.numbers if leaf.is_ready else None
@@ -174,7 +174,7 @@ class DigestCache:
         self._digests: dict[tuple[int, ...], str] = {}
 
     def digest(self, models: Sequence[Params]) -> str:
-        """Return the sha256 of models (see `trees.digest`); they must stay alive as long as this cache."""
+        """Return the sha256 of models (see `trees.digest`); the models must stay alive as long as this cache."""
         key = tuple(map(id, jax.tree.leaves(list(models))))
         if key not in self._digests:
             self._digests[key] = trees.digest(to_numpy(list(models)))

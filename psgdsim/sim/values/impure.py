@@ -35,7 +35,7 @@ def call_impure(kernel: Kernel, arguments: Arguments) -> PyTree:
 
 
 def _map_in_place(function: Callable[[Leaf], Leaf], tree: PyTree) -> PyTree:
-    """Map the arrays of a tree within its own dicts and lists, so that the program sees what the kernel puts there."""
+    """Map a tree's arrays, updating dicts and lists in place so that the program sees the kernel's changes."""
     if isinstance(tree, dict | list):
         for key in list(tree) if isinstance(tree, dict) else range(len(tree)):
             tree[key] = _map_in_place(function, tree[key])

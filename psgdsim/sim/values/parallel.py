@@ -1,9 +1,9 @@
 """Compute the gradients of different ranks at the same time, on different cores or devices.
 
 A compiled function returns before its result is computed, so the simulation runs ahead of the arithmetic. jax's CPU
-backend runs the calls of one thread in order, and those of different threads as soon as their inputs are ready. Each
+backend runs the calls of one thread in order, and calls of different threads as soon as the inputs are ready. Each
 gradient is therefore started from another thread, which returns at once. The compiled function is the same, and so are
-the bits. With several devices, each rank computes on one of them instead.
+the bits. With several devices, each rank computes on one device instead.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from jax.extend.core import JaxprEqn
 
 MIN_PARALLEL_VALUES: Final = 50_000
-"""With fewer values in its arguments, a gradient takes less time than the simulation's own work for it."""
+"""With fewer values in the arguments, a gradient takes less time than the simulation's overhead per call."""
 
 MEMORY_SHARE: Final = 0.5
 """The share of the machine's memory for the gradients in progress, by an estimate that is several times too high."""
@@ -125,7 +125,7 @@ def _same_kind_devices() -> list[Device]:
 
 
 class ThreadDispatcher:
-    """A function that is called from several threads in turn while its previous result is still being computed."""
+    """A function that is called from several threads in turn while the previous result is still being computed."""
 
     def __init__(self, function: Callable[..., PyTree]) -> None:
         self._function = function
@@ -138,7 +138,7 @@ class ThreadDispatcher:
         return self._latest is not None and not self._latest.is_ready()
 
     def __call__(self, *arguments: PyTree) -> PyTree:
-        """Start the function, and return its result without waiting for the numbers."""
+        """Start the function, and return the result without waiting for the numbers."""
         is_busy = self.is_busy
         if is_busy and self._threads is None:
             self._threads = _start_threads(max_concurrent_calls(self._function, arguments))
@@ -154,7 +154,7 @@ class ThreadDispatcher:
 
 
 def _start_threads(num: int) -> deque[ThreadPoolExecutor]:
-    """Return `num` threads; none for fewer than two, or if this thread has settings of jax that they would lack."""
+    """Return `num` threads; none if `num` < 2 or if this thread has jax settings that new threads would lack."""
     if num < 2 or has_thread_local_config():
         return deque()
     return deque(ThreadPoolExecutor(1, "gradient") for _ in range(num))
@@ -170,7 +170,7 @@ def max_concurrent_calls(function: Callable[..., PyTree], arguments: Arguments) 
 
 
 def _pure_equations(function: Callable[..., PyTree], arguments: Arguments) -> list[JaxprEqn] | None:
-    """Return the operations of a call; None if jax cannot trace it, or if it calls back into Python.
+    """Return a call's operations; None if the function is not traceable by jax or calls back into Python.
 
     Neither a PyTorch module nor a stream of data may be used by two threads.
     """

@@ -1,4 +1,4 @@
-"""Multi-process simulation: each process runs the whole clock and computes the rows on its own devices.
+"""Multi-process simulation: each process runs the whole clock and computes the rows on the local devices.
 
 The processes synchronize inside compiled programs, so all must run the same programs in the same order. Code that is
 triggered by wall time or by a signal must therefore not compute on sharded arrays.

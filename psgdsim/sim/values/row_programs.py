@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from psgdsim.sim.values.tracing import TracedKernel
 
 CHUNK_NBYTES: Final = 8 << 20
-"""The approximate size of the results that a CPU computes at once, chosen to fit in its cache [byte]."""
+"""The approximate size of the results that a CPU computes at once, chosen to fit in the CPU cache [byte]."""
 
 WORK_NBYTES: Final = 32 << 20
 """The approximate working memory on a CPU for gradients of which only the sum is needed [byte]."""
@@ -26,7 +26,7 @@ SMALLEST_CHUNK: Final = 8
 
 OPAQUE_CHUNK: Final = 64
 OPAQUE_NBYTES: Final = 1 << 30
-"""A PyTorch model takes a core per row, so its chunks have up to 64 rows if their gradients fit in this size [byte]."""
+"""A PyTorch model takes a core per row, so chunks have up to 64 rows if the gradients fit in this size [byte]."""
 
 InputKind = Literal["row", "shared", "number"]
 """The kind of an external input: one tensor per row, one tensor for all rows, or a plain number."""
@@ -42,7 +42,7 @@ RowProgram = Callable[[_Consts, Sequence[Array], Array], _OutputsAndSums]
 
 
 def smallest_chunk(task: Task) -> int:
-    """Return the minimum number of rows computed at once; it decides the order of sums, so it ignores the machine."""
+    """Return the minimum number of rows computed at once, which fixes the order of sums on every machine."""
     if not task.model.is_opaque:
         return SMALLEST_CHUNK
     fits = OPAQUE_NBYTES // sum(task.backward.leaf_nbytes)
@@ -104,7 +104,7 @@ class RowPlan(NamedTuple):
 
     @property
     def _sums_gradients(self) -> bool:
-        """Whether the rows are gradients at the same parameters, and only linear sums of them are needed."""
+        """Whether the rows are gradients at the same parameters, and only linear sums of the rows are needed."""
         if not self.addends:
             return False
         kinds = [self.inputs[source.leaf] for source in self.sources[0]]
@@ -208,7 +208,7 @@ def _vmap_axis(kind: InputKind) -> int | None:
 
 
 class _PlanResults:
-    """The results of a plan's calls; `first` supplies those of the first calls, which were computed separately."""
+    """The results of a plan's calls; `first` has the results of the first calls, computed separately."""
 
     def __init__(
         self, plan: RowPlan, consts: _Consts, inputs: Sequence[Array], first: Sequence[list[Array]] = ()
@@ -237,7 +237,7 @@ def _merge_inputs(plan: RowPlan, inputs: Sequence[Array], per_row: list[Array]) 
 
 
 def _scan_chunks(function: Callable[..., _OutputsAndSums], rows: PyTree, chunk: int) -> _OutputsAndSums:
-    """Apply `function` to chunks of rows; concatenate its first results and sum its second results."""
+    """Apply `function` to chunks of rows; concatenate the first results and sum the second results."""
     num = len(jax.tree.leaves(rows)[0])
     if num <= chunk:
         return function(*rows)

@@ -26,9 +26,9 @@ class CollectiveKernel(Kernel):
 
 
 class StackedValue(Value):
-    """One tensor per rank for many ranks; `shape` is the shape of a single one.
+    """One tensor per rank for many ranks; `shape` is the shape of a single tensor.
 
-    The tensors are a leaf of the result of `call`, which becomes None once they are computed.
+    The tensors are a leaf of the result of `call`, which becomes None once the tensors are computed.
     """
 
     __slots__ = ("__weakref__", "_numbers", "_run", "_stack", "call", "code", "dtype", "leaf", "shape")
@@ -56,12 +56,12 @@ class StackedValue(Value):
 
     @property
     def is_blank(self) -> bool:
-        """Whether it has no tensors, because a resumed run no longer needs them."""
+        """Whether the tensors are absent, being no longer needed by a resumed run."""
         return self.call is None and self._stack is None
 
     @property
     def is_ready(self) -> bool:
-        """Whether the tensors have been computed, so that reading them does not block."""
+        """Whether the tensors have been computed, so that a read does not block."""
         return self._stack is not None and bool(self._stack.is_ready())
 
     @property
@@ -73,7 +73,7 @@ class StackedValue(Value):
 
     @property
     def numbers(self) -> Array:
-        """The tensors of all ranks as a numpy array; cached, because they are read for each rank."""
+        """The tensors of all ranks as a numpy array; cached, because the array is read for each rank."""
         if self._numbers is None:
             self._numbers = np.asarray(self.array)
         return self._numbers

@@ -12,7 +12,7 @@ from psgdsim.sim.values.tracing import TraceCache, TracedKernel
 
 
 class BlankValue(Value):
-    """A tensor that has no contents until `set_array` supplies them."""
+    """A tensor that has no contents until `set_array` is called."""
 
     __slots__ = ("__weakref__", "_array", "code", "dtype", "shape")
 
@@ -24,7 +24,7 @@ class BlankValue(Value):
 
     @property
     def is_ready(self) -> bool:
-        """Whether its contents have been supplied."""
+        """Whether the contents have been supplied."""
         return self._array is not None
 
     @property
@@ -46,7 +46,7 @@ class ShapeBackend:
         self._traces = TraceCache()
 
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
-        """Return the result of a kernel, a pytree of blank values; fail if its shapes depend on numbers."""
+        """Return the result of a kernel, a pytree of blank values; fail if the shapes depend on numbers."""
         return call_per_element(self._call, kernel, arguments)
 
     def read(self, value: PyTree) -> PyTree:  # noqa: ARG002 - no value can be read

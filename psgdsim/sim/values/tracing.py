@@ -33,7 +33,7 @@ class TracedKernel:
         out_avals: shape and dtype of each leaf of the result.
         dynamic: the indices of the argument leaves that are data on which the result depends.
         static: the indices of the plain numbers that must be static during tracing.
-        forwards: for each leaf of the result, the index of the data that it forwards, or None if it is computed.
+        forwards: for each leaf of the result, the index of the forwarded data, or None if the leaf is computed.
         program: `(consts, data) -> leaves of the result`, traceable.
         consts: arrays that the kernel closes over.
         dtypes: the dtypes of the data.
@@ -83,7 +83,7 @@ class TraceCache:
 
 
 def trace_kernel(kernel: Kernel, tree: TreeDef, leaves: Leaves) -> TracedKernel | None:
-    """Trace a kernel from its arguments' structure and leaves; only shapes and dtypes of arrays and values matter.
+    """Trace a kernel from the arguments' structure and leaves; only shapes and dtypes of arrays and values matter.
 
     Returns None if jax cannot trace the function, for example because it reads concrete values.
     """
@@ -105,7 +105,7 @@ def trace_kernel(kernel: Kernel, tree: TreeDef, leaves: Leaves) -> TracedKernel 
 
 
 def _is_simple_gradient(traced: TracedKernel, objective: TracedKernel) -> bool:
-    """Return whether a kernel computes one value of its objective, and the gradients of its first data."""
+    """Return whether a kernel computes one objective value, and the gradients of the first data leaves."""
     [*values, _] = traced.out_avals[: len(objective.out_avals) + 1]
     gradients = traced.out_avals[len(values) :]
     return (
@@ -186,7 +186,7 @@ def _variables(atoms: Sequence[Var | Literal]) -> list[Var]:
 
 
 def _work_nbytes(jaxpr: Jaxpr) -> int:
-    """Return the total size of all intermediate results, including those of nested jitted functions [byte]."""
+    """Return the total size of all intermediate results, also inside nested jitted functions [byte]."""
     total = 0
     for equation in jaxpr.eqns:
         inner = _inner_jaxpr(equation)
@@ -203,7 +203,7 @@ def results_nbytes(equation: JaxprEqn) -> int:
 
 
 def _used_arguments(jaxpr: Jaxpr) -> list[bool]:
-    """Return for each argument whether the result depends on it, following nested jitted functions."""
+    """Return which arguments the result depends on, following nested jitted functions."""
     live = set(_variables(jaxpr.outvars))
     for equation in reversed(jaxpr.eqns):
         if live.isdisjoint(equation.outvars) and not equation.effects:
@@ -217,7 +217,7 @@ def _used_arguments(jaxpr: Jaxpr) -> list[bool]:
 
 
 def forwarded_arguments(jaxpr: Jaxpr) -> list[int | None]:
-    """Return for each result the argument that it forwards, also through nested jits; None if it is computed."""
+    """Return the argument that each result forwards, also through nested jits; None for a computed result."""
     from jax.extend.core import Literal
 
     origins: dict[Var, int | None] = {var: i for i, var in enumerate(jaxpr.invars)}

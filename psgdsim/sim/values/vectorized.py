@@ -2,8 +2,8 @@
 
 Nothing in a simulation depends on a value until it is read. The ranks' calls are therefore deferred until a sum over
 the ranks or a value's contents are needed. The required calls are then compiled into one function of a row, and mapped
-over the ranks in chunks that suit the device. If only a sum of gradients is needed, it is computed as the gradient of
-the sum.
+over the ranks in chunks that suit the device. If only a sum of gradients is needed, that sum is computed as the
+gradient of the sum.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ MAX_PENDING: Final = 64
 """The maximum number of deferred calls; each keeps its inputs alive."""
 
 _LiveResults = tuple[tuple[LeafSource, bool], ...]
-"""Results that are still referenced, each with whether it is needed now."""
+"""Results that are still referenced, each with a flag that says whether the result is needed now."""
 
 
 class VectorizedBackend:
@@ -108,7 +108,7 @@ class VectorizedBackend:
         return traced
 
     def _defer(self, traced: TracedKernel, data: list[Leaf]) -> list[Leaf]:
-        """Defer a call, and return handles for the leaves of its result."""
+        """Defer a call, and return handles for the leaves of the result."""
         if traced.kernel.kind == "gradient":  # compute pending models first: deferring one step is enough
             self.run(_pending_calls(data))
         call = VectorizedCall(traced, data)
@@ -140,7 +140,7 @@ class VectorizedBackend:
         return jax.tree.unflatten(tree, [Computed(to_single_device(total)) for total in totals])
 
     def _run_collective(self, kernel: CollectiveKernel, value: PyTree) -> PyTree:
-        """Compute all ranks' values now, and the result of their collective."""
+        """Compute all ranks' values now, and the result of the collective."""
         tree: TreeDef
         leaves, tree = jax.tree.flatten(value)
         if processes.is_distributed() or not any(type(leaf) is StackedValue for leaf in leaves):
@@ -179,8 +179,8 @@ class VectorizedBackend:
     ) -> list[Leaf]:
         """Run calls and their dependencies; return the sums of `addends` over the ranks, weighted in float32.
 
-        If there are addends, gradients that programs still hold are not materialized. They are rarely read, and are
-        computed on demand.
+        If there are addends, gradients that programs still hold are not materialized. Such gradients are rarely read,
+        and are computed on demand.
         """
         if self._is_replaying or not (calls or addends):
             return []
@@ -279,7 +279,7 @@ class _KernelGraph:
 
 
 def _pending_calls(leaves: Sequence[Leaf]) -> list[VectorizedCall]:
-    """Return the pending calls that these leaves depend on."""
+    """Return the pending calls that `leaves` depend on."""
     return list(dict.fromkeys(leaf.call for leaf in leaves if type(leaf) is StackedValue and leaf.call is not None))
 
 

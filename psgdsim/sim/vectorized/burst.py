@@ -1,4 +1,4 @@
-"""Messages between one rank and all vectorized ranks, each sent at its own rank's time."""
+"""Messages between one rank and all vectorized ranks, with a separate send time per rank."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from psgdsim.sim.network.network import SimNetwork
 class VectorizedBurst:
     """One message from, or to, each of many ranks.
 
-    `start` and `arrive` are called with the number of messages whenever some depart or arrive. `ends` holds each
-    message's arrival time [s], and `done` fires when the last one has arrived.
+    `start` and `arrive` are called with the number of messages whenever messages depart or arrive. `ends` holds each
+    message's arrival time [s], and `done` fires when the last message has arrived.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class VectorizedBurst:
         self.done = ImmediateEvent(env)
 
     def send(self, srcs: Sequence[int], dsts: Sequence[int], nbytes: int, times: Floats) -> None:
-        """Send all messages from host to host, each at its time [s]."""
+        """Send all messages from host to host; `times` has each message's send time [s]."""
         first = float(times.min())
         if first < self._env.now:
             raise EngineNotApplicable("a message that should have set out before")

@@ -34,7 +34,7 @@ def record_kernels(timeline: VectorizedTimeline, kernels: Sequence[Kernel], time
 def record_stage(
     timeline: VectorizedTimeline, stage: AllToAllStage, starts: Floats, arrivals: Floats, step: int, tag: str
 ) -> None:
-    """Record the messages of an all-to-all; `arrivals` has their ends [s] by sender and receiver."""
+    """Record the messages of an all-to-all; `arrivals` has the arrival times [s] by sender and receiver."""
     num = len(starts)
     ranks = np.arange(num)
     frames = stage.frames[..., 0]

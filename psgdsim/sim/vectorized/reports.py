@@ -1,4 +1,4 @@
-"""Split the one report of vectorized workers, which has lists where they differ, into a report for each."""
+"""Split the shared report of vectorized workers, with lists where workers differ, into one per worker."""
 
 from __future__ import annotations
 

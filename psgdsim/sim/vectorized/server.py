@@ -1,4 +1,4 @@
-"""The server of vectorized workers: it receives from all of them, and sends to all of them, in one go."""
+"""The server of vectorized workers, which receives from or sends to all workers in one operation."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class _BurstReceiver(Protocol):
 
 
 class _ReceivedBurst(NamedTuple):
-    """The messages of all workers: one payload with a row for each, and their arrival times [s]."""
+    """The messages of all workers: one payload with a row per worker, and the arrival times [s]."""
 
     payload: Payload
     arrivals: Floats
@@ -50,7 +50,7 @@ class VectorizedServerNode(SimNode):
         super()._check_peer(dst)
 
     async def recv_each(self, srcs: Sequence[int], take: Take, *, tag: str) -> Sequence[Any]:
-        """Receive from all workers, and call `take` once for all their messages."""
+        """Receive from all workers, and call `take` once for all messages."""
         if srcs != self._workers:
             return await super().recv_each(srcs, take, tag=tag)
         start = self.now
@@ -76,7 +76,7 @@ class VectorizedServerNode(SimNode):
                 self.log.add_event(event.kind, event.name, time, end=time)
 
     def receive_burst(self, tag: str, burst: VectorizedBurst, starts: Floats, nbytes: int) -> None:
-        """Take the messages of `nbytes` each that all workers have sent at these times [s]."""
+        """Take the messages of `nbytes` each that all workers have sent at the times `starts` [s]."""
         for peer, (start, end) in enumerate(zip(starts.tolist(), burst.ends.tolist(), strict=True)):
             self.log.add_event("receive", tag, start, end=end, peer=peer, nbytes=nbytes)
         if tag in self._received:

@@ -1,4 +1,4 @@
-"""The timeline of vectorized ranks, stored as columns with one entry per rank until it is read."""
+"""The timeline of vectorized ranks, stored as columns with one entry per rank until read."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from psgdsim.core.trace import TraceEvent
 
 
 class VectorizedTimeline:
-    """The events of ranks that run the same operations; `num_dropped` counts those beyond the limit, per rank."""
+    """The events of ranks that run the same operations; `num_dropped` counts events beyond the limit, per rank."""
 
     def __init__(self, num_ranks: int, max_events: int) -> None:
         self._num_ranks = num_ranks
@@ -43,7 +43,7 @@ class VectorizedTimeline:
         ]
 
     def _table(self, columns: Sequence[Any], dtype: type) -> Any:
-        """Return, for each rank, the list of its entries in the columns."""
+        """Transpose the columns into one list of entries per rank."""
         table: Any = np.empty((len(columns), self._num_ranks), dtype)
         for i, column in enumerate(columns):
             table[i] = column

@@ -1,8 +1,8 @@
 """The vectorized engine: one program runs for all workers, and each worker has its own time.
 
 Values do not affect timing, so the program may run ahead of the clock: a computation advances the ranks' times, and the
-program waits for the clock only to communicate. Messages leave at their rank's time, and the program continues when the
-last one has arrived; the next send must not be due earlier. If the ranks' actions or data would diverge,
+program waits for the clock only to communicate. Messages leave at the sender's time, and the program continues when the
+last message has arrived; the next send must not be due earlier. If the ranks' actions or data would diverge,
 `EngineNotApplicable` is raised and the run restarts with the event-driven engine (`run_sim`).
 """
 
@@ -53,9 +53,9 @@ _PATTERNS: Final = (
 
 
 class VectorizedNode(BaseSimNode):
-    """All workers in virtual time, as long as they do the same.
+    """All workers in virtual time, as long as all run the same operations.
 
-    Each has a time of its own in `times` [s], which is never changed in place; `log` has arrays where they differ.
+    `times` has each worker's time [s], and is never changed in place; `log` has arrays where the workers differ.
     """
 
     rank: Any
@@ -99,7 +99,7 @@ class VectorizedNode(BaseSimNode):
     # --- values -----------------------------------------------------------------------------------------------
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        """Defer the kernel for all ranks, and advance each rank's time by its duration."""
+        """Defer the kernel for all ranks, and advance each rank's time by the kernel's duration."""
         result = call_kernel(self._run, self.values, kernel, arguments, self.log)
         activity: Activity = "encode" if kernel.kind == "codec" else "compute"
         starts = self.times
@@ -139,7 +139,7 @@ class VectorizedNode(BaseSimNode):
         server.receive_burst(tag, burst, starts, nbytes)
 
     def _count_sent(self, payload: Payload, tag: str) -> int:
-        """Count a message that each rank sends; return its size [byte]."""
+        """Count a message that each rank sends; return the frame size [byte]."""
         wire.check_tag(tag)
         if any(type(leaf) is PerRank for leaf in jax.tree.leaves(payload)):
             self._refuse("send numbers of its own")
@@ -179,7 +179,7 @@ class VectorizedNode(BaseSimNode):
         self._refuse(f"multicast {tag!r}")
 
     async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
-        """Compute the result of a collective of all workers without simulating its messages."""
+        """Compute the result of a collective of all workers without simulating messages."""
         exchange = self._exchange_of(operation)
         is_sum = exchange.pattern in (CollectivePattern.RING_ALL_REDUCE, CollectivePattern.DIRECT_ALL_REDUCE)
         if is_sum and len(getattr(vector, "shape", ())) != 1:
@@ -253,7 +253,7 @@ class VectorizedNode(BaseSimNode):
         record_kernels(self.timeline, after, self.times, self.log.step)
 
     def _finish_collective(self, timing: RingTiming, sent: Ints, free_at: float) -> None:
-        """Advance each rank to its end of a collective, and count it; the links are free from `free_at` [s]."""
+        """Advance each rank past a collective, and count the traffic; the links are free from `free_at` [s]."""
         if timing.traffic.start * (1 + TIME_TOLERANCE) < free_at:
             raise EngineNotApplicable("a collective begins while the messages of another are in flight")
         self._run.cluster.link_stats.book_traffic(timing.traffic)
@@ -356,7 +356,7 @@ class VectorizedNode(BaseSimNode):
 
 
 async def run_vectorized_program(program: Program, node: BaseSimNode, task: Task) -> None:
-    """Run a program in the vectorized engine; it ends only when the clock has reached the time of its last rank."""
+    """Run a program in the vectorized engine, and wait until the clock has reached the last rank's time."""
     await program(node, task)
     await node.catch_up()
 

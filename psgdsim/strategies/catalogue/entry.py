@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, NamedTuple
 from psgdsim.base.parts.aliases import PartPreset
 
 Keys = Mapping[str, Any]
-"""The keys of a part, as a scenario has them."""
+"""The keys of a part, as written in a scenario."""
 
 ALL_REDUCE: Final = {"kind": "all_reduce"}
 IDENTITY: Final = {"kind": "identity"}
@@ -29,7 +29,7 @@ class MethodColour(NamedTuple):
 
 
 class PlanCandidate(NamedTuple):
-    """A variant of a method on a plan's shortlist; `more` has its changes besides the strategy and the codec."""
+    """A variant of a method on a plan's shortlist; `more` holds changes other than strategy and codec."""
 
     method: str
     strategy: Keys = ALL_REDUCE
@@ -39,7 +39,7 @@ class PlanCandidate(NamedTuple):
     more: Mapping[str, Any] = {}
 
     def varied(self, detail: str, keys: Keys, *, is_reserve: bool = False) -> PlanCandidate:
-        """Return the candidate with further keys in its strategy."""
+        """Return the candidate with additional strategy keys."""
         return self._replace(strategy={**self.strategy, **keys}, detail=detail, is_reserve=is_reserve)
 
 
@@ -49,7 +49,7 @@ class PlanContext(NamedTuple):
     Attributes:
         own_strategy: the parameters of the scenario's strategy.
         sign_optimizer: the optimizer for a method that steps by signs.
-        is_large_model: whether a small model learns on the clock of a large one (`timed_as`).
+        is_large_model: whether a small model learns on the clock of a large model (`timed_as`).
     """
 
     world_size: int
@@ -87,7 +87,7 @@ class EstimateSettings(NamedTuple):
         codec: replaces the method's codec.
         period: the default number of local steps per round; 0 for a method without rounds.
         period_keys: returns the strategy's keys that depend on the period.
-        is_exact: whether the method computes what one large GPU would, so that it can be the baseline.
+        is_exact: whether the method gives the same result as one large GPU, and so can be the baseline.
     """
 
     placement: Placement
@@ -107,9 +107,9 @@ class MethodEntry(NamedTuple):
         presets: the names for the method in a scenario; a key has several names, between spaces.
         has_title_in_summary: whether a run that matches a preset is named by the title.
         summary_keys: the settings that a run's summary names, in any part that has them.
-        library: names the library that ships the strategy `kind`, given its parameters and its compression.
+        library: names the library that ships the strategy `kind`, given the strategy's parameters and the compression.
         strategy: the strategy that plans and estimates start from.
-        codec: the codec that they start from.
+        codec: the codec that plans and estimates start from.
     """
 
     title: str

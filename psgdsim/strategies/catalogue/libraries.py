@@ -43,12 +43,12 @@ def of_local_sgd(keys: Keys, compression: str) -> str | None:
 
 
 def of_diloco(_keys: Keys, compression: str) -> str | None:
-    """Return torchft, if it has the compression."""
+    """Return torchft if that library supports the compression."""
     return _torchft(compression)
 
 
 def of_streaming_diloco(keys: Keys, compression: str) -> str | None:
-    """Return torchft, if it has the compression and accepts the fragments and the delay."""
+    """Return torchft if that library supports the compression, the fragments and the delay."""
     period, fragments = keys["period"], keys["fragments"]
     if period % fragments or keys["delay"] > longest_delay(period, fragments):
         return None

@@ -1,4 +1,4 @@
-"""One entry per method. Plans and estimates list their methods in this order, and a plan's first is its baseline."""
+"""One entry per method, in the order used by plans and estimates. A plan's first method is the baseline."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from psgdsim.strategies.catalogue.entry import EstimateSettings, Keys, MethodCol
 from psgdsim.strategies.catalogue.variants import FRAGMENTS, over_compression, over_periods, streaming_keys
 
 PER_SITE: Final = "DiLoCo per site"
-"""The method whose workers are islands, one per site; a plan tries it only if the network has sites."""
+"""The method whose workers are islands, one per site; included in a plan only if the network has sites."""
 
 POWER_SGD_RANK: Final = 4
 """The rank for the language model in the PowerSGD paper (arXiv 1905.13727)."""

@@ -1,4 +1,4 @@
-"""The parameters of `gradient_coding` that choose its code, and the rules between them."""
+"""The parameters of `gradient_coding` that choose the code, and the rules for combining them."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class CodeSettings:
         return code
 
     def check(self, code: GradientCode) -> str:
-        """Return a note on the code, or raise `ValueError` if it does not decode."""
+        """Return a note on the code, or raise `ValueError` if decoding fails."""
         return self.part.check(code, advice="; if the code need not be exact, add `approximate: true`")
 
     def check_codec(self, codec: Codec) -> None:

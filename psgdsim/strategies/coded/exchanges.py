@@ -1,4 +1,4 @@
-"""The exchanges of `coded_shuffle`: how a rank gets the whole gradient from those of its own blocks."""
+"""The exchanges of `coded_shuffle`, which turn the gradients of local blocks into the whole gradient."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class GradientExchange(Protocol):
 
 
 class LinearExchange:
-    """Multicast one packet of a linear code; it keeps no state, so all ranks of a process may share it.
+    """Multicast one packet of a linear code. Stateless, so all ranks of a process may share an instance.
 
     Every rank decodes from the packets alone, its own included. So ranks agree even if their gradients differ.
     """
@@ -72,7 +72,7 @@ class _BitExchange(ABC):
 
     @abstractmethod
     async def exchange(self, node: Node, values: Any, step: int) -> tuple[Any, list[Any]]:
-        """Return the values that this rank lacked, (n, r, W), and the payloads it sent."""
+        """Return the values that this rank lacked, (n, r, W), and the sent payloads."""
 
 
 class XorExchange(_BitExchange):
@@ -119,7 +119,7 @@ class XorExchange(_BitExchange):
         return table, np.ones(table.shape, bool)
 
     async def exchange(self, node: Node, values: Any, step: int) -> tuple[Any, list[Any]]:
-        """Multicast a packet to each group, and decode those of the others."""
+        """Multicast a packet to each group, and decode the other members' packets."""
         if not self.groups:
             return None, []
         packets = await node.compute(kernels.ENCODE, values, self.encode_table)
@@ -192,7 +192,7 @@ class SumExchange(_BitExchange):
 
 
 class SliceExchange(_BitExchange):
-    """The i-th holder of a block multicasts its i-th slice to the ranks that lack the block."""
+    """The i-th holder of a block multicasts the block's i-th slice to the ranks that lack the block."""
 
     def __init__(self, node: Node, placement: BlockPlacement) -> None:
         super().__init__(node, placement)
@@ -220,7 +220,7 @@ class SliceExchange(_BitExchange):
 
 
 def _padded_table(rows: list[list[int]]) -> tuple[np.ndarray, np.ndarray]:
-    """Pad rows of different lengths into one table; return it with a mask of the valid entries."""
+    """Pad rows of different lengths; return the table and a mask of the valid entries."""
     width = max(map(len, rows))
     table = np.asarray([row + [0] * (width - len(row)) for row in rows], np.int32)
     return table, np.asarray([[i < len(row) for i in range(width)] for row in rows])

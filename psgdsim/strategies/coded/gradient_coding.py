@@ -55,10 +55,10 @@ def gradient_coding(
 
     The samples of a step are cut into N blocks, and the gradient of each block into m pieces. A worker sends one
     weighted sum of the pieces of its blocks. From any N - s of these sums the server can compute g(w), the gradient of
-    all samples, and applies `w <- w - eta g(w)`. Then it sends w to all workers; those that are still computing abandon
-    it. The result equals synchronous SGD, except for rounding, no matter who straggles, and up to s workers may be
-    lost. Each worker computes s + m times as much. That can beat waiting if stragglers are slow regardless of their
-    load, or if uplinks are slow. s = 0 with m = 1 is synchronous SGD.
+    all samples, and applies `w <- w - eta g(w)`. The server then sends w to all workers; workers that are still
+    computing abandon the step. The result equals synchronous SGD, except for rounding, no matter who straggles, and up
+    to s workers may be lost. Each worker computes s + m times as much. That can beat waiting if stragglers are slow
+    regardless of their load, or if uplinks are slow. s = 0 with m = 1 is synchronous SGD.
 
     The codes `stochastic` and `bernoulli` give an approximate gradient, and a worker computes d times as much for any
     s. `decoding_error` in `steps.csv` is sum_i (count_i - 1)^2 over the blocks.
@@ -69,7 +69,7 @@ def gradient_coding(
 
     Note:
         Sums are encoded and decoded in float64 and sent rounded. Codes that multiply rounding errors by more
-        than 1,000 are refused; among the built-in ones, only those with both many stragglers and many pieces. Decoding
+        than 1,000 are refused; this affects built-in codes only with both many stragglers and many pieces. Decoding
         multiplies the errors of a lossy codec, too. The server waits for N - s sums even where fewer would do.
 
     Args:
@@ -156,14 +156,14 @@ class _CodedWorker:
             job = self._node.spawn(self._compute_and_push(params, step))
 
     async def _stop_job(self, job: Job) -> None:
-        """Cancel the job if it is computing; wait for it if it is sending."""
+        """Cancel a job that is computing, or wait for a job that is sending."""
         if self._is_sending:
             await job.wait()
         else:
             job.cancel()
 
     async def _compute_and_push(self, params: Params, step: int) -> None:
-        """Compute the sum of a step and send it."""
+        """Compute and send the coded sum of a step."""
         node, task = self._node, self._task
         self._is_sending = False
         ids = [self._blocks.ids(step, block) for block in self._held_blocks]
@@ -178,7 +178,7 @@ class _CodedWorker:
 
 
 class _CodedServer:
-    """Update the model from the first N - s sums, and send it to all workers."""
+    """Update the model from the first N - s sums, and send the new model to all workers."""
 
     def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: ToleratedErrors) -> None:
         self._node = node

@@ -52,7 +52,7 @@ def _decode(values: Any, packets: list[dict[str, Any]], table: Any, is_wanted: A
     """Remove the known terms from packets, and compare every term with the sender's checksum.
 
     Packets are ordered by group, then by sender. `table` (G, r, R, r, 3) lists the terms of each packet, and
-    `is_wanted` (G, r, R, r) marks the one that this rank lacks. Returns the decoded values, (G * R, r, W), and whether
+    `is_wanted` (G, r, R, r) marks the term that this rank lacks. Returns the decoded values, (G * R, r, W), and whether
     each term matches its checksum, (G, r, R, r).
     """
     groups, senders, rounds = table.shape[:3]
@@ -69,7 +69,7 @@ def _decode(values: Any, packets: list[dict[str, Any]], table: Any, is_wanted: A
 def _reduce(values: Any, function: Any, arrived: Any, table: Any, is_used: Any) -> Any:
     """Add up values: floats of shape (J, r * W), one sum per row of the table, in the table's order.
 
-    `table` (J, n) indexes the rank's own blocks first, then the received values, (n', r, W). `is_used` masks it.
+    `table` (J, n) indexes the rank's own blocks first, then the received values, (n', r, W). `is_used` masks the table.
     """
     local = values[:, function]
     words = local if arrived is None else jnp.concatenate([local, arrived.reshape(-1, *local.shape[1:])])

@@ -54,7 +54,7 @@ class PacketCoder:
         return [self._rows[block] / self._global_rows * coefficient for block, coefficient in row.items()]
 
     async def encode(self, node: Node, gradients: Sequence[Params]) -> PyTree:
-        """Return this worker's packet, from the gradients of its blocks in ascending order."""
+        """Return this worker's packet, given the gradients in ascending block order."""
         weights = np.array(self._coefficients(node.rank)) / self._scale_of(node.rank)
         if self.code.pieces == 1:
             return await node.compute(_COMBINE, *_split_float64(weights).tolist(), list(gradients))

@@ -1,6 +1,6 @@
 """The combinatorics of coded shuffles: which ranks store each block and which need each value.
 
-Terms: a *job* is one model in training. Its batch for one step is split into *blocks*, one per *slot*. A block's
+Terms: a *job* is one model in training. A job's batch for one step is split into *blocks*, one per *slot*. A block's
 gradient is a vector split into *values*, one per reduce *function*, and a value is split into r *segments*. A *group*
 is a set of r+1 ranks, each of which lacks one value that all the others can compute.
 """
@@ -18,7 +18,7 @@ MAX_BLOCKS = 20_000
 
 @dataclass(frozen=True)
 class PlacedBlock:
-    """One block: the job it belongs to, its slot in the job's batch, and the ranks that store it, ascending."""
+    """A block's job, slot in the job's batch, and holder ranks in ascending order."""
 
     job: int
     slot: int
@@ -38,7 +38,7 @@ class MulticastGroup:
     rounds: tuple[tuple[tuple[int, int], ...], ...]
 
     def others(self, rank: int) -> tuple[int, ...]:
-        """Return the members except `rank`, ascending. The t-th of them sends segment t of the value `rank` lacks."""
+        """Return the members except `rank`, ascending. Entry t sends segment t of the value `rank` lacks."""
         return tuple(member for member in self.members if member != rank)
 
 
@@ -81,9 +81,9 @@ class BlockPlacement:
 def ccdc_placement(world_size: int, redundancy: int) -> BlockPlacement:
     """Place J = C(K, r+1) jobs as compressed coded distributed computing does.
 
-    Job P lives on the r+1 ranks of P; its block m, for m in P, on all of them but m. Every rank reduces its own shard
-    of every job. In each (r+1)-subset S there are K-r rounds: one for the job S itself, and one per m outside S, in
-    which k misses block m of the job (S - k) + m.
+    Job P lives on the r+1 ranks of P; block m of the job, for m in P, lives on all ranks of P but m. Every rank reduces
+    its own shard of every job. In each (r+1)-subset S there are K-r rounds: one for the job S itself, and one per m
+    outside S, in which k misses block m of the job (S - k) + m.
     Source: Li, Maddah-Ali, Avestimehr, "Compressed Coded Distributed Computing", ISIT 2018, arXiv 1805.01993.
 
     Args:
@@ -152,7 +152,7 @@ def check_redundancy(world_size: int, redundancy: int) -> None:
 
 
 def _check_num_blocks(world_size: int, redundancy: int, num_blocks: Callable[[], int]) -> None:
-    """Raise `ValueError` if r is out of range or there would be too many blocks; `num_blocks` counts them."""
+    """Raise `ValueError` if r is out of range or the block count `num_blocks()` is too large."""
     check_redundancy(world_size, redundancy)
     if world_size > MAX_BLOCKS or num_blocks() > MAX_BLOCKS:
         raise ValueError(
@@ -163,7 +163,7 @@ def _check_num_blocks(world_size: int, redundancy: int, num_blocks: Callable[[],
 
 @dataclass(frozen=True)
 class PartialSum:
-    """A partial sum that one rank sends to another: the sum of some of the blocks it stores for a job."""
+    """A sum that one rank sends to another, over a subset of the sender's blocks of a job."""
 
     job: int
     blocks: tuple[int, ...]
@@ -173,7 +173,7 @@ def uncoded_sends(placement: BlockPlacement, src: int, dst: int) -> tuple[Partia
     """Return the sums that `src` sends to `dst` when values are combined but not coded, as placed by `ccdc_placement`.
 
     A rank of the job misses one value and gets it from the next rank of the job; a rank outside needs the sum of all
-    r+1, which two ranks of the job provide: one sums the r blocks it stores, another sends the one that is left.
+    r+1, which two ranks of the job provide: the first sums its r blocks, and the second sends the remaining block.
     """
     if placement.num_functions == 1:
         return ()

@@ -30,7 +30,7 @@ from psgdsim.strategies.coded.placement import (
 ShuffleCode = Literal["ccdc", "combine", "cdc_all_gather", "linear", "ndc"]
 
 BITWISE_CODES: Final = ("ccdc", "combine", "cdc_all_gather", "ndc")
-"""The codes in which a rank relies on its own gradient of a block being that of the other holders, bit for bit."""
+"""The codes that require all holders of a block to compute bit-identical gradients."""
 
 MAX_COEFFICIENTS: Final = 2**25
 """The largest product of workers, blocks and pieces in the code `linear`."""

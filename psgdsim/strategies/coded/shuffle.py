@@ -30,13 +30,13 @@ def coded_shuffle(
 ) -> Strategy:
     """Compute every block on r ranks, and exchange what is missing in coded multicasts: coded SGD.
 
-    With `linear`, each of the K ranks cuts its gradients into r pieces, and multicasts one weighted sum of these. All
-    ranks decode the gradient of synchronous SGD from the K packets, except for rounding. It trains one model for any K
-    and r, and is the only code here that needs no equal bits between machines.
+    With `linear`, each of the K ranks cuts its gradients into r pieces, and multicasts one weighted sum of the pieces.
+    All ranks decode the gradient of synchronous SGD from the K packets, except for rounding. `linear` trains one model
+    for any K and r, and is the only code here that needs no equal bits between machines.
 
     With `ccdc`, ranks sum the gradients of their blocks, cut the sums into K shards and exchange the missing shards as
-    XORs of raw float bits. It trains J = C(K, r+1) models at once, or one if r = K-1. docs/coded_shuffle.md compares
-    the codes. All gain most where the network copies multicasts (`topology.multicast: native` or `relay`).
+    XORs of raw float bits. This code trains J = C(K, r+1) models at once, or one if r = K-1. docs/coded_shuffle.md
+    compares the codes. All gain most where the network copies multicasts (`topology.multicast: native` or `relay`).
     None takes a codec; `gradient_coding` with `pieces` does.
 
     Wire size: with `linear`, 1/r of a gradient per rank. With `ccdc`, (1 - r/K)(r + 1)/r times the values wanted; each

@@ -1,4 +1,4 @@
-"""Robust aggregation rules. They replace the mean, which a single faulty worker can move arbitrarily."""
+"""Robust aggregation rules: alternatives to the mean, which one faulty worker can move arbitrarily."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ MAX_LOOPED_SORT: Final = 128
 """Up to this many updates, a CPU loops over the exchanges; the cost is quadratic, so more updates go to `sort`."""
 
 SORT_BLOCK_SIZE: Final = 1000
-"""The number of coordinates that the exchange loop sorts at a time, so that they stay in the cache."""
+"""The number of coordinates that the exchange loop sorts at a time, chosen to fit in the cache."""
 
 CONTACT_TOLERANCE: Final = 1e-6
-"""A point is on an update if their distance is at most this share of its norm, which allows for rounding."""
+"""A point is on an update if the distance is at most this share of the point's norm, to allow for rounding."""
 
 
 class AggregationContext(NamedTuple):
@@ -49,13 +49,13 @@ class AggregationContext(NamedTuple):
 
 @dataclass(frozen=True)
 class Aggregation:
-    """A rule that combines equally weighted updates into one. It runs on the server and sends nothing.
+    """A rule that combines equally weighted updates on the server, without sending messages.
 
     Args:
-        combine: `(updates) -> update`, from shape `(n, d)` to `(d,)`, in at least float32. It is jitted.
+        combine: `(updates) -> update`, from shape `(n, d)` to `(d,)`, in at least float32. The function is jitted.
         least: the minimum number of updates a scenario must provide. After workers are lost, there may be as few as
             one.
-        needs_context: whether `combine` takes a second argument, with the fields `previous` (its last result, zeros at
+        needs_context: whether `combine` takes a second argument, with the fields `previous` (the last result, zeros at
             first) and `key` (a new jax random key).
     """
 
@@ -97,7 +97,8 @@ def median() -> Aggregation:
     """Take the median of each coordinate.
 
     If fewer than half of the workers are faulty, the median lies between the smallest and the largest honest value. For
-    an even count it is the mean of the middle two, so the median of signs is their majority vote, and 0 for a tie.
+    an even count the median is the mean of the middle two, so the median of signs is their majority vote, and 0 for a
+    tie.
 
     Source: Yin, Chen, Ramchandran and Bartlett, ICML 2018, arXiv 1803.01498.
     """
@@ -108,8 +109,8 @@ def median() -> Aggregation:
 def trimmed_mean(faulty: NumFaulty = 1) -> Aggregation:
     """Take the mean of each coordinate without its f smallest and its f largest values.
 
-    With at most f faulty workers, it lies between the smallest and the largest honest value. It needs 2 f + 1 updates;
-    where lost workers leave fewer, it is the median.
+    With at most f faulty workers, the result lies between the smallest and the largest honest value. The rule needs 2 f
+    + 1 updates; where lost workers leave fewer, the result is the median.
 
     Source: Yin, Chen, Ramchandran and Bartlett, ICML 2018, arXiv 1803.01498, with beta = f / n.
 
@@ -160,8 +161,8 @@ def krum(faulty: NumFaulty = 1, selected: Count = 1) -> Aggregation:
     """Select the update closest to its neighbours (Krum), or average several of the closest (Multi-Krum).
 
     The score of each of n updates is the sum of its squared distances to the n - f - 2 nearest others. The lowest
-    scores win, and ties go to the lowest rank. It needs 2 f + 3 updates, and f more than are selected. If lost workers
-    leave fewer, at least one neighbour counts and at most n - f updates are selected.
+    scores win, and ties go to the lowest rank. The rule needs 2 f + 3 updates, and f more than are selected. If lost
+    workers leave fewer, at least one neighbour counts and at most n - f updates are selected.
 
     Source: Blanchard, El Mhamdi, Guerraoui and Stainer, NIPS 2017, arXiv 1703.02757.
 
@@ -192,13 +193,13 @@ def geometric_median(
     """Approximate the point with the smallest sum of distances to the updates: RFA.
 
     Weiszfeld's algorithm starts at v = 0 and repeats `v <- sum_i b_i u_i / sum_i b_i`, with `b_i = 1 / max(nu, ||u_i -
-    v||)`. It tolerates fewer than half of the workers being faulty.
+    v||)`. The rule tolerates fewer than half of the workers being faulty.
 
     Source: Pillutla, Kakade and Harchaoui, "Robust Aggregation for Federated Learning", arXiv 1912.13445.
 
     Note:
-        Those steps are tiny near an update, so a few updates of zeros would hold v at 0. With `line_search`, v starts
-        at the median of each coordinate, and moves to the best point along conjugate directions.
+        Weiszfeld's steps are tiny near an update, so a few updates of zeros would hold v at 0. With `line_search`, v
+        starts at the median of each coordinate, and moves to the best point along conjugate directions.
 
     Args:
         iterations: number of iterations.
@@ -257,7 +258,7 @@ def _line_search(along: Any, distances: Any) -> Any:
 def centered_clipping(radius: Positive = 10.0, iterations: Iterations = 1) -> Aggregation:
     """Move the previous result towards the updates, each by at most a fixed distance: centred clipping.
 
-    From the previous result v, at first 0, it repeats `v <- v + mean_i (u_i - v) min(1, tau / ||u_i - v||)`.
+    From the previous result v, at first 0, the rule repeats `v <- v + mean_i (u_i - v) min(1, tau / ||u_i - v||)`.
 
     Source: Karimireddy, He and Jaggi, "Learning from History for Byzantine Robust Optimization", ICML 2021, arXiv
     2012.10333.
@@ -305,7 +306,7 @@ def norm_clipping(norm: Positive, then: Aggregation | None = None) -> Aggregatio
 def nearest_neighbor_mixing(then: Aggregation, faulty: NumFaulty = 1) -> Aggregation:
     """Replace each of n updates by the mean of its n - f nearest, itself among them, before another rule: NNM.
 
-    Honest updates then differ less, which helps the rule where the workers' data differ. It needs 2 f + 1 updates.
+    Honest updates then differ less, which helps the rule where the workers' data differ. Mixing needs 2 f + 1 updates.
 
     Source: Allouah et al., "Fixing by Mixing", AISTATS 2023, arXiv 2302.01772.
 
@@ -325,7 +326,7 @@ def nearest_neighbor_mixing(then: Aggregation, faulty: NumFaulty = 1) -> Aggrega
 def bucketing(then: Aggregation, size: Count = 2) -> Aggregation:
     """Average the updates in random buckets of s, drawn anew each time, before another rule.
 
-    That rule gets ceil(n / s) means, which differ less than the updates; f faulty workers spoil up to f of them.
+    That rule gets ceil(n / s) means, which differ less than the updates; f faulty workers spoil up to f means.
 
     Source: Karimireddy, He and Jaggi, "Byzantine-Robust Learning on Heterogeneous Datasets via Bucketing", ICLR 2022,
     arXiv 2006.09365.

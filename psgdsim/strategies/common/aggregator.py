@@ -17,8 +17,8 @@ from psgdsim.strategies.common.ops import ZEROS
 class UpdateAggregator:
     """Combines updates on a server.
 
-    Attackers that see the honest updates are simulated here, the only place where all updates meet. Their own messages
-    arrive like any other, and are replaced after decoding.
+    Attackers that see the honest updates are simulated here, the only place where all updates meet. The attackers'
+    messages arrive like any other, and are replaced after decoding.
 
     Args:
         aggregation: the rule; None for the sample-weighted mean.

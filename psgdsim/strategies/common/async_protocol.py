@@ -57,7 +57,7 @@ async def next_message(node: Node, workers: WorkerRoster, deadline: float | None
 
 
 async def stop_workers(node: Node, workers: WorkerRoster) -> None:
-    """Tell all workers to stop, and receive until they have."""
+    """Tell all workers to stop, and keep receiving until all have stopped."""
     for worker in sorted(workers.joined):
         post_message(node, worker, GOODBYE)
     await workers.drain(lambda worker: post_message(node, worker, GOODBYE), hello=(HELLO,), leave=(GOODBYE,))
@@ -121,7 +121,7 @@ class ServerConnection:
         return await self.receive(WELCOME)
 
     async def receive(self, *kinds: int, timeout: float | None = None) -> Any:
-        """Return the next message of these kinds, or None if the run is over.
+        """Return the next message of the given kinds, or None if the run is over.
 
         Other kinds are discarded: they were meant for this worker's incarnation before a crash.
         """
@@ -173,7 +173,7 @@ class LocalTrainer:
         return state
 
     async def _run_own_round(self, state: TrainState, steps: int, staleness: int) -> TrainState:
-        """Make the steps with the model's own code; they have one row in `steps.csv`."""
+        """Run the steps with the model's training code, and record a single row in `steps.csv`."""
         assert self._own_rounds is not None
         node = self._node
         blocks = self._task.blocks(node.world_size)

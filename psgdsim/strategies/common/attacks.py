@@ -1,4 +1,4 @@
-"""Attacks of byzantine workers that need more than their own update: the honest updates, or their training data."""
+"""Byzantine attacks that need the honest updates or the training data, not just the attacker's update."""
 
 from __future__ import annotations
 
@@ -22,11 +22,12 @@ AttackStrength = Annotated[float, Field(ge=-1e30, le=1e30)]
 
 @dataclass(frozen=True)
 class Attack:
-    """The behaviour of byzantine workers: they forge their updates, or train on wrong labels.
+    """The behaviour of byzantine workers: forging updates, or training on wrong labels.
 
     Args:
         forge: `(honest, num_faulty) -> update`, from the honest updates of a step, `(n, d)` in rank order and in at
-            least float32, to the update of every faulty worker, `(d,)`. It is jitted; `num_faulty` is a plain number.
+            least float32, to the update of every faulty worker, `(d,)`. The function is jitted; `num_faulty` is a plain
+            number.
         relabel: `(labels, num_classes) -> labels`, on numpy arrays of shape `(samples,)`.
 
     Raises:

@@ -77,7 +77,7 @@ class Reducer:
     Args:
         algorithm: as in the strategy `all_reduce`.
         group_size: ranks per group, for the algorithms that have groups.
-        segments: segments per half for `pipelined_tree`; None for its default.
+        segments: segments per half for `pipelined_tree`; None for the default.
         chunk: the amount that `ring` forwards at once [byte]; None for whole parts.
     """
 
@@ -87,7 +87,7 @@ class Reducer:
     chunk: float | None = None
 
     def with_chunks(self, channels: int | None, chunk: float | None, *, is_sharded: bool = False) -> Reducer:
-        """Return these settings with the keys `channels` and `chunk`; if sharded, any algorithm takes them.
+        """Return a copy with the keys `channels` and `chunk`; if sharded, any algorithm accepts both keys.
 
         Raises:
             ValueError: a key would be ignored.
@@ -106,7 +106,7 @@ class Reducer:
         return self.algorithm in ("auto", "ring", "direct")
 
     def resolve_auto(self, world_size: int, codec: Codec) -> Reducer:
-        """Return these settings with `auto` resolved: `ring` if payloads can be summed, otherwise `broadcast`."""
+        """Return the settings with `auto` resolved: `ring` if payloads can be summed, else `broadcast`."""
         if self.algorithm != "auto":
             return self
         return replace(self, algorithm="ring" if can_sum_payloads(codec, world_size) else "broadcast")
@@ -219,7 +219,7 @@ def can_sum_payloads(codec: Codec, world_size: int) -> bool:
 
 
 def check_accepts_pieces(key: str, codec: Codec) -> None:
-    """Raise `ValueError` if a codec needs the whole update; one with a `Reduction` treats each array by itself."""
+    """Raise `ValueError` if a codec needs the whole update; a `Reduction` treats each array separately."""
     if codec.is_structured and codec.reduction is None:
         raise ValueError(
             f"{key}: expected a codec that does not look at single arrays of the model, as layers does, because a "
@@ -254,7 +254,7 @@ def _check_settings(algorithm: str, world_size: int, group_size: int | None, seg
 
 
 class _BroadcastAverager(Stateful):
-    """Every rank with samples sends its update to all others, and each rank averages them in rank order."""
+    """Every rank with samples broadcasts an update, and each rank averages the updates in rank order."""
 
     saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")
 
@@ -291,7 +291,7 @@ class _BlockingAverager(Stateful):
 
 
 class _ReductionAverager(_BlockingAverager):
-    """A blocking averager for `ReductionCoder`, whose state has no key of its own in a checkpoint."""
+    """A blocking averager for `ReductionCoder`, whose state has no separate key in a checkpoint."""
 
     @property
     def snapshot(self) -> Any:

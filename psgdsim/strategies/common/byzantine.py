@@ -1,4 +1,4 @@
-"""Byzantine workers: they run the strategy's normal program, but on wrong labels or with falsified updates."""
+"""Byzantine workers, which run the strategy's normal program on wrong labels or with falsified updates."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ByzantineBehaviour:
     attack: Attack | None = None
 
     def apply_to(self, ranks: Collection[int], strategy: Strategy) -> Strategy:
-        """Return a strategy in which these workers are faulty."""
+        """Return a strategy in which the given workers are faulty."""
         attack = self.attack
         if attack is None:
             return with_task(strategy, partial(with_postprocessor, Postprocessor("falsify", self._falsify)), ranks)

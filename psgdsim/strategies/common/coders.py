@@ -72,8 +72,8 @@ class SummingCoder(Stateful):
         coding: the coding of a codec whose payloads can be summed.
         rows: the sample count of each worker.
         total: the collective that sums vectors.
-        is_weighted: if false, float payloads are summed as they are, and the caller weights the result. It must not use
-            its own contribution again.
+        is_weighted: if false, float payloads are summed unweighted, and the caller weights the result. The caller must
+            not use its own contribution again.
     """
 
     saved_attributes = saved_as(encoder="_encoder", decoder="_decoder")
@@ -129,7 +129,7 @@ class SummingCoder(Stateful):
 
 
 class AllGatherCoder(Stateful):
-    """Like `SummingCoder`, but for any codec: payloads are gathered, and each rank decodes them all."""
+    """Like `SummingCoder`, but for any codec: each rank gathers and decodes all payloads."""
 
     saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")
 
@@ -220,9 +220,9 @@ class ReductionCoder(Stateful):
 
 @functools.lru_cache(maxsize=1024)
 def _reduction_kernels(codec: Codec, seed: int, purpose: str) -> tuple[tuple[Kernel, ...], Kernel]:
-    """Return the kernels of a codec's reduction; ranks of one process share them.
+    """Return the kernels of a codec's reduction, shared by the ranks of a process.
 
-    They are `(part, state, totals, rank, step) -> payload` for each round, and
+    The kernels are `(part, state, totals, rank, step) -> payload` for each round, and
     `(part, state, totals, world_size) -> (sum, state)`.
     """
     reduction = codec.reduction

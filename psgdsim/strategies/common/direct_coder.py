@@ -1,7 +1,8 @@
 """The algorithm `direct` for a codec whose payloads cannot be summed: each rank averages one part of the update.
 
-A rank encodes the N parts of its update separately, and sends part j to rank j. That rank decodes them, and sends their
-mean to all ranks, encoded again. All ranks decode the same payloads, their own too, and so end with the same bits.
+A rank encodes the N parts of its update separately, and sends part j to rank j. Rank j decodes the received parts, and
+sends the mean to all ranks, encoded again. All ranks decode the same payloads, their own too, and so end with the same
+bits.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from psgdsim.strategies.common.coders import RunCollective
 from psgdsim.strategies.common.state import Stateful
 
 RECODING_PREFIX: Final = "mean of "
-"""The prefix of the second encoding's random stream. It is not an uplink's, so that no postprocessor applies."""
+"""The prefix of the second encoding's random stream. Not an uplink prefix, so no postprocessor applies."""
 
 
 class DirectCoder(Stateful):
@@ -92,7 +93,7 @@ class DirectCoder(Stateful):
         return await run(direct.all_gather_list if is_packed else direct.gather_stacked, coded, tag=f"{tag} means")
 
     async def decode(self, means: Payload) -> Any:
-        """Return the mean, given the payloads of its parts."""
+        """Return the mean, given the payload of each part."""
         update, self._update = self._update, None
         mean, self._mean_decoders = await self._node.compute(
             self._gathered_coding.decode, means, self._mean_decoders, update

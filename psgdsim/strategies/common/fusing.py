@@ -12,11 +12,11 @@ FUSABLE_FIELDS: Final = frozenset({
     "model", "dataset", "partition", "optimizer", "codec", "seed", "global_rows", "schedule", "first_step",
     "has_former_views", "evaluated_rows", "measures", "postprocessors", "origin", "accumulation",
 })  # fmt: skip
-"""The fields of `Task` that every fused step supports. `on_nonfinite` checks each gradient in a kernel of its own."""
+"""The fields of `Task` that every fused step supports. `on_nonfinite` checks each gradient in a separate kernel."""
 
 
 def can_fuse(node: Node, task: Task, supported: frozenset[str] = FUSABLE_FIELDS) -> bool:
-    """Return whether all fields of a task that are not supported have their defaults, and the engine allows it."""
+    """Return whether the engine allows fusing and all unsupported task fields have default values."""
     task_fields = task.__dataclass_fields__  # `fields` is too slow for every local step
     unsupported = task_fields.keys() - supported
     return node.fuses_steps and all(getattr(task, name) == _field_default(task_fields[name]) for name in unsupported)

@@ -1,4 +1,4 @@
-"""A rank's gradient: its contribution to the mean of a step, or the one that it applies by itself."""
+"""A rank's gradient, either contributed to the mean of a step or applied locally."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ class GradientSource(Protocol):
     """A callable that computes a rank's mean gradient for one step.
 
     Attributes:
-        rows: the number of samples behind each rank's mean; 0 if it contributes nothing.
+        rows: the number of samples behind each rank's mean; 0 for a rank that contributes nothing.
     """
 
     rows: Sequence[int]
 
     async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
-        """Return the mean loss over this rank's samples, and the mean gradient over those it contributes."""
+        """Return the mean loss over this rank's samples, and the mean gradient over the contributed samples."""
 
 
 class BlockGradients:
-    """Computes the gradients of all blocks that a rank holds, and contributes those that no lower rank holds."""
+    """Computes the gradients of all of a rank's blocks, and contributes the blocks that no lower rank holds."""
 
     def __init__(self, node: Node, task: Task, assignment: Assignment) -> None:
         self._node, self._task = node, task
@@ -41,7 +41,7 @@ class BlockGradients:
         self._shares = _sample_shares([pick(rows, block) for block in self._held_blocks])
 
     async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
-        """Return the mean loss over this rank's samples, and the mean gradient over those it contributes."""
+        """Return the mean loss over this rank's samples, and the mean gradient over the contributed samples."""
         node, task = self._node, self._task
         ids = [self._order.ids(step, block) for block in self._held_blocks]
         losses, gradients = await node.compute(task.gradients, [params] * len(ids), ids, *task.draws(step, len(ids)))

@@ -1,7 +1,7 @@
 """The algorithm `hierarchical` for a codec whose payloads cannot be summed: only means between groups are encoded.
 
 A reduce-scatter without the codec leaves each rank with one part of its group's mean. The ranks with the same part, one
-per group, average it as `direct` does. An all-gather then spreads the decoded parts within each group.
+per group, average that part as `direct` does. An all-gather then spreads the decoded parts within each group.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ from psgdsim.strategies.common.state import Stateful
 from psgdsim.strategies.common.subgroup import SubgroupNode
 
 INTER_GROUP_PREFIX: Final = "groups of "
-"""The prefix of the codec's random stream. It is not an uplink's, so that no postprocessor applies again."""
+"""The prefix of the codec's random stream. Not an uplink prefix, so no postprocessor applies again."""
 
 _IDENTITY: Final = identity()
 
 
 class HierarchicalCoder(Stateful):
-    """A `MeanCoder` with exact sums within groups of neighbouring ranks, and `DirectCoder` between them.
+    """A `MeanCoder` with exact sums within groups of neighbouring ranks, and `DirectCoder` between groups.
 
     Args:
         coding: the coding of whole updates.
@@ -107,7 +107,7 @@ class HierarchicalCoder(Stateful):
         return await self._node.compute(JOIN, parts)
 
     async def decode(self, vectors: Sequence[Array]) -> Any:
-        """Return the mean, given its vectors."""
+        """Rebuild the mean from flat vectors."""
         await self._inter_node.join()
         update, self._update = self._update, None
         return await self._node.compute(self._kernels.unravel, vectors, update)

@@ -23,11 +23,11 @@ MAX_FUSED_BATCH: Final = 1024
 """With a larger batch, padding the loop's sample ids costs more than the loop saves."""
 
 FinishStep = Callable[[], Awaitable[TrainState]]
-"""Ends a local step, and returns the state after it."""
+"""Ends a local step, and returns the new state."""
 
 
 _APPLY_PLACEHOLDER: Final = placeholder_kernel("apply")
-"""The update's place in virtual time: it waits for the rank's other computations, such as encoding."""
+"""The update's place in virtual time: the update waits for the rank's other computations, such as encoding."""
 
 
 async def local_step(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, TrainState]:

@@ -33,10 +33,10 @@ def low_precision_params(state: TrainState) -> list[Array]:
 
 
 def optimizer_moments(state: TrainState) -> list[Array]:
-    """Return the arrays of an optimizer's state, without its counters."""
+    """Return the arrays of an optimizer's state, excluding counters."""
     return [leaf for leaf in jax.tree.leaves(state.opt_state) if getattr(leaf, "shape", ())]
 
 
 def float32_nbytes(array: Array) -> int:
-    """Return the size of an array in float32, or in its own type if that is wider [byte]."""
+    """Return the size of an array in float32, or in the array's dtype if wider [byte]."""
     return max(array_nbytes(array), FLOAT32_BYTES * int(math.prod(array.shape)))

@@ -15,7 +15,7 @@ from psgdsim.core.optimizers import LearningRateSchedule
 
 
 def add_change(tree: PyTree, change: PyTree) -> Any:
-    """Return the sum of a pytree and a change to it."""
+    """Return the leafwise sum of a pytree and a change."""
     return jax.tree.map(lambda leaf, delta: leaf + delta, tree, change)
 
 

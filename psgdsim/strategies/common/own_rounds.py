@@ -31,14 +31,14 @@ _BATCH_TIME: Final = Kernel("gradients", _no_op, "gradient", lambda *args: args[
 class OwnRounds:
     """One worker's calls of the model's own training code, if `task.model.own_round` is not None.
 
-    A `TrainState`'s `opt_state` holds what that code keeps between rounds.
+    A `TrainState`'s `opt_state` holds the state that the training code keeps between rounds.
 
     Args:
         node: the worker.
         task: the training task.
 
     Attributes:
-        is_optimizer: whether the code is only an optimizer, so that a strategy may reset its state.
+        is_optimizer: whether the code is only an optimizer, so that a strategy may reset the optimizer state.
     """
 
     def __init__(self, node: Node, task: Task) -> None:
@@ -90,9 +90,10 @@ class OwnRounds:
         return report.values, state._replace(params=params, opt_state=opt_state, step=step)
 
     async def step(self, state: TrainState, step: int, period: int) -> tuple[TrainState, bool]:
-        """Take one step of a lock-step strategy; return the state after it, and whether it ends a round.
+        """Take one step of a lock-step strategy; return the new state, and whether the step ends a round.
 
-        The last step but one makes the whole round. If a worker is lost, the others then repeat only their exchange.
+        The second-to-last step computes the whole round. If a worker is lost, the others then repeat only their
+        exchange.
         """
         if self._last_trained_step is None:
             self._last_trained_step = int(await self._node.read(state.step))

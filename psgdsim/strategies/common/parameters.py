@@ -1,4 +1,4 @@
-"""Types of parameters that several strategies have, with their bounds."""
+"""Bounded parameter types that several strategies share."""
 
 from __future__ import annotations
 

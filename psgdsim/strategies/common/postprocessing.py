@@ -1,4 +1,4 @@
-"""Give the workers of any strategy a changed task, such as one with a hook on their updates."""
+"""Give the workers of any strategy a modified task, for example with a hook on the updates."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ def postprocessed(strategy: Strategy, postprocessor: Postprocessor, ranks: Colle
         ranks: the workers that apply the postprocessor; None for all.
 
     Raises:
-        ValueError: the postprocessor would not see all that the workers send, or only pieces of it.
+        ValueError: the postprocessor would not see everything that the workers send, or would see updates only in
+            pieces.
     """
     is_valid = isinstance(strategy, Strategy) and isinstance(postprocessor, Postprocessor)
     if not (is_valid and isinstance(ranks, Collection | None)):
@@ -55,12 +56,12 @@ def postprocessed(strategy: Strategy, postprocessor: Postprocessor, ranks: Colle
 
 
 def with_postprocessor(postprocessor: Postprocessor, task: Task) -> Task:
-    """Return a task that applies a postprocessor before its present ones."""
+    """Return a task that applies a postprocessor before the existing postprocessors."""
     return task.derived(postprocessors=(postprocessor, *task.postprocessors))
 
 
 def with_task(strategy: Strategy, change: Callable[[Task], Task], ranks: Collection[int] | None) -> Strategy:
-    """Return a strategy in which these workers (None: all) get a changed task."""
+    """Return a strategy in which the given workers (None: all) get a changed task."""
 
     async def worker(node: Node, task: Task) -> None:
         program = strategy.program(node.rank, node.world_size)

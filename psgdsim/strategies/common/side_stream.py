@@ -1,6 +1,6 @@
 """Kernels of a background job that do not wait for the gradient, as on a second stream of a GPU.
 
-Otherwise each of them would wait for a whole layer or step, and a chain of short kernels would hardly overlap at all.
+Otherwise each kernel would wait for a whole layer or step, and a chain of short kernels would hardly overlap at all.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ class Stateful:
     """A program component that keeps state from one step to the next.
 
     Attributes:
-        saved_attributes: the attributes that hold the state, by their keys in a checkpoint (see `saved_as`): values,
+        saved_attributes: the attributes that hold the state, by checkpoint key (see `saved_as`): values,
             plain data, `Stateful` components, or lists of these.
 
     Example:

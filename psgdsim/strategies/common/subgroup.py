@@ -23,7 +23,7 @@ class SubgroupNode(WrappedNode):
     Args:
         node: the worker in the larger world.
         members: the members' ranks in that world, ascending, as a range or a tuple.
-        number: appended to the tags of their messages.
+        number: appended to the tags of the subgroup's messages.
     """
 
     # The wrapped node's versions of these methods would mistake local ranks for global ranks.

@@ -1,4 +1,4 @@
-"""Sample-weighted means that bypass the scenario's codec, such as those of parameters and optimizer moments."""
+"""Sample-weighted means that bypass the scenario's codec, such as for parameters and optimizer moments."""
 
 from __future__ import annotations
 

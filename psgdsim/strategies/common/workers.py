@@ -1,4 +1,4 @@
-"""A server's view of its workers: which are lost, a decoder for each, and the shutdown."""
+"""A server's view of the workers: lost workers, per-worker decoders, and the shutdown."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PUSH_TAG: Final = "push"
 """The tag of all messages from workers to their server."""
 
 LEAVE: Final = ()
-"""The last message of a worker, sent after it is told to stop."""
+"""The last message of a worker, sent in reply to the stop message."""
 
 
 def single_server_strategy(
@@ -44,7 +44,7 @@ class WorkerRoster:
 
     Args:
         task: the training task, whose codec the workers use.
-        on_loss: called by `receive` when a worker is lost; it may raise the error to end the run.
+        on_loss: called by `receive` when a worker is lost; may raise the error to end the run.
         ranks: the workers that talk to this server; None for all.
 
     Attributes:
@@ -85,17 +85,17 @@ class WorkerRoster:
             raise self.last_loss
 
     async def start(self, like: PyTree) -> None:
-        """Set up the decoders for updates of these shapes."""
+        """Set up the decoders for updates shaped like `like`."""
         self.initial_decoder = await self._node.compute(self._task.init_codec, like)
 
     async def decode(self, worker: int, payload: Payload, like: PyTree) -> Any:
-        """Decode an update. Late ones must be decoded too, because the worker's encoder counts them as sent."""
+        """Decode an update. Late updates must be decoded too, because the worker's encoder counts them as sent."""
         decoder = self._decoders.get(worker, self.initial_decoder)
         update, self._decoders[worker] = await self._node.compute(self._task.decode, payload, decoder, like)
         return update
 
     def reset_decoder(self, worker: int) -> None:
-        """Discard a worker's decoder state, as its restart discards the encoder's."""
+        """Discard a worker's decoder state, because a restart discards the worker's encoder state."""
         self._decoders.pop(worker, None)
 
     def rejoin(self, worker: int) -> None:
@@ -105,7 +105,7 @@ class WorkerRoster:
         self.reset_decoder(worker)
 
     async def send(self, worker: int, payload: Payload, *, tag: str) -> None:
-        """Send a message. A tolerated loss is ignored here, because `receive` sees it too."""
+        """Send a message. A tolerated loss is ignored here, because `receive` also detects the loss."""
         with contextlib.suppress(*self._tolerated):
             await self._node.send(worker, payload, tag=tag)
 
@@ -137,7 +137,7 @@ class WorkerRoster:
         Args:
             stop: tells a worker to stop that restarts meanwhile.
             hello: the payload with which a worker announces itself.
-            leave: the payload of its last message.
+            leave: the payload of a worker's last message.
             on_late: is called with every other message.
         """
         remaining = set(self.present)

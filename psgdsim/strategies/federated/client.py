@@ -1,4 +1,4 @@
-"""The settings of federated clients, and the calls that they get from the server."""
+"""The settings of federated clients, and the server's training requests."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ class TrainRequest(NamedTuple):
         params: the shared parameters of the model; None if the run is over.
         number: the round.
         control: the server's control variate, c in SCAFFOLD; None if unused.
-        turn: the number of calls to this client so far, if it can be called more than once per round.
-        staleness: with `turn`, the staleness of the client's last update; None if that was not used.
+        turn: the number of calls to this client so far, if a client can be called more than once per round.
+        staleness: with `turn`, the staleness of the client's last update; None if the update was not used.
         position: with streams, the number of batches in this client's earlier calls.
     """
 
@@ -41,7 +41,7 @@ class TrainRequest(NamedTuple):
 
     @property
     def serial(self) -> int:
-        """A number that is unique among this client's calls. It determines the sample order and the random keys."""
+        """A number, unique among this client's calls, that determines the sample order and the random keys."""
         return self.number if self.turn is None else self.turn
 
 
@@ -57,7 +57,7 @@ class ClientSettings:
         may_be_lost: whether the run continues after losing a client.
         may_be_late: whether an update may arrive after its round.
         local_steps: steps per call, instead of `local_epochs`; or None.
-        stragglers: the probability that a client does only a part of these epochs or steps.
+        stragglers: the probability that a client does only a part of the epochs or steps.
         sharing: the parameters that are exchanged with the server.
         sends_loss: whether a reply ends with the client's training loss.
         drop_last: whether an epoch leaves out a last batch that is not full; the data set can ask for that too.
@@ -106,14 +106,14 @@ class ClientSettings:
         return max(1, round(self.fraction * world_size))
 
     def epoch_sizes(self, task: Task, world_size: int, client: int) -> tuple[int, int]:
-        """Return a client's batch size, and the number of samples that it uses per epoch; with 0 it is never called."""
+        """Return a client's batch size and samples per epoch; a client with 0 samples is never called."""
         samples = len(task.blocks(world_size).shard(client))
         per_client, extra = divmod(task.global_rows, world_size)
         batch = samples if self.is_full_batch else per_client + (client < extra)
         return batch, samples - samples % batch if self.drop_last or task.dataset.drop_last else samples
 
     def batch_sizes(self, task: Task, world_size: int) -> list[list[int]]:
-        """Return for each client the sizes that its batches can have."""
+        """Return the possible batch sizes of each client."""
         if isinstance(order := task.blocks(world_size), StreamOrder):
             self._check_streams(task, order)
             return [_stream_batch_sizes(order, client) for client in range(world_size)]

@@ -1,7 +1,7 @@
-"""A federated client: on each call from the server, it trains on its local data and sends the model update.
+"""A federated client, which trains on local data and sends a model update on each call from the server.
 
-It sends None when it starts, then its replies, and finally `LEAVE`. A reply holds the call's `serial`, the encoded
-update, the change in the client's control variate if the call had one, and its loss if the server needs that.
+The client sends None at startup, then the replies, and finally `LEAVE`. A reply holds the call's `serial`, the encoded
+update, the change in the client's control variate if the call had one, and the loss if the server needs losses.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class _FederatedClient:
         self._open_step: tuple[Any, int, Any] | None = None
 
     async def run(self) -> None:
-        """Train whenever the server calls, until it says that the run is over."""
+        """Train on each call from the server, until the server ends the run."""
         node = self._node
         self._start_state = await node.compute(self._task.init, 0, None)
         if self._clients.sharing.local or self._own_rounds is not None:
@@ -93,7 +93,7 @@ class _FederatedClient:
             self._node.keep_local(local)
 
     async def _stop_job(self, job: Job) -> None:
-        """Cancel the job if it is computing; wait for it if it is sending."""
+        """Cancel a job that is computing, or wait for a job that is sending."""
         if self._is_sending:
             await job.wait()
         else:
@@ -101,7 +101,7 @@ class _FederatedClient:
             self._node.drop_samples()
 
     def _end_open_step(self, staleness: int | None) -> None:
-        """End the step of the last update, if the server has used it."""
+        """End the step of the last update, if the server has used that update."""
         if self._open_step is not None and staleness is not None:
             values, number, moment = self._open_step
             self._node.record(**values | {"staleness": staleness, "version": number + staleness})
@@ -170,7 +170,7 @@ class _FederatedClient:
 
 
 def _reported_loss(values: dict[str, Any]) -> Any:
-    """Return the loss for a server that selects clients by it."""
+    """Return the loss to report to a server that selects clients by loss."""
     if "loss" not in values:
         raise ProgramError(f"strategy.selection needs the clients' losses: return 'loss' from train; got {[*values]}")
     return np.float32(values["loss"]) if isinstance(values["loss"], float) else values["loss"]

@@ -1,4 +1,4 @@
-"""Federated averaging: sampled clients train on their local data, and a server averages their models."""
+"""Federated averaging: sampled clients train on local data, and a server averages the resulting models."""
 
 from __future__ import annotations
 
@@ -87,17 +87,17 @@ def fedavg(
     - `server_optimizer` uses the negative mean update as a pseudo-gradient: FedOpt. `momentum` is FedAvgM; see also
       `fed_adam` and `fed_yogi`. Source: Hsu et al., arXiv 1909.06335; Reddi et al., ICLR 2021, arXiv 2003.00295.
 
-    `stragglers` are those of FedProx's experiments: such a client stops after 1 to E - 1 epochs, drawn uniformly, and
-    sends what it has. FedProx uses this partial work; its FedAvg baseline has `drop_stragglers`.
+    `stragglers` follow FedProx's experiments: such a client stops after 1 to E - 1 epochs, drawn uniformly, and
+    sends the update so far. FedProx uses this partial work; the paper's FedAvg baseline has `drop_stragglers`.
 
     `local_parameters` are trained by each client for itself and never sent, such as the last layer (FedPer:
     Arivazhagan et al., arXiv 1912.00818) or the normalisation layers (FedBN: Li et al., ICLR 2021, arXiv 2102.07623).
-    The server's model keeps their initial values. A client's personal model is the server's with its own local
-    parameters; `evaluate.per_worker` scores these models, and the run folder keeps them.
+    The server's model keeps the initial values of the local parameters. A client's personal model is the server's model
+    with the client's local parameters; `evaluate.per_worker` scores these models, and the run folder keeps them.
 
     With `privacy`, each client is drawn with probability C, all have the same weight, and the server clips their
-    updates and adds noise. Its rows in `steps.csv` have the bound `clip` and the number of updates `clipped`, and
-    `evals.csv` has the `epsilon` spent.
+    updates and adds noise. The server's rows in `steps.csv` have the bound `clip` and the number of updates `clipped`,
+    and `evals.csv` has the `epsilon` spent.
 
     A step of the server is a round. In `steps.csv` the server's rows have the number of `clients` whose updates were
     used and the number of updates `dropped` so far; a client has one row for each update that it sent.
@@ -112,7 +112,7 @@ def fedavg(
         Between rounds a client keeps only c_k, its local parameters and its codec state, and a restart loses them. The
         optimizer is reset, and learning-rate schedules count rounds. The scenario's `epochs` count a round as
         `batch_size` samples per worker: use `max_steps` instead. With `on_peer_loss: drop` the server stores every c_k
-        so that it can subtract those of lost clients from c.
+        in order to subtract the c_k of lost clients from c.
 
     Args:
         client_fraction: share of the clients that takes part in a round, C.
@@ -195,7 +195,7 @@ def fedavg(
 
 
 def federated_strategy(clients: ClientSettings, server: Program) -> Strategy:
-    """Return a federated strategy with these clients and this server program."""
+    """Return a federated strategy with the given client settings and server program."""
     return Strategy(
         partial(run_client, clients),
         server=server,

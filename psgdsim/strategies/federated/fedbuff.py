@@ -47,8 +47,8 @@ def fedbuff(
 
     M = max(1, round(C N)) of the N clients train at a time, as in `fedavg`. When a client has sent its update d, the
     server samples an idle client and sends it the current w. With K updates in the buffer, `w <- w + (1 / K) sum (1 +
-    tau)^-a d`, where the staleness tau is the number of changes to w since the client received it. The mean staleness
-    is (M - 1) / K.
+    tau)^-a d`, where the staleness tau is the number of changes to w since the client received the model. The mean
+    staleness is (M - 1) / K.
 
     A step of the server is one change of w; its row in `steps.csv` has the mean `staleness`, and how many updates were
     `dropped` so far. A client has a row for each update that was used.
@@ -59,7 +59,7 @@ def fedbuff(
 
     Note:
         Updates are not weighted by sample count, and a fast client may appear in a buffer more than once. The authors'
-        FLSim sums the updates, so its learning rate is that of `server_optimizer` divided by K.
+        FLSim sums the updates, so FLSim's learning rate is the `server_optimizer` learning rate divided by K.
 
     Args:
         client_fraction: share of the clients that trains at a time, C.
@@ -110,7 +110,7 @@ def fedasync(
     Source: Xie, Koyejo and Gupta, "Asynchronous Federated Optimization", arXiv 1903.03934.
 
     Note:
-        A client sends the change of its model, encoded; the server stores the model that each active client began with.
+        A client sends the encoded model change; the server stores the model that each active client began with.
 
     Args:
         client_fraction: share of the clients that trains at a time.
@@ -154,8 +154,9 @@ class _BufferSettings:
         size: the number of updates per step.
         weight: `(staleness) -> weight` of an update.
         max_staleness: staler updates are dropped; None for no limit.
-        optimizer: applies the mean update; None adds it directly.
-        mixes_models: whether an update is taken relative to the current model instead of the one the client received.
+        optimizer: applies the mean update; None adds the update directly.
+        mixes_models: whether an update is taken relative to the current model instead of the model that the client
+            received.
     """
 
     size: int
@@ -205,7 +206,7 @@ class _BufferServer(FederatedServer):
         return buffer.size
 
     async def _next_update(self, number: int) -> tuple[int, TrainRequest, Any]:
-        """Return the next client to reply, its call, and its update."""
+        """Return the client, the request and the update of the next reply."""
         while True:
             self._start_idle_clients(number)
             message = await self._receive(None)

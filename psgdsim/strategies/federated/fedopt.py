@@ -21,8 +21,8 @@ class ServerModel:
     """The model on a federated server.
 
     Args:
-        optimizer: applies the updates; None adds them directly.
-        sharing: the parameters that the server holds; local ones keep their initial values.
+        optimizer: applies the updates; None adds the updates directly.
+        sharing: the parameters that the server holds; local parameters keep their initial values.
 
     Attributes:
         snapshot: the state to checkpoint: the parameters, or a `TrainState` if there is an optimizer.

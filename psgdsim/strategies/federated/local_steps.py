@@ -30,7 +30,7 @@ class LocalStepCarry(NamedTuple):
 
     Attributes:
         state: the model in training.
-        loss: the sum of the losses so far, each weighted by its share of all samples.
+        loss: the sum of the losses so far, each weighted by the batch's share of all samples.
         total: the sum of the uncorrected gradients so far; None without control variates.
     """
 
@@ -44,7 +44,7 @@ class LocalStepSettings(NamedTuple):
 
     Attributes:
         step: the optimizer's step before each update, because schedules count rounds; None without a schedule.
-        proximal: the strength of the proximal term and the shared parameters that it pulls towards, or None.
+        proximal: the strength of the proximal term and the shared parameters to pull towards, or None.
         controls: the control variates of the server and the client, or None.
     """
 
@@ -54,7 +54,7 @@ class LocalStepSettings(NamedTuple):
 
 
 class _StackedBatches(NamedTuple):
-    """Batches of one size: their sample ids `(steps, rows)`, the draws of dropout, and each one's share of the loss."""
+    """Batches of equal size: sample ids `(steps, rows)`, dropout draws, and each batch's share of the loss."""
 
     ids: Any
     draws: tuple[Any, ...]
@@ -72,7 +72,7 @@ _ADD_LOSS: Final = Kernel("add_loss", lazy_jit(lambda total, loss, share: total 
 
 
 class _LocalUpdate(NamedTuple):
-    """The part of a local step after its gradient; `compute` runs a kernel, on a node or in a compiled loop."""
+    """The part of a local step after the gradient; `compute` runs a kernel, on a node or in a compiled loop."""
 
     compute: Callable[..., Awaitable[Any]]
     apply: Kernel
@@ -107,7 +107,7 @@ async def run_local_steps(
     batches: Sequence[tuple[int, Any]],
     number: int,
 ) -> LocalStepCarry:
-    """Make the steps of round `number`, one per batch, which is given by its epoch and its sample ids."""
+    """Run the steps of round `number`, one per batch; a batch is a pair of epoch and sample ids."""
     num_rows = sum(len(ids) for _, ids in batches)
     # Micro-batches of convolutions save memory only as separate calls.
     if can_fuse(node, task) and not (task.accumulation > 1 and task.has_convolutions):
@@ -127,7 +127,7 @@ async def run_local_steps(
 def _stack_batches(
     task: Task, batches: Sequence[tuple[int, Any]], num_rows: int
 ) -> Iterator[tuple[int, _StackedBatches]]:
-    """Yield consecutive batches of one size as padded arrays, with their number."""
+    """Yield the count and the padded arrays for each run of equally sized batches."""
     for rows, group in itertools.groupby(batches, key=lambda batch: len(batch[1])):
         max_steps = 1 if task.has_convolutions else max(1, min(MAX_STEPS, MAX_IDS // rows))
         while chunk := list(itertools.islice(group, max_steps)):

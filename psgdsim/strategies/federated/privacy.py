@@ -34,8 +34,9 @@ Fraction = Annotated[float, Field(gt=0, lt=1)]
 class AdaptiveClip(Settings):
     """A bound C that follows a quantile of the updates' norms: `C <- C exp(-rate (b - quantile))`.
 
-    b is the noisy share of the m expected updates that are within C. The noise of its count is s = m / 20, but at least
-    the noise multiplier z. The updates then get the multiplier (z^-2 - (2 s)^-2)^(-1/2), so epsilon stays that of z.
+    b is the noisy share of the m expected updates that are within C. The noise of the count is s = m / 20, but at least
+    the noise multiplier z. The updates then get the multiplier (z^-2 - (2 s)^-2)^(-1/2), so epsilon is the same as for
+    z.
 
     Source: Andrew et al., "Differentially Private Learning with Adaptive Clipping", NeurIPS 2021, arXiv 1905.03871.
     """
@@ -150,7 +151,7 @@ _NOISY_MEAN: Final = Kernel("add_noise", lazy_jit(_noisy_mean))
 
 
 class PrivateServer(FedAvgServer):
-    """The server of `fedavg` with `privacy`. It clips after decoding, because a codec may raise an update's norm."""
+    """The server of `fedavg` with `privacy`; clips after decoding, as a codec may raise an update's norm."""
 
     def __init__(
         self,

@@ -14,7 +14,7 @@ from psgdsim.base.parts.settings import Count
 
 
 class Candidates(NamedTuple):
-    """The server's knowledge of its clients at the start of a round.
+    """The server's knowledge of the clients at the start of a round.
 
     Attributes:
         round: the round; the first is 1.
@@ -31,11 +31,11 @@ class Candidates(NamedTuple):
 
 @dataclass(frozen=True)
 class ClientSelection:
-    """A rule that chooses the clients of a round. It runs on the server, in plain Python.
+    """A rule that chooses the clients of a round; runs on the server, in plain Python.
 
     Args:
         choose: `(candidates, num, generator) -> ranks`, at least one of `candidates.ranks`. `num` is the number that
-            `client_fraction` asks for, at most that of the candidates. The numpy generator is seeded for the round.
+            `client_fraction` asks for, at most the number of candidates. The numpy generator is seeded for the round.
         needs_losses: whether clients send their training loss with each update.
     """
 
@@ -43,7 +43,7 @@ class ClientSelection:
     needs_losses: bool = False
 
     def chosen(self, candidates: Candidates, num: int, generator: np.random.Generator) -> list[int]:
-        """Return the result of `choose` in ascending order; raise `StrategyError` if it is not valid."""
+        """Return the result of `choose` in ascending order; raise `StrategyError` for an invalid result."""
         ranks = sorted(int(rank) for rank in self.choose(candidates, min(num, len(candidates.ranks)), generator))
         if not ranks or len({*ranks} & {*candidates.ranks}) < len(ranks):
             raise StrategyError(
@@ -76,8 +76,8 @@ def round_robin() -> ClientSelection:
 def power_of_choice(pool: Count) -> ClientSelection:
     """Sample a pool of clients in proportion to their sample counts, and take those with the largest loss.
 
-    The loss is that of a client's last round, and infinite before its first. With a pool no larger than a round, this
-    is sampling by size.
+    The loss comes from a client's last round, and is infinite before the client's first round. With a pool no larger
+    than a round, this is sampling by size.
 
     Source: Cho, Wang and Joshi, "Client Selection in Federated Learning", arXiv 2010.01243, the variant rpow-d.
 

@@ -1,4 +1,4 @@
-"""Federated servers: they call clients, apply their updates, and stop them when the run is over."""
+"""Federated servers, which call clients, apply the updates, and stop the clients at the end of the run."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ class FederatedServer(ABC):
         return present
 
     def _sample_clients(self, clients: Sequence[int], num: int, *stream: int) -> list[int]:
-        """Sample `num` of these clients, or all if there are fewer, in ascending order."""
+        """Sample `num` of the given clients, or all if there are fewer, in ascending order."""
         generator = rng.stream(self._task.seed, "clients", *stream)
         return sorted(int(client) for client in generator.choice(clients, min(num, len(clients)), replace=False))
 
@@ -132,9 +132,9 @@ class RoundSettings:
         quorum: the fraction of the sampled clients that a round needs.
         timeout: the time after which a quorum ends the round [s]; None to wait until no more updates can arrive.
         aggregation: combines the updates; None for the sample-weighted mean.
-        optimizer: applies the combined update; None adds it directly.
+        optimizer: applies the combined update; None adds the update directly.
         has_controls: whether there are control variates.
-        selection: chooses the clients; None to sample them uniformly.
+        selection: chooses the clients; None for uniform sampling.
         drops_stragglers: whether the updates of clients that did only a part of their work are discarded.
     """
 
@@ -154,8 +154,9 @@ class RoundSettings:
 class FedAvgServer(FederatedServer):
     """The server of `fedavg`: all clients of a round begin with the same model.
 
-    Its control variate must always be the sample-weighted mean of the clients', or training would converge to a
-    different point. It is not checkpointed, because the clients of a resumed run restart from zeros.
+    The server's control variate must always be the sample-weighted mean of the clients' variates, or training would
+    converge to a different point. The variate is not checkpointed, because the clients of a resumed run restart from
+    zeros.
     """
 
     def __init__(
@@ -200,7 +201,7 @@ class FedAvgServer(FederatedServer):
                 self._node.count_work(client, used=self._clients.work_done(self._task.seed, client, number))
 
     def _num_needed(self, num_drawn: int) -> int:
-        """Return the number of updates that a round waits for beyond its timeout; with fewer it changes nothing."""
+        """Return the number of updates to await beyond the timeout; a round with fewer changes nothing."""
         return self._rounds.num_needed(num_drawn)
 
     async def _apply_updates(self, senders: Sequence[int], updates: Sequence[PyTree], number: int) -> None:
@@ -218,7 +219,7 @@ class FedAvgServer(FederatedServer):
         return selection.chosen(candidates, num, rng.stream(self._task.seed, "clients", number))
 
     def _is_dropped(self, client: int, number: int) -> bool:
-        """Whether a client's update is discarded because it is a straggler in this round."""
+        """Whether a client's update is discarded because the client is a straggler in this round."""
         clients = self._clients
         return self._rounds.drops_stragglers and clients.work_done(self._task.seed, client, number) < clients.full_work
 
@@ -245,7 +246,7 @@ class FedAvgServer(FederatedServer):
         return updates
 
     async def _record_control_change(self, client: int, change: PyTree) -> None:
-        """Record a change in a client's control variate, whether or not its update is used."""
+        """Record a change in a client's control variate, whether or not the client's update is used."""
         self._control_changes.append((client, 1.0, change))
         if self._clients.may_be_lost:
             known = self._controls.get(client)
@@ -256,7 +257,7 @@ class FedAvgServer(FederatedServer):
             self._control_changes.append((client, -1.0, self._controls.pop(client)))
 
     async def _update_control(self) -> Any:
-        """Apply pending changes to the control variate and return it. Rank order makes it independent of timing."""
+        """Apply pending changes in rank order, so that timing has no effect; return the control variate."""
         if self._control is None:
             self._control = await self._node.compute(ZEROS, self._model.params)
         all_rows = sum(self._rows) - sum(self._rows[client] for client in self._without_batch)

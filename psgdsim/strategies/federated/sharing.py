@@ -1,4 +1,4 @@
-"""The parameters that federated clients share with the server, and those that stay local."""
+"""The split of a federated client's model into local parameters and parameters shared with the server."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from psgdsim.models.tuning import match_patterns
 
 @dataclass(frozen=True)
 class ParameterSharing:
-    """Separates the shared parameters of a model from the local ones; it only rearranges values.
+    """Separates a model's shared and local parameters, only by rearranging values.
 
     Args:
         local: patterns of the names of the parameters that stay on the clients.
-        has_state: whether the pattern of a layer also matches its state.
+        has_state: whether the pattern of a layer also matches the layer's state.
     """
 
     local: tuple[str, ...] = ()
@@ -40,7 +40,7 @@ class ParameterSharing:
         return {name: leaf for name, leaf in trees.named_leaves(params) if name not in shared}
 
     def merge_params(self, shared: Any, params: Params) -> Any:
-        """Return a model with these shared parameters and the local ones of `params`."""
+        """Return a model that combines `shared` with the local parameters of `params`."""
         return trees.with_leaves(params, shared) if self.local else shared
 
     def check(self, task: Task, _world_size: int) -> None:

@@ -1,4 +1,4 @@
-"""Decentralized SGD: each rank averages its model with those of its neighbours in a graph.
+"""Decentralized SGD: ranks that are neighbours in a graph average their models.
 
 `graphs` turns the settings into each rank's neighbours and mixing weights. In each step, a rank computes a local
 gradient and exchanges parameters with all neighbours (`d_psgd`), compressed differences with all neighbours (`choco`),

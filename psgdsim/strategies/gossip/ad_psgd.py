@@ -34,9 +34,9 @@ MEAN_TAG: Final = "mean"
 def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None = None) -> Strategy:
     """Update without waiting, and average with one random neighbour per step: AD-PSGD.
 
-    Asynchronous decentralised parallel SGD. The edges of the graph join active ranks with passive ones. While an active
-    rank i computes its gradient g at x_i, it picks a random neighbour j, and both set `x_i, x_j <- (x_i + x_j) / 2`.
-    Every rank, active or passive, then applies `x <- x - eta g`. A passive rank answers one active rank after the
+    Asynchronous decentralised parallel SGD. The edges of the graph join active ranks with passive ranks. While an
+    active rank i computes its gradient g at x_i, it picks a random neighbour j, and both set `x_i, x_j <- (x_i + x_j) /
+    2`. Every rank, active or passive, then applies `x <- x - eta g`. A passive rank answers one active rank after the
     other, also while it computes, so there is no deadlock. The exchange takes extra time only if it takes longer than
     the gradient. `staleness` is the number of averages between reading x_i and applying g.
 
@@ -49,9 +49,9 @@ def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None
     Source: Lian, Zhang, Zhang and Liu, ICML 2018, arXiv 1710.06952, algorithm 1 and section 3.
 
     Note:
-        In the paper's experiments a separate thread averages as often as it can; here an active rank averages once per
-        step. Every rank makes all steps of the run, and keeps answering until all have finished. Evaluation uses the
-        parameters of rank 0, which is active.
+        In the paper's experiments a separate thread averages as often as possible; here an active rank averages once
+        per step. Every rank makes all steps of the run, and keeps answering until all have finished. Evaluation uses
+        the parameters of rank 0, which is active.
 
     Args:
         graph: `ring`, for an even number of ranks; `complete`, each even rank (active) with each odd one (passive); or
@@ -89,7 +89,7 @@ def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None
 
 
 def _bipartition(graph: Neighbours, kind: BipartiteName) -> list[bool]:
-    """Return, for each rank of a connected graph, whether it is on the same side of it as rank 0.
+    """Return whether each rank of a connected graph is on the same side as rank 0.
 
     Raises:
         ValueError: the graph is not bipartite.
@@ -157,7 +157,7 @@ class _GossipWorker:
 
 
 class ActiveGossipWorker(_GossipWorker):
-    """A rank that averages with a random passive partner, if it has any, while it computes a gradient."""
+    """A rank that averages with a random passive partner, if any, while computing a gradient."""
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...]) -> None:
         super().__init__(node, task, partners)
@@ -183,7 +183,7 @@ class ActiveGossipWorker(_GossipWorker):
 
 
 class PassiveGossipWorker(_GossipWorker):
-    """A rank that answers averaging requests, even while it computes and after its last step."""
+    """A rank that answers averaging requests, even while computing and after the last step."""
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...]) -> None:
         super().__init__(node, task, partners)
@@ -221,4 +221,4 @@ def _pair_mean(params: Params, others: Any) -> Any:
 
 
 PAIR_MEAN: Final = Kernel("halfway", lazy_jit(_pair_mean), is_concurrent=True)
-"""The mean of two models. It runs concurrently with the gradient computation."""
+"""The mean of two models, computed concurrently with the gradient."""

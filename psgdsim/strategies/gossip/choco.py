@@ -37,9 +37,9 @@ def choco_sgd(
 ) -> Strategy:
     """Average with the neighbours in a graph, sending only compressed differences: CHOCO-SGD.
 
-    Rank i and its neighbours keep a copy y_i of its parameters x_i. After a step of the optimizer it sends
-    `q = C(x_i - y_i)`, all of them add q to y_i, and `x_i <- x_i + gamma sum_j W_ij (y_j - y_i)`, with W as in
-    `d_psgd`. Mixing keeps the mean over all ranks, whatever the codec C drops. With a contraction such as `top_k` or
+    Rank i and its neighbours keep a copy y_i of the parameters x_i. After an optimizer step, rank i sends
+    `q = C(x_i - y_i)`, all holders of the copy add q to y_i, and `x_i <- x_i + gamma sum_j W_ij (y_j - y_i)`, with W as
+    in `d_psgd`. Mixing keeps the mean over all ranks, whatever the codec C drops. With a contraction such as `top_k` or
     `scaled_sign` and a small enough gamma, ranks converge to that mean; do not add `error_feedback`. With `identity`
     and gamma = 1 this is `d_psgd`.
 
@@ -95,7 +95,7 @@ def choco_sgd(
 
 
 class _PublicCopies(Stateful):
-    """The public copies of a rank's parameters and of its neighbours', given its row of the mixing matrix."""
+    """Public copies of the parameters of a rank and its neighbours, given a row of the mixing matrix."""
 
     saved_attributes = saved_as(copies="_copies", encoder="_encoder", decoders="_decoders")
 
@@ -109,7 +109,7 @@ class _PublicCopies(Stateful):
         self._decoders = dict.fromkeys(self._copies, self._encoder)
 
     async def exchange(self, params: Params, step: int) -> None:
-        """Exchange encoded differences, which move each copy towards the parameters it tracks."""
+        """Exchange encoded differences, which move each copy towards the tracked parameters."""
         node, task, others, tag = self._node, self._task, list(self._weights), f"difference {step}"
         difference = await node.compute(DIFFERENCE, params, self._copies[node.rank])
         sent, self._encoder = await node.compute(task.encode, difference, self._encoder, node.rank, step)

@@ -1,4 +1,4 @@
-"""Gossip: every rank has its own model and averages it with a few others, without a server."""
+"""Gossip: every rank holds a separate model and averages with a few other ranks, without a server."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def d_psgd(
     mean over all ranks moves as in synchronous SGD. An edge has the Metropolis weight 1 / (1 + the larger degree of its
     ends), 1/3 on a ring. Without gradients, the distance of the ranks from their mean shrinks per step at least by the
     second largest absolute eigenvalue of W, (1 + 2 cos(2 pi / N)) / 3 on a ring of N ranks. The graph only says who
-    communicates with whom; the scenario's `topology` says how long it takes.
+    communicates with whom; the scenario's `topology` says how long communication takes.
 
     Bytes per step: m for each rank and neighbour, so 2 N m on a ring; N m where the network copies multicasts.
 
@@ -70,7 +70,7 @@ def d_psgd(
 
     Note:
         Evaluation uses the parameters of rank 0. The codec encodes parameters, not differences, so an inexact codec
-        such as `top_k` destroys them. Each rank has its own optimizer state.
+        such as `top_k` destroys the model. Each rank has its own optimizer state.
 
     Args:
         graph: `ring`, `torus`, `exponential` (the ranks 1, 2, 4, ... away), `complete`, `random_regular` or `custom`.
@@ -138,7 +138,7 @@ def _decoder_mismatch(states: Sequence[Any]) -> str | None:
 
 
 class _NeighbourMixer(Stateful):
-    """Average the parameters of a rank with those of its neighbours, given its row of the mixing matrix."""
+    """Average the parameters of a rank and its neighbours, given the rank's row of the mixing matrix."""
 
     saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")
 
@@ -179,7 +179,7 @@ UNIT_WEIGHT: Final = Kernel("one", lazy_jit(_unit_weight))
 DIVIDE: Final = Kernel("divide", lazy_jit(_divide))
 
 WEIGHT_TOLERANCE: Final = 1e-2
-"""The tolerance for the sum of the weights: a rounded share such as 1/3 moves it by 3e-8 in every step."""
+"""The tolerance for the sum of the weights: a rounded share such as 1/3 moves the sum by 3e-8 in every step."""
 
 
 class _StepPeers(NamedTuple):
@@ -201,10 +201,10 @@ def sgp(
 ) -> Strategy:
     """Send shares of the parameters along a directed graph: stochastic gradient push.
 
-    Each rank has parameters x and a weight w, at first 1. It updates `x <- x - eta g(z)` at z = x / w, keeps the share
-    p = 1 / (1 + its receivers) of x and w, and sends the same share to each receiver; its new x and w are the sums of
-    what it kept and received. So z approaches the mean of all ranks even where some receive more than they send. With
-    `one_peer_exponential` and without gradients, 2^k ranks have the exact mean after k steps.
+    Each rank has parameters x and a weight w, at first 1. A rank updates `x <- x - eta g(z)` at z = x / w, keeps the
+    share p = 1 / (1 + its receivers) of x and w, and sends the same share to each receiver; the new x and w are the
+    sums of the kept and received shares. So z approaches the mean of all ranks even where some ranks receive more than
+    they send. With `one_peer_exponential` and without gradients, 2^k ranks have the exact mean after k steps.
 
     Bytes per step: m + 4 for each rank and receiver.
 
@@ -212,7 +212,8 @@ def sgp(
 
     Note:
         With `tau` > 0, a rank sends while it computes and uses the shares of exactly tau steps ago; the paper uses
-        those that have arrived, at most tau steps old. Here results do not depend on timing. Evaluation uses z of rank
+        the shares that have arrived, at most tau steps old. Here results do not depend on timing. Evaluation uses z of
+        rank
         0. The codec encodes parameters, as in `d_psgd`.
 
     Args:
@@ -281,7 +282,7 @@ def _with_unit_weight(saved: Any) -> Any:
 
 
 def _weight_mismatch(cycle: Callable[[int], list[_StepPeers]], states: Sequence[Any]) -> str | None:
-    """Return a flaw unless the weights, with those in flight, add up to the number of members."""
+    """Return a flaw unless the weights, including shares in flight, add up to the number of members."""
     peers, total = cycle(len(states)), 0.0
     for rank, (_, weight, _, _, *in_flight) in enumerate(states):
         total += float(weight)
@@ -292,14 +293,14 @@ def _weight_mismatch(cycle: Callable[[int], list[_StepPeers]], states: Sequence[
 
 
 class _PushSum(Stateful):
-    """Sends shares of a rank's parameters and weight, and accumulates the shares it receives.
+    """Sends shares of a rank's parameters and weight, and accumulates received shares.
 
     Args:
         cycle: the communication pattern of each step in the cycle.
         tau: the number of steps after which received shares are used.
 
     Attributes:
-        in_flight: the shares that no rank has used yet, each with its step. A resumed run sends them again.
+        in_flight: the shares that no rank has used yet, each with its step. A resumed run resends the shares.
     """
 
     saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")

@@ -18,9 +18,9 @@ DirectedName = Literal["one_peer_exponential", "exponential", "ring", "complete"
 Edge = tuple[int, int]
 """Two ranks; in a directed graph, from the first to the second."""
 Neighbours = list[tuple[int, ...]]
-"""The neighbours of each rank, ascending, excluding itself. In a directed graph, the ranks it sends to."""
+"""The neighbours of each rank, ascending, excluding the rank itself. In a directed graph, the rank's receivers."""
 MixingWeights = list[dict[int, float]]
-"""For each rank the weights of its own value and its neighbours', by rank, ascending; each row adds up to 1."""
+"""One row per rank: the weights of the rank and its neighbours, by ascending rank; each row adds up to 1."""
 
 MAX_DRAWS: Final = 1000
 """The maximum number of draws to find a connected random graph."""
@@ -69,7 +69,7 @@ class MixingGraph:
         """Return the neighbours of each rank.
 
         Raises:
-            ValueError: no such graph exists for this world size, or it is not connected.
+            ValueError: no such graph exists for this world size, or the graph is not connected.
         """
         if self.kind == "random_regular":
             return self._draw_regular_graph(world_size)
@@ -86,7 +86,7 @@ class MixingGraph:
         return graph
 
     def mixing(self, world_size: int) -> MixingWeights:
-        """Return the weights of each rank; as a matrix they are symmetric and doubly stochastic.
+        """Return the weights of each rank, which form a symmetric, doubly stochastic matrix.
 
         Raises:
             ValueError: as `neighbours`, or the weights given to a rank's edges add up to more than 1.
@@ -142,7 +142,7 @@ def metropolis_weights(graph: Neighbours) -> MixingWeights:
 
 
 def check_doubly_stochastic(rows: MixingWeights) -> None:
-    """Raise unless all weights are at least 0 and those of each row and of each column add up to 1.
+    """Raise unless all weights are non-negative and each row and each column adds up to 1.
 
     Raises:
         ValueError: the weights are not doubly stochastic, so mixing would change the mean over all ranks.
@@ -164,10 +164,10 @@ def check_doubly_stochastic(rows: MixingWeights) -> None:
 
 
 def directed_graphs(kind: DirectedName, world_size: int, edges: Sequence[Edge] | None = None) -> list[Neighbours]:
-    """Return the cycle of directed graphs for the settings of `sgp`, of which step k uses (k - 1) modulo their number.
+    """Return the cycle of directed graphs for `sgp`; step k uses graph (k - 1) modulo the cycle length.
 
     Raises:
-        ValueError: edges are missing, not needed, or some rank cannot be reached from some other.
+        ValueError: edges are missing, not needed, or the graph is not strongly connected.
 
     Example:
         >>> directed_graphs("one_peer_exponential", 4)
@@ -198,7 +198,7 @@ def reverse_graph(graph: Neighbours) -> Neighbours:
 
 
 def _check_setting(kind: str, owner_kind: str, name: str, value: object) -> None:
-    """Raise `ValueError` unless a setting is given exactly if the graph is the kind that uses it."""
+    """Raise `ValueError` if a setting is missing for `owner_kind`, or given for another kind of graph."""
     if kind == owner_kind and value is None:
         raise ValueError(f"graph: graph {owner_kind!r} needs {name}; got none")
     if kind != owner_kind and value is not None:

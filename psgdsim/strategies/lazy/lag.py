@@ -1,4 +1,4 @@
-"""Lazily aggregated gradients: if a worker's gradient has changed little, the server reuses its last one."""
+"""Lazily aggregated gradients: the server reuses a worker's last gradient if the change is small."""
 
 from __future__ import annotations
 
@@ -40,15 +40,15 @@ def lag(
 ) -> Strategy:
     """Let workers send their gradient only if it has changed enough, and reuse the last one otherwise: LAG.
 
-    The server keeps the last gradient h_i of each of the N workers and steps with all of them: `w <- w - eta sum_i p_i
-    h_i`, with p_i = samples_i / samples. In step k, worker i sends d_i = g_i(w_k) - h_i, encoded, and both ends set
-    `h_i <- h_i + d_i`, if
+    The server keeps the last gradient h_i of each of the N workers and steps with all stored gradients: `w <- w - eta
+    sum_i p_i h_i`, with p_i = samples_i / samples. In step k, worker i sends d_i = g_i(w_k) - h_i, encoded, and both
+    ends set `h_i <- h_i + d_i`, if
 
     - `trigger: worker` (LAG-WK): ||p_i d_i||^2 > xi / (eta N)^2 sum_{j=1..D} ||w_{k+1-j} - w_{k-j}||^2. The server
       sends w_k to all workers, and all compute their gradient.
     - `trigger: server` (LAG-PS): (p_i L_i)^2 ||w_k - w||^2 exceeds the same bound, with w the parameters when the
-      worker last sent, and L_i the smoothness of its loss. The server sends w_k only to these workers; the others
-      compute nothing.
+      worker last sent, and L_i the smoothness of the worker's loss. The server sends w_k only to workers that meet the
+      condition; the others compute nothing.
 
     xi = 0 is synchronous SGD. Evaluation uses the server's w. `uploads` in the server's rows of `steps.csv` is the
     number of gradients sent in the step; `staleness` in a worker's rows is the age of h_i in steps.
@@ -101,7 +101,7 @@ def lag(
 
 
 class _LagPsServer(LazyServer):
-    """The server of LAG-PS: it calls only those workers whose gradients may have changed enough."""
+    """The server of LAG-PS, which calls only workers whose gradients may have changed enough."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The server of `lag` and `laq`: it keeps the last gradient of every worker, and steps with their sum."""
+"""The server of `lag` and `laq`, which stores every worker's last gradient and steps with the sum."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ from psgdsim.strategies.lazy.worker import BEGIN, MODEL_TAG, WELCOME_TAG
 
 
 class LazyServer:
-    """The program of the server: it calls all workers in every step.
+    """The server's program, which calls all workers in every step.
 
-    In a resumed run, neither the server nor the workers have stored gradients, so every worker first sends a full one.
+    In a resumed run, neither the server nor the workers have stored gradients, so every worker first sends a full
+    gradient.
     """
 
     def __init__(self, node: Node, task: Task, tolerated: ToleratedErrors) -> None:
@@ -59,7 +60,7 @@ class LazyServer:
         await self._node.gather(*[self._workers.send(worker, (params, step), tag=MODEL_TAG) for worker in workers])
 
     async def _collect_replies(self, asked: Sequence[int]) -> int:
-        """Wait until each of these workers has replied or is lost; return the number of uploads."""
+        """Wait until each worker in `asked` has replied or is lost; return the number of uploads."""
         self._awaited, num_uploads = set(asked), 0
         if not asked and self._tolerated:
             await self._poll_membership()

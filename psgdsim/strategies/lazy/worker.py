@@ -29,7 +29,7 @@ MODEL_TAG: Final = "model"
 """The tag of the server's calls: the parameters (None to end) and the step."""
 
 BEGIN: Final = "begin"
-"""A worker's first message if workers may be lost. It has no earlier state, so the server must reset its own."""
+"""A worker's first message if workers may be lost. The worker starts afresh, so the server must reset its record."""
 
 END: Final = "end"
 """A worker's last message if workers may be lost."""
@@ -78,7 +78,8 @@ class SkipRule:
     def is_small(self, change: float) -> bool:
         """Whether a gradient change of this squared norm is too small to send.
 
-        The paper divides by the learning rate. Here both sides are multiplied by it instead, because it may be 0.
+        The paper divides by the learning rate. Here both sides are multiplied instead, because the learning rate may be
+        0.
         """
         now = self._learning_rate
         distance = sum(
@@ -95,7 +96,7 @@ class SkipRule:
 
 
 class LazyWorker:
-    """The program of a worker, which answers each call from the server; without a skip rule it always sends."""
+    """A worker's program, which answers each server call; without a skip rule, the worker always sends."""
 
     def __init__(self, node: Node, task: Task, skip_rule: SkipRule | None, tolerated: ToleratedErrors) -> None:
         self._node, self._task, self._skip_rule, self._tolerated = node, task, skip_rule, tolerated
@@ -106,7 +107,7 @@ class LazyWorker:
         self._has_sent = False
 
     async def run(self) -> None:
-        """Answer the server's calls until it says that the run is over."""
+        """Answer calls until the server ends the run."""
         if not self._tolerated:
             await self._answer_calls()
             return
@@ -118,7 +119,7 @@ class LazyWorker:
         await self._node.send(self._server, END, tag=PUSH_TAG)
 
     async def _answer_calls(self) -> None:
-        """Compute a gradient at each model that the server sends, until it sends None."""
+        """Compute a gradient at each received model, until the server sends None."""
         node, task = self._node, self._task
         blocks = task.blocks(node.world_size)
         params = (await node.compute(task.init, 0, None)).params
@@ -148,7 +149,7 @@ class LazyWorker:
                 return params, step
 
     def _end_steps(self, step: int) -> None:
-        """End all steps before `step`, including those without a call."""
+        """End all steps before `step`, including steps without a call."""
         for ended in range(self._last_ended + 1, step):
             self._node.record(staleness=ended - self._last_upload)
             self._node.end_step(ended)

@@ -1,4 +1,4 @@
-"""Asynchronous DiLoCo: a server applies each pseudo-gradient on arrival, and its momentum only periodically."""
+"""Asynchronous DiLoCo: a server applies each pseudo-gradient on arrival, and the momentum only periodically."""
 
 from __future__ import annotations
 
@@ -54,10 +54,11 @@ def async_diloco(
 
     A worker takes H steps from the server's theta and sends the encoded pseudo-gradient g, theta minus its own
     parameters. The server uses delayed Nesterov momentum: `theta <- theta - lr (c mu b + g / n)`. On every n-th update
-    it first sets `b <- mu b +` the mean of the last n pseudo-gradients, and uses 1 - c (n-1) in place of c. If all
-    workers arrive within `grace`, c = 0 and the periods are equal, this is `diloco`.
+    the server first sets `b <- mu b +` the mean of the last n pseudo-gradients, and uses 1 - c (n-1) in place of c. If
+    all workers arrive within `grace`, c = 0 and the periods are equal, this is `diloco`.
 
-    A step of the run is N local steps that the server has received. A worker's `staleness` is that of its last change.
+    A step of the run is N local steps that the server has received. A worker's `staleness` refers to the worker's last
+    update.
 
     Bytes per step: 2 N m / H, with H the mean period.
 
@@ -144,7 +145,7 @@ class RoundLengths:
 
 @dataclass
 class DelayedNesterov(Stateful):
-    """A model, and the outer optimizer of `async_diloco`: its lr, mu, n and c.
+    """A model and the outer optimizer of `async_diloco`, with the settings lr, mu, n and c.
 
     Attributes:
         params: the model.
@@ -159,7 +160,7 @@ class DelayedNesterov(Stateful):
     share: float = 0.0
 
     async def start(self, node: Node, params: Params) -> None:
-        """Start from these parameters."""
+        """Start from the given parameters."""
         zeros = await node.compute(ZEROS, params)
         self.params = params
         self.version = 0

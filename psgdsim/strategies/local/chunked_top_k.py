@@ -1,6 +1,6 @@
 """The messages of DeMo and SparseLoCo: the largest values in each chunk of an array, and their indices.
 
-This is not a codec, because the receiver must know which indices were sent: it averages each value over the workers
+This is not a codec, because the receiver must know which indices were sent: each value is averaged over the workers
 that sent it.
 """
 
@@ -34,7 +34,7 @@ class ChunkedTopK:
         density: the fraction of each chunk to send, at least one value.
         has_dct: whether the values are the coefficients of the chunk's cosine transform.
         bits: bits per value; None for float32.
-        layout: the layout of the arrays; chunks are cut from their matrices.
+        layout: the layout of the arrays; chunks are cut from the arrays in matrix form.
     """
 
     chunk: int
@@ -91,7 +91,7 @@ class ChunkedTopK:
         return down * across * min(count, height * width)
 
     def _encode(self, array: Any) -> tuple[Any, Any]:
-        """Return the payload of an array, and the array that it decodes to."""
+        """Return the payload of an array, and the decoded array."""
         chunks = self._to_chunks(array)
         num, size = chunks.shape
         within = jnp.sort(jax.lax.top_k(jnp.abs(chunks), self.num_sent(array.shape) // num)[1])

@@ -61,12 +61,12 @@ def decoupled_diloco(
 ) -> Strategy:
     """Merge fragments of the model from a quorum of workers, none of which waits for another: Decoupled DiLoCo.
 
-    The model is split into P fragments as in `streaming_diloco`. Workers report each step to a server. Once K of them
-    have taken H / P steps since its last request, the server requests the next fragment, and each worker sends that
-    fragment's encoded change at the end of its step. The server waits for K replies and then for a grace period. It
-    weights each reply by samples times samples per step since the worker last received the fragment, takes the outer
-    step of `diloco`, and sends the fragment to all workers, which overwrite theirs. With K = N, P = 1, `merge: mean`,
-    `max_lead` H and equal batches this is `diloco`.
+    The model is split into P fragments as in `streaming_diloco`. Workers report each step to a server. Once K workers
+    have taken H / P steps since the last request, the server requests the next fragment, and each worker sends that
+    fragment's encoded change at the end of its step. The server waits for K replies and then for a grace period. The
+    server weights each reply by samples times samples per step since the worker last received the fragment, takes the
+    outer step of `diloco`, and sends the fragment to all workers, which overwrite their copies. With K = N, P = 1,
+    `merge: mean`, `max_lead` H and equal batches this is `diloco`.
 
     Evaluation uses the server's model. A step of the run is N local steps. In `steps.csv`, the server's rows have the
     number of updates `merged` last and the number of late updates `dropped` so far.
@@ -77,8 +77,8 @@ def decoupled_diloco(
     algorithms 1 and 2.
 
     Note:
-        In the paper, the quorum counts reports, and fragments are fetched afterwards. Here it counts fragments, so a
-        slow link delays no other worker. In the paper, a merge may take two steps and overlap with the next; here
+        In the paper, the quorum counts reports, and fragments are fetched afterwards. Here the quorum counts fragments,
+        so a slow link delays no other worker. In the paper, a merge may take two steps and overlap with the next; here
         merges are sequential. The paper merges embeddings by their mean; here `merge` applies to all arrays.
 
     Args:
@@ -228,7 +228,7 @@ class _DecoupledWorker:
 
 
 class _FragmentUpdate(NamedTuple):
-    """A worker's change of a fragment, its weight, and how long the worker's last step took [s]."""
+    """A worker's change to a fragment, the change's weight, and the duration of the worker's last step [s]."""
 
     change: PyTree
     weight: int
@@ -321,7 +321,7 @@ class _DecoupledServer(Stateful):
         return True
 
     async def _decode_update(self, worker: int, number: int, payload: Payload, steps: int, seconds: float) -> None:
-        """Decode an update, even a late one, because the worker's codec state already counts it as sent."""
+        """Decode an update even if late, because the worker's codec state already counts the update as sent."""
         node = self._node
         fragment = number % self._model.num_fragments
         decoders = self._decoders[worker]

@@ -1,4 +1,4 @@
-"""DeMo and SparseLoCo: each worker sends the largest components of its momentum and subtracts them from it."""
+"""DeMo and SparseLoCo: each worker removes and sends the largest components of the local momentum."""
 
 from __future__ import annotations
 
@@ -57,15 +57,15 @@ def _declare_needs(*, sends_all: bool) -> Needs:
 def demo(k: Count = 32, chunk: ChunkSide = 64, decay: Decay = 0.999, bits: Bits | None = None) -> Strategy:
     """Exchange only the strongest frequencies of each worker's momentum: DeMo.
 
-    In every step `m_i <- beta m_i + g_i`; under a schedule, g_i is multiplied by its factor. Each array of m_i is cut
-    into chunks. The k largest coefficients of each chunk's cosine transform go to all workers, and are taken out of
-    m_i. Each coefficient is averaged over the workers that sent it, and the sign of the inverse transform is the
+    In every step `m_i <- beta m_i + g_i`; under a schedule, g_i is multiplied by the schedule's factor. Each array of
+    m_i is cut into chunks. The k largest coefficients of each chunk's cosine transform go to all workers, and are taken
+    out of m_i. Each coefficient is averaged over the workers that sent it, and the sign of the inverse transform is the
     gradient for the scenario's optimizer. The paper's is `sgd`, at a learning rate that would suit Adam. With all
     coefficients this is signSGD on the mean gradient.
 
     Bytes per step: each worker multicasts 32 + 2 + lg(c / k) bits per coefficient, for chunks of c values.
 
-    Source: Peng et al., "DeMo: Decoupled Momentum Optimization", arXiv 2411.19870, as in its authors' code.
+    Source: Peng et al., "DeMo: Decoupled Momentum Optimization", arXiv 2411.19870, as in the authors' code.
 
     Note:
         That code sends indices as 64-bit integers. The model `sized` needs a `width` for its arrays to be matrices.
@@ -124,13 +124,13 @@ def sparse_loco(
     bins, together six standard deviations wide, and sends the mean of each bin. With `density: 1` and `bits: null` this
     is `local_sgd`.
 
-    Bytes per step: in H steps, each worker multicasts b + 2 + lg(1 / density) bits per value that it sends, and 2^b
+    Bytes per step: in H steps, each worker multicasts b + 2 + lg(1 / density) bits per sent value, and 2^b
     floats per array.
 
-    Source: Sarfi, Thérien, Lidin and Belilovsky, "SparseLoCo", arXiv 2508.15706, as in its authors' code.
+    Source: Sarfi, Thérien, Lidin and Belilovsky, "SparseLoCo", arXiv 2508.15706, as in the authors' code.
 
     Note:
-        That code applies its outer learning rate twice: lr is the square of it.
+        That code applies the outer learning rate twice, so lr is the square of that learning rate.
 
     Args:
         period: local steps per round, H.

@@ -42,12 +42,13 @@ def des_loc(
     """Average the parameters often, and the optimizer's slower moments less often: DES-LOC.
 
     This is `local_sgd` with period K_x, in which the workers also average the first moment of their optimizer every K_u
-    steps and the second every K_v steps, where it has them. The codec encodes the changes of the parameters; moments
-    are sent unencoded. With equal periods and `adam` this is Local Adam, `local_sgd` with `buffers: average`.
+    steps and the second every K_v steps, if the optimizer has such moments. The codec encodes the changes of the
+    parameters; moments are sent unencoded. With equal periods and `adam` this is Local Adam, `local_sgd` with `buffers:
+    average`.
 
     Bytes per step: 2 (N-1) m (1/K_x + 1/K_u + 1/K_v) with `adam`; by default half of Local Adam's.
 
-    Source: Iacob et al., "DES-LOC", arXiv 2505.22549, as in its first author's code.
+    Source: Iacob et al., "DES-LOC", arXiv 2505.22549, as in the first author's code.
 
     Note:
         As in that code, a round's first gradient is computed after averaging; descriptions of the paper compute it
@@ -93,6 +94,6 @@ def des_loc(
 
 
 def _arrays_in_fields(opt_state: Any, names: set[str]) -> dict[Any, Any]:
-    """Return the arrays in fields with these names, keyed by path."""
+    """Return the arrays in fields with the given names, keyed by path."""
     pairs = jax.tree_util.tree_leaves_with_path(opt_state)
     return {path: leaf for path, leaf in pairs if any(getattr(key, "name", None) in names for key in path)}

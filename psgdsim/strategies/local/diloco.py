@@ -46,15 +46,15 @@ def diloco(
 ) -> Strategy:
     """Train locally for many steps, then apply the mean pseudo-gradient with an outer optimizer: DiLoCo.
 
-    Each worker takes H steps of the scenario's optimizer (AdamW in the paper) and keeps its state. The pseudo-gradient
-    Delta is the mean of theta - theta_i. Then `b <- mu b + Delta` and `theta <- theta - lr (Delta + mu b)`, or `theta -
-    lr b` without `nesterov`. With lr = 1 and mu = 0 this is `local_sgd`.
+    Each worker takes H steps of the scenario's optimizer (AdamW in the paper) and keeps the optimizer state. The
+    pseudo-gradient Delta is the mean of theta - theta_i. Then `b <- mu b + Delta` and `theta <- theta - lr (Delta + mu
+    b)`, or `theta - lr b` without `nesterov`. With lr = 1 and mu = 0 this is `local_sgd`.
 
     With `replicas`, R neighbouring ranks are one worker: in every step they average their gradients around a ring, not
-    encoded. All ranks take part in the sum of a round; `algorithm: hierarchical` with `group_size` R lets each of them
-    exchange 1/R of it with the other workers.
+    encoded. All ranks take part in the sum of a round; `algorithm: hierarchical` with `group_size` R lets each rank
+    exchange 1/R of the sum with the other workers.
 
-    Bytes per step: those of `local_sgd`, and 2 (R-1) m within each worker.
+    Bytes per step: the same as `local_sgd`, and 2 (R-1) m within each worker.
 
     Source: Douillard et al., "DiLoCo", arXiv 2311.08105.
 

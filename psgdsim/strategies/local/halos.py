@@ -47,19 +47,19 @@ def halos(
     """Train asynchronously around a server in each region, and join the regions by a global server: HALoS.
 
     Within a region this is `async_diloco`. After K updates, the regional server sends its encoded model change to the
-    global server and continues. The global server applies it, also with delayed Nesterov momentum, and replies with its
-    model Theta. The region merges it, `theta <- (1 - alpha) theta + alpha Theta`, and measures its next change from
-    there. Evaluation uses Theta. A step of the run is N local steps reported to the global server.
+    global server and continues. The global server applies the change, also with delayed Nesterov momentum, and replies
+    with its model Theta. The region merges the reply, `theta <- (1 - alpha) theta + alpha Theta`, and measures its next
+    change from there. Evaluation uses Theta. A step of the run is N local steps reported to the global server.
 
     Bytes per step: at most 2 N m / (H K) between regions; 2 m / H for each worker but the first of its region.
 
     Source: "HALoS: Hierarchical Asynchronous Local SGD over Slow Networks for Geo-Distributed Large Language Model
-    Training", ICML 2025, arXiv 2506.04531, as in its authors' code, whose example has these defaults.
+    Training", ICML 2025, arXiv 2506.04531, as in the authors' code, whose example has these defaults.
 
     Note:
-        A region's server runs on the rank of its first worker, so that it is in the region whatever the topology.
-        Periods follow the fastest worker of the region, not of all. A region that has made the last step of the run
-        reports at once.
+        A region's server runs on the rank of the region's first worker, and so lies in the region whatever the
+        topology. Periods follow the fastest worker of the region, not of all. A region that has made the last step of
+        the run reports at once.
 
     Args:
         period: local steps per round of a region's fastest worker, H.
@@ -125,7 +125,7 @@ class _RegionSettings:
 
 
 class _RegionServer:
-    """The program of a region's first rank: its server, and one of its workers."""
+    """The program of a region's first rank, which is both the regional server and a worker."""
 
     def __init__(self, node: Node, task: Task, ranks: range, settings: _RegionSettings, model: DelayedNesterov) -> None:
         self._node, self._task = node, task
@@ -189,7 +189,7 @@ class _RegionServer:
             self._exchange = self._node.spawn(self._sync_with_global(self._model.params, self._steps))
 
     async def _sync_with_global(self, params: Params, steps: int) -> None:
-        """Send the model change since the last merge to the global server, and merge its reply."""
+        """Send the model change since the last merge to the global server, and merge the reply."""
         node = self._node
         payload = await node.compute(CONCURRENT_DIFFERENCE, params, self._merged_params)
         if self._task.uplink.has_guard:  # even a no-op encoding would queue for the rank's CPU

@@ -1,6 +1,6 @@
-"""Sharded islands: each worker of a strategy is a group of ranks that divide its model.
+"""Sharded islands: each worker of a strategy is a group of ranks that divide the worker's model.
 
-The strategy's program needs no change. It runs among the ranks that hold the same shard, and each of its gradients is
+The strategy's program runs unchanged among the ranks that hold the same shard, and each gradient is
 the mean over an island. A model with values stays whole, so all ranks of an island compute the same.
 """
 
@@ -64,7 +64,7 @@ def with_islands(strategy: Strategy, shard: Shard | None, chunk: float | None = 
 
 
 class _IslandNode(SubgroupNode):
-    """A node whose world is the ranks with the same shard; gradients come from its island of `size` ranks."""
+    """A node whose world is the ranks with the same shard; gradients come from an island of `size` ranks."""
 
     def __init__(self, node: Node, task: Task, sharding: ShardingConfig, size: int) -> None:
         super().__init__(node, sharding.peers(node, range(node.world_size)))

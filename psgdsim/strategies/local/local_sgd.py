@@ -63,12 +63,12 @@ class AveragerFactory(Protocol):
     """A method of averaging over all workers, such as a `Reducer`."""
 
     async def start(self, node: Node, task: Task, like: PyTree, /, *, name: str = ...) -> Averager:
-        """Create an averager for pytrees shaped like `like`, with `name` as the prefix of its message tags."""
+        """Create an averager for pytrees shaped like `like`, with `name` as the prefix of the message tags."""
 
 
 @dataclass(frozen=True)
 class LocalRounds:
-    """The rounds of local SGD: their length, the local step, and the method of averaging.
+    """The rounds of local SGD: the period, the local step, and the method of averaging.
 
     Args:
         period: local steps per round.
@@ -87,7 +87,7 @@ class LocalRounds:
     inner_periods: tuple[int, ...] = ()
 
     def ends_round(self, step: int, last_step: float) -> bool:
-        """Whether a round ends with this step; the last one may be shorter."""
+        """Whether a round ends with this step; the last round may be shorter."""
         return (step - self.post_local) % self.period == 0 or step == last_step
 
     @property
@@ -115,7 +115,7 @@ class LocalRounds:
         min_workers: int,
         private: Callable[[Any, Any], Any] | None = None,
     ) -> Strategy:
-        """Return a strategy with these rounds whose workers may leave and join; they vote when they average."""
+        """Return a strategy with these rounds whose workers may leave and join, with a vote at each average."""
 
         def is_local(task: Task, step: int) -> bool:
             if any(step % period == 0 for period in self.inner_periods):
@@ -173,7 +173,7 @@ def local_sgd(
     sum_j (samples_j / samples) (w_j - w)`, with w the last average. Evaluation uses the last average. The last step of
     a run always ends a round, also if `max_time` ends the run. H = 1 is synchronous SGD.
 
-    Bytes per step: 1/H of those of `all_reduce` with the same algorithm, so 2 (N-1) m / H for a ring.
+    Bytes per step: 1/H of the bytes of `all_reduce` with the same algorithm, so 2 (N-1) m / H for a ring.
 
     Source: Stich, ICLR 2019 (arXiv 1805.09767); Lin et al., ICLR 2020 (arXiv 1808.07217), for `post_local`.
 

@@ -49,14 +49,14 @@ def no_loco(
 
     Bytes per step: N m / H in pairs; 2 (n-1) m / H for each group of n.
 
-    Source: "NoLoCo: No-all-reduce Low Communication Training Method for Large Models", arXiv 2506.10911, as in its
+    Source: "NoLoCo: No-all-reduce Low Communication Training Method for Large Models", arXiv 2506.10911, as in the
     authors' code.
 
     Note:
         That code sends changes and slow weights. Their sum theta_j is sufficient and halves the bytes. The paper also
-        routes activations randomly between pipeline stages; here each worker has the whole model. Its equation 2 has a
-        separate factor for the last term, here lr, and a minus sign before the mean change, which would increase the
-        loss.
+        routes activations randomly between pipeline stages; here each worker has the whole model. The paper's equation
+        2 has a separate factor for the last term, here lr, and a minus sign before the mean change, which would
+        increase the loss.
 
     Args:
         period: local steps per round, H.

@@ -158,12 +158,12 @@ def bmuf(
 
 @dataclass(frozen=True)
 class OuterOptimizer:
-    """An outer optimizer, for a model or a fragment of one.
+    """An outer optimizer for a model or a model fragment.
 
     Args:
         kernel: given the arrays' layout, the kernel `(model, state, change, *settings) -> (model, state)`.
         settings: the kernel's trailing arguments.
-        init_kernel: `(model) -> state`, the initial state; None if the kernel creates it.
+        init_kernel: `(model) -> state`, the initial state; None if `kernel` creates the state.
     """
 
     kernel: Callable[[Layout], Kernel]

@@ -50,12 +50,12 @@ def sparta(
     """Average a small random part of the parameters after every local step: SPARTA.
 
     All workers draw the same indices from the seed and the step, so only values are sent, unencoded. Evaluation uses
-    the model of rank 0. With `period`, this runs within `diloco` rounds: the codec encodes their pseudo-gradients, and
-    evaluation uses their model. With p = 1 this is `local_sgd` with a period of 1.
+    the model of rank 0. With `period`, this runs within `diloco` rounds: the codec encodes the pseudo-gradients, and
+    evaluation uses the shared model of the rounds. With p = 1 this is `local_sgd` with a period of 1.
 
-    Bytes per step: 2 (N-1) p m, and with `period` those of `diloco`.
+    Bytes per step: 2 (N-1) p m, and with `period` the bytes of `diloco`.
 
-    Source: sparse parameter averaging as in EXO Gym, its authors' code (github.com/exo-explore/gym).
+    Source: sparse parameter averaging as in EXO Gym, the authors' code (github.com/exo-explore/gym).
 
     Note:
         That code draws each index with probability p; here the count is fixed. Workers wait for each average.

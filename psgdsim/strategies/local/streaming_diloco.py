@@ -173,9 +173,9 @@ class _ModelFragment(Stateful):
     """A subset of the model's arrays that is averaged in one exchange.
 
     Args:
-        leaf_indices: their leaf indices in the model.
-        layout: their layout.
-        channel: averages their changes.
+        leaf_indices: the arrays' leaf indices in the model.
+        layout: the arrays' layout.
+        channel: averages the changes to the arrays.
         shared: the arrays that all workers agree on.
         momentum: the outer optimizer's state.
     """
@@ -213,7 +213,7 @@ class _StreamingModel(Stateful):
         return BackgroundAverager(node, self._reducer.make_coder(node, task, coding, rows), name)
 
     async def end_step(self, params: Params, step: int, period: int, delay: int, *, is_last: bool) -> Any:
-        """Begin and end the exchanges that are due, all of them in the last step; return the worker's parameters."""
+        """Begin and end the due exchanges (all are due in the last step); return the worker's parameters."""
         leaves, structure = jax.tree.flatten(params)
         for i, part in enumerate(self._parts):
             begin = _first_exchange_step(i, len(self._parts), period)
@@ -241,7 +241,7 @@ class _StreamingModel(Stateful):
             leaves[index] = leaf
 
     def shared_params(self, params: Params) -> Any:
-        """Return the model that all workers agree on; `params` has its structure."""
+        """Return the model that all workers agree on; `params` provides the tree structure."""
         by_index = {
             index: leaf for part in self._parts for index, leaf in zip(part.leaf_indices, part.shared, strict=True)
         }

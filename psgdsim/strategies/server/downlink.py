@@ -45,7 +45,7 @@ class DownlinkEncoder:
         self._num_coded = 0
 
     async def begin(self, params: Params) -> None:
-        """Record that all workers start with these parameters."""
+        """Record that all workers start with `params`."""
         self._initial_state = await self._node.compute(self._coding.init, params)
         self._begin_version(0, params)
         self._by_worker = dict.fromkeys(range(self._node.world_size), self._exact_copy)
@@ -70,13 +70,13 @@ class DownlinkEncoder:
         return self._by_worker[worker].params
 
     def record_full_model(self, worker: int, params: Params, version: int) -> None:
-        """Record that a worker is sent these parameters uncompressed."""
+        """Record that a worker is sent `params` uncompressed."""
         if version != self._version:
             self._begin_version(version, params)
         self._by_worker[worker] = self._exact_copy
 
     async def encode(self, worker: int, params: Params, version: int) -> Any:
-        """Return the payload that moves a worker's copy towards these parameters."""
+        """Return the payload that moves a worker's copy towards `params`."""
         if version != self._version:
             self._begin_version(version, params)
         before = self._by_worker[worker]
@@ -99,7 +99,7 @@ class DownlinkDecoder(Stateful):
     """A worker's copy of a server's model.
 
     Args:
-        coding: the coding of the replies; None if they are uncompressed parameters.
+        coding: the coding of the replies; None if replies are uncompressed parameters.
         params: the worker's parameters; not stored if replies are uncompressed.
         decoder: the codec state on the worker.
     """
@@ -121,7 +121,7 @@ class DownlinkDecoder(Stateful):
 
 
 async def make_downlink_decoder(node: Node, task: Task, codec: Codec | None, params: Params) -> DownlinkDecoder:
-    """Return a worker's copy, initialized to these parameters."""
+    """Return a worker's copy, initialized to `params`."""
     if codec is None:
         return DownlinkDecoder(node, None)
     coding = task.coding(codec, DOWNLINK)

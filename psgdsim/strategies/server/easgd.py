@@ -1,6 +1,6 @@
 """Elastic averaging: workers train independently, coupled to a centre variable by an elastic force.
 
-A worker pushes its encoded parameters, and None once it has finished.
+A worker pushes encoded parameters, and None when finished.
 """
 
 from __future__ import annotations
@@ -136,8 +136,8 @@ class _EasgdServer:
 
     Args:
         period: local steps of a worker between two exchanges.
-        alpha: the fraction of their distance by which a worker and the centre move.
-        is_waiting: whether it waits for all workers.
+        alpha: the fraction of the distance by which a worker and the centre move towards each other.
+        is_waiting: whether the server waits for all workers.
     """
 
     def __init__(self, node: Node, task: Task, period: int, alpha: float, *, is_waiting: bool) -> None:
@@ -173,7 +173,7 @@ class _EasgdServer:
                 await node.send(message.src, None, tag=PULL_TAG)
 
     async def _move_centre(self, messages: list[Message]) -> None:
-        """Compute all forces from the current centre, move it, and send each worker its displacement."""
+        """Compute all forces from the current centre, move the centre, and send each worker its displacement."""
         node, forces = self._node, []
         messages = sorted(messages, key=lambda message: message.src)
         for message in messages:

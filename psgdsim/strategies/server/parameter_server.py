@@ -67,7 +67,7 @@ REQUIRED_SETTINGS: Final = {
     "staleness_bound": "how many gradients a worker may be ahead of the slowest",
     "delay_threshold": "the staleness at which a gradient is dropped",
 }
-"""Descriptions of the settings that their modes require. Without `k`, `staleness_aware` updates on every gradient."""
+"""Descriptions of the settings that sync modes require. Without `k`, `staleness_aware` updates on every gradient."""
 
 
 NumServers = Annotated[int, Field(ge=1, le=10_000)]
@@ -105,9 +105,9 @@ def parameter_server(
     staleness of a gradient, the number of updates between reading w and using the gradient.
 
     - `bsp`: in every step the server waits for all workers, applies the mean of their gradients, weighted by sample
-      count, and answers all of them. The result equals `all_reduce`. Source: Li et al., OSDI 2014; Zinkevich et al.,
+      count, and answers all workers. The result equals `all_reduce`. Source: Li et al., OSDI 2014; Zinkevich et al.,
       NIPS 2010.
-    - `async`: the server applies each gradient as it arrives and answers its worker, which continues at once. The mean
+    - `async`: the server applies each gradient as it arrives and answers the sender, which continues at once. The mean
       of tau is N - 1, no matter how fast each worker is. Source: Dean et al., NIPS 2012 (Downpour SGD); Lian et al.,
       NIPS 2015.
     - `k_sync`: an update uses the first K gradients of different workers at the current w. Then all workers start again
@@ -117,7 +117,7 @@ def parameter_server(
     - `k_async`: an update uses the next K gradients of different workers, however old. These workers wait for the new
       w; the others continue. The mean of tau is N / K - 1.
     - `k_batch_async`: the same with any K gradients: a worker reads w as soon as it has sent its gradient, and never
-      waits for others. The mean of tau is (N - 1) / K. Source of these four: Dutta et al., AISTATS 2018.
+      waits for others. The mean of tau is (N - 1) / K. Source of the four `k_` modes: Dutta et al., AISTATS 2018.
     - `backup`: `k_sync` with K = N - `backup`. Source: Chen et al., ICLR workshop 2016.
     - `staleness_aware`: `k_batch_async`, with gradients weighted by 1 / tau if tau > 1; `k` is 1 by default. This is
       n-softsync with n = N / K. Source: Zhang et al., IJCAI 2016.
@@ -130,10 +130,10 @@ def parameter_server(
     With `servers: s`, the model is cut into s contiguous parts of equal size, each on its own server. Workers send and
     receive all parts at once, in s times as many messages. On a star with latency alpha and bandwidth B, communication
     takes 2 (alpha + N m / (s B)) per step, but at least 2 (alpha + m / B). With the codec `identity`, the result equals
-    that of one server; `clip_norm` and aggregations that use distances, however, apply to each part separately.
+    the result with one server; `clip_norm` and aggregations that use distances, however, apply to each part separately.
 
     With `downlink`, the server answers C(w - w_i) instead of w, where w_i is the worker's copy; both ends add the
-    decoded difference to w_i. What the codec C drops is part of the next difference, so w_i follows w if C is a
+    decoded difference to w_i. Values that the codec C drops are part of the next difference, so w_i follows w if C is a
     contraction. The first parameters are sent uncompressed. With `bsp` and `on_peer_loss: fail`, all copies are equal,
     are encoded once per step, and are the model that is evaluated. Otherwise w is evaluated, and the server stores a
     copy and a codec state for each worker. Source: the server of SGQ in the Parallel-SGD project; Tang et al., ICML
@@ -145,10 +145,10 @@ def parameter_server(
 
     Note:
         The optimizer runs on the server. Except with `bsp`, a step of the server is as many updates as use N gradients;
-        workers have a row in `steps.csv` for each gradient that was used, and the server counts late ones in `dropped`.
-        In real mode a computation cannot be interrupted: a worker that has to start again first finishes it, and drops
-        the result. `staleness_aware` scales the gradient, not the learning rate; with optimizers that normalise
-        gradients this is not the same.
+        workers have a row in `steps.csv` for each gradient that was used, and the server counts late gradients in
+        `dropped`. In real mode a computation cannot be interrupted: a worker that has to start again first finishes the
+        computation, and drops the result. `staleness_aware` scales the gradient, not the learning rate; with optimizers
+        that normalise gradients this is not the same.
 
     Args:
         sync: when the server updates the model, and who waits for it.
@@ -284,7 +284,7 @@ def _update_rule(
 
 
 def _check_loss_and_servers(sync: SyncMode, on_peer_loss: OnPeerLoss, servers: int) -> None:
-    """Raise `ValueError` if a mode cannot wait for a worker, or its shards would become inconsistent."""
+    """Raise `ValueError` if a mode cannot wait for a worker, or the shards would become inconsistent."""
     if on_peer_loss == "wait" and sync not in WAITING_MODES:
         waiting = f"{', '.join(map(repr, WAITING_MODES[:-1]))} or {WAITING_MODES[-1]!r}"
         raise ValueError(

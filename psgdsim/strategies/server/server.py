@@ -1,11 +1,11 @@
-"""The server of `parameter_server`: it collects gradients, updates the model and replies to the senders.
+"""The server of `parameter_server`, which collects gradients, updates the model and replies to senders.
 
-A worker's payload None requests the model. Any other is the parameter version, an encoded gradient, and either the term
-or, for a server that calls its workers, whether the worker waits for a reply.
+A worker's payload None requests the model. Any other payload is the parameter version, an encoded gradient, and either
+the term or, for a server that calls its workers, whether the worker waits for a reply.
 
-A worker's term is the number of times it has requested the model, and the server includes it in the reply to that
-request. The reply to a gradient is tagged with its term and version, so that a restarted worker never accepts a reply
-meant for its previous incarnation.
+A worker's term is the number of times the worker has requested the model, and the server includes the term in the reply
+to that request. The reply to a gradient is tagged with the gradient's term and version, so that a restarted worker
+never accepts a reply meant for its previous incarnation.
 """
 
 from __future__ import annotations
@@ -46,14 +46,14 @@ def reply_tag(version: int, term: int) -> str:
 
 @dataclass(frozen=True)
 class UpdateRule:
-    """The settings that say when the server updates the model, from which gradients, and how it replies.
+    """The settings for when the server updates the model, from which gradients, and with which replies.
 
     Args:
         num_gradients: the number of gradients per update; None for one from every live worker.
-        is_waiting: whether the server finishes sending its replies before it continues.
+        is_waiting: whether the server finishes sending the replies before continuing.
         is_distinct: whether the gradients must come from distinct workers. If not, workers get an immediate reply.
         is_discounted: whether a gradient of staleness tau > 1 is weighted by 1 / tau.
-        awaits_lost: whether an update that needs a lost worker waits until it rejoins.
+        awaits_lost: whether an update that needs a lost worker waits until the worker rejoins.
         compensation: the correction for stale gradients, or None.
         downlink: the codec of the replies; None to send uncompressed parameters.
         aggregation: combines the gradients; None for the sample-weighted mean.
@@ -88,7 +88,7 @@ def mean_discount(shares: Mapping[float, float]) -> float:
 
 
 class GradientPush(NamedTuple):
-    """A gradient, the parameter version at which it was computed, and the reply its worker requests."""
+    """A gradient, the version of the parameters used, and the reply that the worker requests."""
 
     worker: int
     version: int
@@ -224,7 +224,7 @@ class ParameterServer(Stateful):
             await self._optimizer_step(await self._aggregate(workers, gradients, step), step)
 
     async def _aggregate(self, workers: Sequence[int], gradients: Sequence[Params], step: int) -> Any:
-        """Return the mean or the aggregate of these workers' gradients."""
+        """Return the mean or the aggregate of the given workers' gradients."""
         if len(workers) == 1 and self._rule.aggregation is None:
             return gradients[0]
         gradients = await self._aggregator.apply_attacks(workers, gradients, step)
@@ -251,7 +251,7 @@ class ParameterServer(Stateful):
         return self._state.params if self._downlink is None else self._downlink.params_of(worker)
 
     def _send_reply(self, worker: int, tag: str, content: Any, number: int) -> Coroutine[Any, Any, None]:
-        """Return a coroutine that sends a worker the current model, with its gradient's staleness or its term."""
+        """Return a coroutine that sends the current model, with the gradient's staleness or the worker's term."""
         self._awaited.add(worker)
         self._awaiting_reply.discard(worker)
         if self._rule.compensation is not None:
@@ -271,7 +271,7 @@ class ParameterServer(Stateful):
         return message
 
     def _on_worker_lost(self, worker: int) -> None:
-        """Mark a worker as lost. With `awaits_lost`, updates that need it still wait for it."""
+        """Mark a worker as lost. With `awaits_lost`, updates that need the worker keep waiting."""
         self._awaiting_reply.discard(worker)
         if not self._rule.awaits_lost:
             self._awaited.discard(worker)

@@ -53,7 +53,7 @@ class ServerShards:
         return parts
 
     async def join(self, parts: Sequence[Any], like: PyTree) -> Any:
-        """Return the tree that was cut into these parts; `like` has its shapes."""
+        """Reassemble the parts into a tree shaped like `like`."""
         if len(parts) == 1:
             return parts[0]
         return await self._node.compute(JOIN_SHARDS, list(parts), like)

@@ -1,4 +1,4 @@
-"""Servers that call their workers: they send a model at any time, with the outcomes of earlier gradients.
+"""Servers that call workers by sending a model at any time, with the outcomes of earlier gradients.
 
 Every call has the tag of the reply to a model request, and is `(params, version, outcomes, lead)`. `params` is None if
 the run is over. `outcomes` has the resulting version and the staleness of each of this worker's gradients applied since
@@ -26,7 +26,7 @@ class CallingServer(ParameterServer):
         self._dropped = 0
 
     def _lead(self, _worker: int) -> int:
-        """Return the number of gradients by which a worker leads the slowest, in modes that track it."""
+        """Return the number of gradients by which a worker leads the slowest, in modes that track the lead."""
         return 0
 
     def _call_worker(self, worker: int) -> None:
@@ -45,7 +45,7 @@ class CallingServer(ParameterServer):
         self._active_workers.discard(worker)
 
     async def _stop_workers(self) -> None:
-        """Tell all workers to stop, now or when they request the model, and drain their messages until they leave."""
+        """Tell all workers to stop, now or on a model request, and drain messages until all have left."""
         sends = [self._node.spawn(self._send_stop(worker)) for worker in sorted(self._active_workers)]
         await self._workers.drain(lambda worker: sends.append(self._node.spawn(self._send_stop(worker))))
         for send in sends:
@@ -56,7 +56,7 @@ class CallingServer(ParameterServer):
 
 
 class RestartingServer(CallingServer):
-    """Update the model with the first gradients of its current version, then restart all workers from it."""
+    """Update the model with the first gradients of the current version; restart all workers from the result."""
 
     async def _update(self, step: int) -> list[int]:
         """Call all workers, unless they are just starting, and update the model once."""
@@ -116,7 +116,7 @@ class SspServer(CallingServer):
         return [staleness]
 
     async def _decode_push(self, message: Message) -> GradientPush:
-        """Decode a gradient; the message also says whether its worker waits for an answer."""
+        """Decode a gradient; the message also says whether the sender waits for an answer."""
         if message.payload[2]:
             self._waiting_workers.add(message.src)
         return await super()._decode_push(message)
@@ -135,7 +135,7 @@ class SspServer(CallingServer):
         await super()._stop_workers()
 
     def _on_worker_lost(self, worker: int) -> None:
-        """Stop waiting for a lost worker, unless the rule awaits it."""
+        """Stop waiting for a lost worker, unless the rule has `awaits_lost`."""
         super()._on_worker_lost(worker)
         self._waiting_workers.discard(worker)
         if self._rule.awaits_lost:
@@ -145,7 +145,7 @@ class SspServer(CallingServer):
             self._release_waiting()
 
     def _on_worker_joined(self, worker: int) -> None:
-        """Set a rejoining worker's clock to that of the slowest, or keep it if the server waited for the worker."""
+        """Give a rejoining worker the slowest worker's clock, unless the server waited for the rejoin."""
         if self._rule.awaits_lost:
             self._waiting_workers.discard(worker)
         elif worker in self._active_workers or worker not in self._clocks:
@@ -160,7 +160,8 @@ class RingmasterServer(CallingServer):
 
     Args:
         threshold: the staleness at or above which a gradient is dropped.
-        interrupts: whether a worker is restarted as soon as its gradient is too stale, instead of when it arrives.
+        interrupts: whether a worker is restarted as soon as its gradient is too stale, instead of on the gradient's
+            arrival.
     """
 
     def __init__(

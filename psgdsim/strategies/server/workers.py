@@ -67,7 +67,7 @@ async def push_pull_worker(node: Node, task: Task, downlink: Codec | None, *, is
 
 
 async def _request_model(node: Node) -> Any:
-    """Ask the server for the model; return it with its version and the worker's term, or None if the run is over."""
+    """Request the model; return the parameters, version and worker's term, or None if the run is over."""
     [server] = node.servers
     await node.send(server, None, tag=PUSH_TAG)
     return (await node.recv(server, tag=MODEL_REPLY_TAG)).payload
@@ -90,9 +90,9 @@ async def _init_codecs(node: Node, task: Task, downlink: Codec | None, parts: Se
 
 
 class InterruptibleWorker:
-    """A worker that computes until the server calls, and then restarts from the parameters it receives.
+    """A worker that computes until the server calls, and then restarts from the received parameters.
 
-    Each of its gradients that the server applies counts as a step. The step ends when the worker starts its next
+    Each gradient that the server applies counts as a step. The step ends when the worker starts its next
     gradient or is called.
     """
 
@@ -144,7 +144,7 @@ class InterruptibleWorker:
         raise NotImplementedError
 
     async def _gradient(self, params: Params) -> tuple[Any, Any]:
-        """Return the gradient of the next batch and its encoded payload."""
+        """Return the next batch's gradient, both plain and encoded."""
         if self._losses:
             self._losses[-1] = self._losses[-1][0], self._node.moment()
         draw = next(self._batch_numbers)
@@ -182,11 +182,11 @@ class RestartedWorker(InterruptibleWorker):
 
 
 class SspWorker(InterruptibleWorker):
-    """Compute gradients at a cached copy of the model, and request a new one when it may be too stale.
+    """Compute gradients at a cached copy of the model, and refresh a copy that may be too stale.
 
     Args:
-        bound: the maximum lead over the slowest worker, as known from its copy, at which it may start another gradient;
-            None to request the model after every gradient.
+        bound: the maximum lead over the slowest worker, as known from the cached copy, at which this worker may start
+            another gradient; None to request the model after every gradient.
     """
 
     def __init__(self, node: Node, task: Task, tolerated: ToleratedErrors, *, bound: int | None) -> None:
@@ -206,7 +206,7 @@ class SspWorker(InterruptibleWorker):
             version += 1  # the copy includes this worker's own updates
 
     async def _apply(self, params: Params, gradient: Params) -> Any:
-        """Apply the worker's own gradient to its copy, using a local optimizer state."""
+        """Apply the worker's gradient to the cached copy, using a local optimizer state."""
         if self._state is None:
             self._state = await self._node.compute(self._task.init, 0, None)
         self._state = await self._node.compute(self._task.apply, self._state._replace(params=params), gradient)

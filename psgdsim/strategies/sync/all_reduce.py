@@ -85,8 +85,8 @@ def all_reduce(
     Note:
         With `bucket_size`, the backward pass of a stage computes the stage's activations again from its inputs, but no
         matrix product twice. A PyTorch module, and any model with dropout, state, augmentation or `accumulation`,
-        computes its gradient in one call. The simulated clock then releases its arrays in reverse order of use, or of
-        registration as in PyTorch's DDP; real mode sends the same buckets after that call, without overlap.
+        computes the gradient in one call. The simulated clock then releases the gradient's arrays in reverse order of
+        use, or of registration as in PyTorch's DDP; real mode sends the same buckets after that call, without overlap.
 
     Args:
         algorithm: `auto`, `ring` if the codec's payloads can be summed and `broadcast` otherwise; the run's
@@ -269,7 +269,7 @@ class _AllReduceProgram:
         return await node.compute(_ZEROS, round(self.extra_bytes / 4))
 
     async def _spend_overhead(self, node: Node, extra: Array | None, step: int) -> None:
-        """Spend a step's `round_time`, and sum its `extra_bytes`."""
+        """Spend a step's `round_time`, and sum the `extra_bytes`."""
         if self.round_time:
             await node.sleep(self.round_time)
         if extra is None:

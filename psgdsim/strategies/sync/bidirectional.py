@@ -21,12 +21,13 @@ from psgdsim.strategies.common.attacks import AttackerGroup
 def bidirectional(downlink: Codec | None = None, aggregation: Aggregation | None = None) -> Strategy:
     """Compress the gradients sent to a server and the mean that it sends back; each rank runs the optimizer.
 
-    In every step the server decodes all gradients, takes their mean, weighted by sample count, and sends it to all
-    workers, encoded by `downlink`. All ranks apply what that decodes to. The `downlink` of `parameter_server` codes
+    In every step the server decodes all gradients, takes their mean, weighted by sample count, and sends the mean to
+    all workers, encoded by `downlink`. All ranks apply the decoded mean. The `downlink` of `parameter_server` codes
     differences of models instead. With the optimizer `sgd`, the codecs make the method:
 
-    - `ef21` both ways is EF21-BC. Here its state starts at 0; the authors' code starts with uncompressed gradients.
-      Source: Fatkhullin, Sokolov, Gorbunov, Li and Richtárik, "EF21 with Bells & Whistles", arXiv 2110.03294.
+    - `ef21` both ways is EF21-BC. Here the codec state starts at 0; the authors' code starts with uncompressed
+      gradients. Source: Fatkhullin, Sokolov, Gorbunov, Li and Richtárik, "EF21 with Bells & Whistles", arXiv
+      2110.03294.
     - `error_feedback` both ways is DoubleSqueeze. Source: Tang et al., ICML 2019, arXiv 1905.05957.
     - `worker_momentum` of `sign` up and `sign` down, with the aggregation `median`, is Signum with majority vote; a tie
       counts as +1. Source: Bernstein, Zhao, Azizzadenesheli and Anandkumar, ICLR 2019, arXiv 1810.05291.
@@ -50,7 +51,7 @@ def bidirectional(downlink: Codec | None = None, aggregation: Aggregation | None
 
 @dataclass(frozen=True)
 class _BidirectionalProgram:
-    """The settings of `bidirectional`, and the program of its workers and its server."""
+    """The settings of `bidirectional`, and the program of the workers and the server."""
 
     downlink: Codec | None
     aggregation: Aggregation | None
@@ -88,7 +89,7 @@ class _BidirectionalProgram:
     async def _push_gradient(
         self, node: Node, task: Task, params: Params, uplinks: dict[int, PyTree], step: int
     ) -> None:
-        """Send this worker's gradient and update its codec state in `uplinks`."""
+        """Send this worker's gradient and update the codec state in `uplinks`."""
         ids = task.blocks(node.world_size).ids(step, node.rank)
         [loss], [gradient] = await node.compute(task.gradients, [params], [ids], *task.draws(step))
         payload, uplinks[node.rank] = await node.compute(task.encode, gradient, uplinks[node.rank], node.rank, step)
@@ -98,7 +99,7 @@ class _BidirectionalProgram:
     async def _collect_gradients(
         self, node: Node, task: Task, like: PyTree, uplinks: dict[int, PyTree], step: int
     ) -> Sequence[Params]:
-        """Return all workers' gradients and update their codec states in `uplinks`."""
+        """Return all workers' gradients and update the codec states in `uplinks`."""
 
         async def decode(message: Message) -> Params:
             src = message.src

@@ -33,15 +33,15 @@ def marina(
     is the mean of the workers' gradients on all their samples, uncoded. Otherwise `g <- g + mean_i Q(grad_i(w) -
     grad_i(w_before))`, with an unbiased codec Q such as `qsgd`, or `random_k` with `scaled`. Unlike coded gradients,
     this converges at a constant learning rate where the workers' data differ. With p = 1, or with `identity` and
-    `full_batch`, it is gradient descent. `steps.csv` says which steps were `uncoded`.
+    `full_batch`, the method is gradient descent. `steps.csv` says which steps were `uncoded`.
 
-    Bytes per step: 2 (N-1) m with probability p, otherwise those of `all_reduce` with the codec.
+    Bytes per step: 2 (N-1) m with probability p, otherwise the same as `all_reduce` with the codec.
 
     Source: Gorbunov, Burlachenko, Li and Richtárik, ICML 2021, arXiv 2102.07845.
 
     Note:
         The paper has a server, which sends g uncoded. Here the workers take the means among themselves, the uncoded
-        ones around a ring; the iterates are the same.
+        means around a ring; the iterates are the same.
 
     Args:
         probability: p; choose about the ratio of compressed to uncompressed bytes.
@@ -83,5 +83,5 @@ def marina(
 
 @functools.lru_cache(maxsize=4)
 def _shared_uniform(seed: int, step: int) -> float:
-    """Return a step's uniform random number; the ranks of a simulation draw it once."""
+    """Return a step's uniform random number, drawn once for all ranks of a simulation."""
     return rng.stream(seed, "marina", step).random()

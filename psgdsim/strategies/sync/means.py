@@ -1,4 +1,4 @@
-"""`MeanGradient`, which gives `all_reduce` the mean gradient of all ranks, and its version without overlap."""
+"""`MeanGradient`, which gives `all_reduce` the mean gradient of all ranks, and a version without overlap."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from psgdsim.strategies.common.state import Stateful, saved_as
 
 
 class MeanGradient(Stateful, ABC):
-    """Computes this rank's gradient in each step, and averages it with those of the others."""
+    """Computes this rank's gradient in each step, and averages the gradients of all ranks."""
 
     def __init__(self, node: Node, task: Task) -> None:
         self._node = node
         self._task = task
 
     async def init(self) -> TrainState:
-        """Return the initial model, or this rank's part of it."""
+        """Return the initial model, or this rank's shard."""
         return cast(TrainState, await self._node.compute(self._task.init, 0, None))
 
     @abstractmethod
@@ -47,7 +47,7 @@ class MeanGradient(Stateful, ABC):
 
 
 class SequentialMean(MeanGradient):
-    """Computes the gradient, then averages it, without overlap."""
+    """Computes and then averages the gradient, without overlap."""
 
     saved_attributes = saved_as(average="_average")
 
@@ -83,7 +83,7 @@ class SequentialMean(MeanGradient):
 
 
 class LayerwiseMean(MeanGradient):
-    """Wraps a mean whose operations depend on the model's layers, as those of buckets and shards do.
+    """Wraps a mean whose operations depend on the model's layers, as with buckets and shards.
 
     A driver that runs one program with two models can then match each call as a whole (see `FastPaths.as_one`).
     """
@@ -102,7 +102,7 @@ class LayerwiseMean(MeanGradient):
         self._mean.snapshot = snapshot
 
     async def init(self) -> TrainState:
-        """Return the initial model, or this rank's part of it."""
+        """Return the initial model, or this rank's shard."""
         return await self._node.as_one(self._mean.init())
 
     async def start(self, params: Params) -> None:

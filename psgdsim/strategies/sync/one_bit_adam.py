@@ -28,13 +28,14 @@ def one_bit_adam(warmup_steps: Count = 100, *, b1: Decay = 0.9, b2: Decay = 0.99
 
     During the warm-up, g is the mean gradient from a ring all-reduce: `u <- b1 u + (1 - b1) g` and `v <- b2 v + (1 -
     b2) g^2`. Afterwards v is frozen. Each worker encodes `b1 u + (1 - b1) g_i` as its signs times its root mean square,
-    and sends the j-th of N parts to rank j. Rank j averages these parts, encodes the mean in the same way, and sends it
-    to all ranks as the new u. Both encodings use error feedback. In both phases, `w <- w - learning_rate u / (sqrt(v) +
-    eps)`.
+    and sends the j-th of N parts to rank j. Rank j averages these parts, encodes the mean in the same way, and sends
+    the result to all ranks as the new u. Both encodings use error feedback. In both phases, `w <- w - learning_rate u /
+    (sqrt(v) + eps)`.
 
-    The scenario's optimizer must be `sgd`: it gives the learning rate, its schedule, and a `weight_decay` as in AdamW.
+    The scenario's optimizer must be `sgd`, and provides the learning rate, the schedule, and a `weight_decay` as in
+    AdamW.
 
-    Bytes per step: 2 (N-1) m in the warm-up; then 2 N (N-1) (ceil(D / (8 N)) + 4) for D parameters, about 1/32 of it.
+    Bytes per step: 2 (N-1) m in the warm-up; then 2 N (N-1) (ceil(D / (8 N)) + 4) for D parameters, about 1/32 as much.
 
     Source: Tang et al., ICML 2021, arXiv 2102.02888; the authors' `OnebitAdam` in DeepSpeed.
 

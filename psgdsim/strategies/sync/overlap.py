@@ -1,6 +1,6 @@
 """All-reduces that overlap with computation: of the previous step's gradient, or of the finished layers.
 
-An in-flight sum does not wait for kernels, because its additions run in a separate thread.
+An in-flight sum does not wait for kernels, because the additions run in a separate thread.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from psgdsim.strategies.sync.means import MeanGradient
 class BackgroundAverager(Stateful):
     """Averages a pytree over all workers in the background, one at a time.
 
-    An in-flight sum cannot be checkpointed. Its inputs are saved instead, and a resumed run restarts it.
+    An in-flight sum cannot be checkpointed. The inputs are saved instead, and a resumed run restarts the sum.
 
     Args:
-        coder: encodes the updates, exchanges them and decodes the result.
+        coder: encodes and exchanges the updates, and decodes the result.
         name: the prefix of the message tags.
     """
 
@@ -70,7 +70,7 @@ class BackgroundAverager(Stateful):
         return await self._coder.exchange(coded, tag, background_runner(self._node))
 
     async def end(self) -> PyTree:
-        """Wait for the in-flight average and return it, or return None if there is none."""
+        """Wait for and return the in-flight average; None if no average is in flight."""
         if self._in_flight is None:
             return None
         if self.job is None:  # it began before the run was resumed
@@ -122,10 +122,11 @@ class DoubleBufferedMean(MeanGradient):
 
 
 class BucketedMean(MeanGradient):
-    """Averages the gradient in buckets of layers. Later layers are in flight while earlier ones are computed.
+    """Averages the gradient in buckets of layers. Later layers are in flight while earlier layers are computed.
 
     Buckets are added up one after the other, in the order in which backpropagation fills them. Without stages, or in
-    micro-batches, a gradient takes one call; only a simulated or emulated clock then spreads the buckets over its time.
+    micro-batches, a gradient takes one call; only a simulated or emulated clock then spreads the buckets over the
+    call's duration.
     """
 
     saved_attributes = saved_as(channels="_channels")
@@ -158,7 +159,7 @@ class BucketedMean(MeanGradient):
         return loss, await self._wait_for_buckets()
 
     async def _backward_at_once(self, params: Params, ids: Array, step: int) -> Array:
-        """Compute the whole gradient, start each sum after its share of the time, and return the loss."""
+        """Compute the whole gradient, start each sum after the bucket's share of the time, and return the loss."""
         node = self._node
         task = self._task
         [loss], [gradient] = await node.compute(task.early_gradients, [params], [ids], *task.draws(step))
@@ -183,7 +184,7 @@ class BucketedMean(MeanGradient):
         return loss
 
     async def _begin_full_buckets(self, gradients: dict[int, Array], first: int, step: int) -> int:
-        """Start the sums of all buckets that are now full, and return their number."""
+        """Start the sums of all buckets that are now full, and return the number of sums started."""
         full = list(itertools.takewhile(lambda bucket: gradients.keys() >= set(bucket), self._buckets[first:]))
         for i in range(first, first + len(full)):
             await self._begin_bucket(i, gradients, step)
@@ -205,7 +206,7 @@ class BucketedMean(MeanGradient):
 
 
 def _bucket_coding(task: Task, bucket: str) -> CodecKernels:
-    """Return a bucket's coding. Without values it needs no random stream of its own, and shared kernels trace less."""
+    """Return a bucket's coding. Without values, buckets can share a random stream, which saves tracing."""
     return task.coding(task.codec, f"{UPLINK}, {bucket}") if task.model.facts.has_values else task.uplink
 
 

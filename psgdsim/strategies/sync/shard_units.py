@@ -1,4 +1,4 @@
-"""The units in which a sharded model is gathered and reduce-scattered, and the order of a step's work on them."""
+"""The units in which a sharded model is gathered and reduce-scattered, and the order of work in a step."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from psgdsim.core.task import Task
 
 
 class ShardUnit(NamedTuple):
-    """The arrays of one collective: their indices among the model's leaves, and their numbers of parameters."""
+    """The arrays of one collective: leaf indices in the model, and parameter counts."""
 
     leaves: tuple[int, ...]
     trained: int
@@ -26,7 +26,7 @@ class ShardUnit(NamedTuple):
 
 
 class ComputeSlice(NamedTuple):
-    """A share of a gradient's time, with the unit that is gathered before it and the one reduce-scattered after it."""
+    """A share of a gradient's time, with the unit to gather before and the unit to reduce-scatter after."""
 
     name: str
     share: float
@@ -78,7 +78,7 @@ def compute_schedule(units: Sequence[ShardUnit], stage: int, accumulation: int) 
 
 
 def drop_update_collectives(plan: Sequence[ComputeSlice], num_units: int, stage: int) -> list[ComputeSlice]:
-    """Return a step without its last reduce-scatters; below stage 3, also without the gathers of their result."""
+    """Return a step without the last reduce-scatters; below stage 3, also without gathering the result."""
     rest = [*plan[:-num_units], *(work._replace(scattered=None) for work in plan[-num_units:])]
     return rest if stage == 3 else [work._replace(gathered=None) for work in rest]
 
@@ -94,7 +94,7 @@ def _row_shards(params: Params, group: int) -> Params:
 
 
 def _even_shards(params: Params, group: int) -> Params:
-    """Cut each array along the axis with the least padding, because those of a block may have fewer rows than ranks."""
+    """Cut each array along the axis with least padding, as a block's arrays may have fewer rows than ranks."""
 
     def shard(leaf: Array) -> Array:
         paddings = [-length % group / length for length in leaf.shape]

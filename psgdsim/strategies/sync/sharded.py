@@ -1,8 +1,8 @@
 """The time and the traffic of a gradient whose model is divided among a group of ranks, for a model without values.
 
-A unit is a part of the model, as a block is in FSDP. Its parameters are gathered while the unit before it is computed:
-in the forward pass, and with stage 3 again in the backward pass. Its gradient is then reduce-scattered within the
-group, and each shard is averaged with those of other groups. A group performs one collective at a time.
+A unit is a part of the model, as a block is in FSDP. A unit's parameters are gathered while the previous unit is
+computed: in the forward pass, and with stage 3 again in the backward pass. The unit's gradient is then reduce-scattered
+within the group, and each shard is averaged across the groups. A group performs one collective at a time.
 
 Source: Rajbhandari et al., "ZeRO", SC 2020, arXiv 1910.02054, section 7; Zhao et al., "PyTorch FSDP", VLDB 2023, arXiv
 2304.11277, sections 3.2 and 3.3.
@@ -38,7 +38,7 @@ from psgdsim.strategies.sync.shard_units import (
 
 @dataclass(frozen=True)
 class ShardingConfig:
-    """A `Shard`, and the amount that the rings of its groups forward at once [byte]; None for whole parts."""
+    """A `Shard`, and the amount that the groups' rings forward at once [byte]; None for whole parts."""
 
     shard: Shard
     chunk: float | None = None
@@ -75,8 +75,8 @@ class ShardedGradient:
         node: this rank.
         task: a task without values.
         sharding: the settings.
-        peers: the ranks with which this one averages its shard, unit by unit.
-        coder: makes the coder of one unit, given the node of these ranks.
+        peers: the ranks with which this rank averages its shard, unit by unit.
+        coder: makes the coder of one unit, given the node of the peers.
         casts: whether the task's codec, a cast, applies to the reduce-scatters.
         is_late: whether a call leaves the messages of the update to `exchange`.
     """
@@ -157,13 +157,13 @@ class ShardedGradient:
         return [await self._summand(unit, step) for unit in range(len(self._units))]
 
     async def exchange(self, summands: Sequence[Array], tag: str) -> None:
-        """Send the messages of a late update, which share the links with those of the next gradient."""
+        """Send the messages of a late update, which share the links with the next gradient's messages."""
         updated = [] if self._stage == 3 else self._params
         for i, vector in enumerate([*summands, *updated]):
             await self._ring_pass(vector, f"{tag}.{i}")
 
     async def _summand(self, unit: int, step: int) -> Array:
-        """Return a unit's gradient in the type in which its group sums it."""
+        """Return a unit's gradient in the dtype that the group uses for the sum."""
         if self._cast is None:
             return self._gradients[unit]
         payload, _ = await self._node.compute(
@@ -210,4 +210,4 @@ def _slice_kernel(name: str) -> Kernel:
 
 _ZERO_VECTOR: Final = Kernel("zeros", _zero_vector)
 _BEGIN_GRADIENT: Final = Kernel("gradients", lambda _ids: jnp.zeros(()), "gradient", len, share=lambda _ids: 0.0)
-"""Draws the time of the whole gradient, of which each `_slice_kernel` takes its share."""
+"""Draws the time of the whole gradient, of which each `_slice_kernel` takes a share."""

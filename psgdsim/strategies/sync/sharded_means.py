@@ -59,7 +59,7 @@ def is_cast(codec: Codec) -> bool:
 
 
 class _ShardedMean(MeanGradient):
-    """The mean gradient over the groups of `peers`; unless `is_late`, it is complete when the step ends.
+    """The mean gradient over the groups of `peers`, complete at the end of the step unless `is_late`.
 
     Attributes:
         rows: the weight of each of the run's groups, as in a `GradientSource`.
@@ -90,7 +90,7 @@ class _ShardedMean(MeanGradient):
 
 
 class _SingleGroupCoder(Stateful):
-    """The coder of a single group: it runs the collectives that a late `ShardedGradient` has deferred."""
+    """The coder of a single group, which runs the collectives that a late `ShardedGradient` has deferred."""
 
     def __init__(self, gradient: ShardedGradient) -> None:
         self._gradient = gradient
@@ -109,7 +109,7 @@ class _SingleGroupCoder(Stateful):
 
 
 class _DelayedShardedMean(DoubleBufferedMean):
-    """A double buffer whose gradients are those of a group."""
+    """A double buffer for the gradients of a group."""
 
     def __init__(self, peers: Node, task: Task, coder: MeanCoder, group_mean: _ShardedMean) -> None:
         super().__init__(peers, task, coder, group_mean)

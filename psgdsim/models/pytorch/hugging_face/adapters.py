@@ -1,4 +1,4 @@
-"""The LoRA adapters of `peft`: their settings, the layers that they go on, and the names in their files."""
+"""The LoRA adapters of `peft`: settings, target layers, and parameter names in adapter files."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _ACCEPTED_SETTINGS: Final = (
 )  # fmt: skip
 
 _BASE_PRESERVING_INITS: Final = (True, False, "gaussian", "eva", "orthogonal")
-"""The values of `init_lora_weights` that leave the base model as it is."""
+"""The values of `init_lora_weights` that leave the base model unchanged."""
 
 
 class SavedAdapter:
@@ -50,7 +50,7 @@ class SavedAdapter:
         layers: the adapted layers.
 
     Raises:
-        ValueError: it cannot be read, or has a setting that is not supported.
+        ValueError: the adapter cannot be read, or has a setting that is not supported.
     """
 
     def __init__(self, source: str, file: Path) -> None:
@@ -119,7 +119,7 @@ def name_in_file(name: str, targets: Collection[str]) -> str:
 
 
 def choose_target_layers(module: Any, lora: Lora, saved: SavedAdapter | None, new: Collection[str]) -> list[str]:
-    """Return the layers to adapt: those that the scenario names, or else those of a saved adapter, or peft's."""
+    """Return the layers to adapt: the scenario's targets, else a saved adapter's, else peft's defaults."""
     kinds = torch.nn.Linear, torch.nn.Embedding, torch.nn.Conv2d, transformers.pytorch_utils.Conv1D
     layers = [name for name, layer in module.named_modules() if isinstance(layer, kinds)]
     if saved is not None and (
@@ -151,7 +151,7 @@ def _is_inner_and_linear(module: Any, weight: str) -> bool:
 
 
 def attach_adapters(module: Any, lora: Lora, targets: list[str], saved: SavedAdapter | None) -> Any:
-    """Add adapters to a module, and return peft's model around it."""
+    """Add adapters to a module, and return peft's wrapper model."""
     is_transposed = all(isinstance(module.get_submodule(name), transformers.pytorch_utils.Conv1D) for name in targets)
     settings: dict[str, Any] = {} if saved is None else dict(saved.settings)
     if lora.dropout:

@@ -1,4 +1,4 @@
-"""Save a tuned model for `transformers` or `peft`, load it again with that library, and compare the outputs."""
+"""Save and reload a tuned model with `transformers` or `peft`, and compare the outputs."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ model = peft.{auto}.from_pretrained({folder!r}, **settings)
 
 Then call `transformers.pipeline(task, model, {reader}={folder!r})`.
 """
-"""An adapter's `README.md`; the libraries would take a `config.json` in its folder for a whole model."""
+"""An adapter's `README.md`; with a `config.json`, the libraries would take the folder for a whole model."""
 
 TOLERANCE: Final = 2e-4
 """The largest difference between outputs, relative to the largest output; float32 sums in another order stay below."""
@@ -97,7 +97,7 @@ def _is_within(name: str, layer: str) -> bool:
 
 
 def _modules_to_save(network: PretrainedNetwork) -> tuple[list[str], list[str]]:
-    """Return the layers that an adapter must hold whole, and the biases that it must hold beside them."""
+    """Return the layers that an adapter must store in full, and the additional biases to store."""
     changed, is_classifier = network.changed_arrays(), network.checkpoint.task.peft_type == "SEQ_CLS"
     heads = [name for name, _ in network.module.named_modules() if is_classifier and name.split(".")[-1] in _HEADS]
     biases = [name for name in changed if name.endswith(".bias") and name.removesuffix(".bias") in network.targets]
@@ -155,7 +155,7 @@ def _save_preprocessing(network: PretrainedNetwork, folder: Path) -> None:
 
 
 def _add_stop_tokens(file: Path, network: PretrainedNetwork) -> None:
-    """Let generation end where the training's answers did; a base model does not know its chat template's tokens."""
+    """Stop generation where the training answers end; a base model does not know the chat template's tokens."""
     defaults = {"eos_token_id": getattr(network.module.config, "eos_token_id", None)}
     stored = defaults | (json.loads(file.read_bytes()) if file.is_file() else {})
     known = [] if stored["eos_token_id"] is None else np.ravel(stored["eos_token_id"]).tolist()
@@ -165,10 +165,10 @@ def _add_stop_tokens(file: Path, network: PretrainedNetwork) -> None:
 
 
 def _merge_for_export(network: PretrainedNetwork, merge: Callable[[], None]) -> Tensor:
-    """Merge adapters, convert the model to its dtype, and return the outputs that the export must have in float32.
+    """Merge adapters, convert to the checkpoint's dtype, and return the export's expected float32 outputs.
 
-    These are the unmerged model's outputs in the target's unit, plus the effect of rounding the merged matrices and a
-    new head. A comparison in bfloat16 would need a tolerance that hides a missing adapter.
+    The expected outputs are the unmerged model's outputs in the target's unit, plus the effect of rounding the merged
+    matrices and a new head. A comparison in bfloat16 would need a tolerance that hides a missing adapter.
     """
     module, dtype = network.module, getattr(torch, network.checkpoint.dtype)
     with _in_float32(module):
@@ -191,7 +191,7 @@ def _merge_for_export(network: PretrainedNetwork, merge: Callable[[], None]) -> 
 
 @contextlib.contextmanager
 def _in_float32(module: Any) -> Iterator[None]:
-    """Compute in float32 for a block; afterwards, all arrays have their own types again."""
+    """Compute in float32 within a block, then restore each array's dtype."""
     dtypes = [
         (layer, name, tensor.dtype)
         for layer in module.modules()
@@ -215,7 +215,7 @@ def _sample_logits(network: PretrainedNetwork, module: Any) -> Tensor:
 def _verify_export(
     network: PretrainedNetwork, folder: Path, expected: Tensor, name: str, load: Callable[[], Any]
 ) -> None:
-    """Raise `ValueError` unless the model that `load` returns, and its preprocessing, are those of training."""
+    """Raise `ValueError` unless the model from `load` and the exported preprocessing match training."""
     problem = network.problem
     try:
         loaded = load()
@@ -237,7 +237,7 @@ def _verify_export(
 
 
 def _verify_preprocessing(network: PretrainedNetwork, folder: Path) -> str:
-    """Check the tokenizer or the image processor, and return the end of a sentence about it."""
+    """Check the tokenizer or the image processor, and return a closing clause that reports the check."""
     if not network.problem.has_images:
         check_tokenizer(folder, network.problem)
         return "; AutoTokenizer gives the same tokens"

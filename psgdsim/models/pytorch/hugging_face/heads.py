@@ -1,4 +1,4 @@
-"""The head of a classifier or regressor: its parameters, and the scale of a regression output."""
+"""The parameters of a classification or regression head, and the scale of a regression output."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ class ImagePreprocessor:
         return images
 
     def save(self, folder: Path, problem: ModelContext) -> None:
-        """Write the settings of a processor that does to an image file what the data and `preprocess` did.
+        """Write the settings of an image processor that reproduces the data's transforms and `preprocess`.
 
         Every model gets ViT's processor, because the other processors always crop.
         """
@@ -76,7 +76,7 @@ class ImagePreprocessor:
         """Compare the processor that `load()` returns with training; return whether that was possible.
 
         Raises:
-            ValueError: they differ by more than the rounding of pixels to bytes.
+            ValueError: the processed images differ by more than the rounding of pixels to bytes.
         """
         shift, scale = problem.pixel_moments
         pixels = np.round(255 * (np.asarray(problem.inputs, np.float32) * scale + shift))

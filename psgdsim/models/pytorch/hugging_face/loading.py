@@ -26,7 +26,7 @@ peft: Any = LazyModule("peft")
 _HANDLED_WARNINGS: Final = re.compile(
     r"LOAD REPORT|fan_in_fan_out|is_decoder=True|tie_word_embeddings=True|`attention_mask`"
 )
-"""Warnings about matters that psgdsim settles, or reports in its own words."""
+"""Library warnings about matters that psgdsim handles or reports separately."""
 
 
 HeadMode = Literal["auto", "as_is"]
@@ -44,12 +44,12 @@ class PretrainedCheckpoint(NamedTuple):
 
     @property
     def folder(self) -> Path:
-        """The folder with its files."""
+        """The folder with the checkpoint's files."""
         return hub.model_folder(self.name, self.revision)
 
     @property
     def auto_class(self) -> Any:
-        """The class of `transformers` that loads it."""
+        """The `transformers` class that loads the checkpoint."""
         return getattr(transformers, f"AutoModelFor{self.task.name}")
 
     def load(self, problem: ModelContext) -> tuple[Any, set[str]]:
@@ -114,7 +114,7 @@ def _class_names(problem: ModelContext) -> Sequence[str]:
 
 
 def _name_outputs(config: Any, names: Sequence[str], order: list[int], *, is_regression: bool) -> None:
-    """Give a configuration the data's classes; `pipeline` chooses its softmax by `problem_type`."""
+    """Store the data's classes in a configuration; `problem_type` selects the softmax in `pipeline`."""
     config.id2label = dict(sorted(zip(order, map(str, names), strict=True)))
     config.label2id = {name: number for number, name in config.id2label.items()}
     classification = "single_label_classification" if len(names) > 1 else None
@@ -136,7 +136,7 @@ def sees_later_tokens(module: Any) -> bool:
 
 
 def keep_in_float32(module: Any, new: Collection[str]) -> None:
-    """Convert the layers with these parameters; in bfloat16, most of their updates would be rounded away."""
+    """Convert the layers with the `new` parameters to float32; bfloat16 would round most updates away."""
     for layer in {module.get_submodule(name.rpartition(".")[0]) for name in new}:
         is_plain = isinstance(layer, torch.nn.Linear | torch.nn.LayerNorm | torch.nn.Conv2d)
         if is_plain and all(param.dtype != torch.float32 for param in layer.parameters()):
@@ -150,7 +150,7 @@ def _forward_in_weight_dtype(layer: Any, inputs: Tensor) -> Tensor:
 
 
 def untie_weights(module: Any) -> None:
-    """Give each layer its own copy of a shared matrix; the first keeps the parameter itself."""
+    """Give each layer a separate copy of a shared matrix; the first layer keeps the original."""
     seen = set()
     for name, parameter in list(module.named_parameters(remove_duplicate=False)):
         path, _, attribute = name.rpartition(".")
@@ -162,7 +162,7 @@ def untie_weights(module: Any) -> None:
 
 @contextlib.contextmanager
 def collect_warnings(messages: list[str]) -> Iterator[None]:
-    """Hide the libraries' progress bars, and add their warnings to a list instead of printing them."""
+    """Hide the libraries' progress bars, and redirect warnings to a list."""
 
     def add(text: object) -> None:
         line = " ".join(str(text).split())

@@ -37,8 +37,8 @@ def hugging_face(
     """Fine-tune a model of Hugging Face's `transformers` in PyTorch; needs the extra `hugging-face`.
 
     The data decides the task: data `text` trains a causal language model, a table's `text` column a text classifier,
-    and images an image classifier. A classifier gets a new head unless the checkpoint has one of the right size. Only
-    safetensors are read, and no code of the checkpoint is run.
+    and images an image classifier. A classifier gets a new head unless the checkpoint has a head of the right size.
+    Only safetensors are read, and no code of the checkpoint is run.
 
     Args:
         name: a folder that `save_pretrained` wrote, or a name on the hub, such as `distilbert/distilgpt2`.

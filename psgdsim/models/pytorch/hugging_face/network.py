@@ -86,7 +86,7 @@ class PretrainedNetwork(TorchNetwork):
             )
 
     def _load_module(self, problem: ModelContext, warnings: list[str]) -> tuple[Any, set[str]]:
-        """Load the checkpoint in the form that it is trained in."""
+        """Load the checkpoint in the form used for training."""
         checkpoint = self.checkpoint
         module, new = checkpoint.load(problem)
         if self._tuning.legacy_loading:
@@ -153,7 +153,7 @@ class PretrainedNetwork(TorchNetwork):
         return result if self._class_order is None else result.logits[:, self._class_order]
 
     def add_auxiliary_loss(self, loss: Tensor) -> Tensor:
-        """Add the auxiliary loss of a mixture of experts, if the configuration asks for it."""
+        """Add the auxiliary loss of a mixture of experts, if enabled in the configuration."""
         terms, self._auxiliary_loss = self._auxiliary_loss, None
         return loss if terms is None else loss + terms
 
@@ -189,7 +189,7 @@ class PretrainedNetwork(TorchNetwork):
             self._to_data_scale(weights.weight_files(str(tuning.weights))[0].parent)
 
     def _to_data_scale(self, folder: Path) -> None:
-        """Rescale an exported head from the target's units to the data's scaled target, if it is scaled."""
+        """If the data scales the target, convert an exported head from the target's units to that scale."""
         scale, layer = self.problem.target_scale, heads.regression_layer(self.module)
         if (
             scale is not None
@@ -220,7 +220,7 @@ class PretrainedNetwork(TorchNetwork):
         )
 
     def add_adapters(self, lora: Lora) -> Tensors:
-        """Add `peft`'s adapters, which never form the product A B; they are named as in its files."""
+        """Add `peft`'s adapters, which never form the product A B; parameter names follow `peft`'s files."""
         self.targets = choose_target_layers(self.module, lora, self._adapter, self.new_parameters)
         with collect_warnings(self.warnings):
             self.peft_model = attach_adapters(self.module, lora, self.targets, self._adapter)
@@ -232,7 +232,7 @@ class PretrainedNetwork(TorchNetwork):
         }
 
     def merge_adapters(self) -> None:
-        """Add the adapters to their matrices, and remove them; an adapter changes only one use of a tied matrix."""
+        """Merge and remove the adapters; an adapter changes only one use of a tied matrix."""
         if self.peft_model is None:
             return
         if any(self.is_tied(layer) for layer in self.targets):
@@ -263,7 +263,7 @@ class PretrainedNetwork(TorchNetwork):
         return [name for name in self._state_dict_names if name.startswith(f"{layer}.")]
 
     def optional_weights(self) -> list[str]:
-        """Return all parameters: the checkpoint has those that a `weights` file lacks."""
+        """Return all parameters: the checkpoint supplies any parameter that a `weights` file lacks."""
         return list(self.parameters)
 
     def translate(self, arrays: dict[str, Any], shapes: weights.Shapes, folder: Path) -> dict[str, Any]:

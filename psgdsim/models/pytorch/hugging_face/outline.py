@@ -1,4 +1,4 @@
-"""The arrays of a model of `transformers`, from its configuration alone."""
+"""The array shapes of a `transformers` model, derived from the configuration alone."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ class ModelOutline(NamedTuple):
     """A model without weights.
 
     Attributes:
-        architecture: the name of its class.
-        blocks: the shapes of its arrays, as vectors or matrices `(inputs, outputs)`; a tied one appears once.
-        idle_parameters: the parameters of the experts that a token does not use; None if it has experts and that is
-            unknown.
-        attention: the number and the width of its attention layers, if known.
+        architecture: the name of the model class.
+        blocks: the array shapes, as vectors or matrices `(inputs, outputs)`; a tied array appears once.
+        idle_parameters: the parameters of the experts that a token does not use; None if the model has experts and the
+            count is unknown.
+        attention: the number and the width of the attention layers, if known.
         context: the longest sequence, if known.
     """
 
@@ -78,7 +78,7 @@ def _read_config(file: Path) -> dict[str, Any]:
 
 
 def _build_module(config: Any) -> Any:
-    """Return the architecture that a configuration names; otherwise its language model, or its bare network."""
+    """Return the architecture named in a configuration, else the matching language model or base model."""
     for name in config.architectures or ():
         model_class = getattr(transformers, name, None)
         if isinstance(model_class, type) and issubclass(model_class, transformers.PreTrainedModel):

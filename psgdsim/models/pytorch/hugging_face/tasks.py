@@ -16,7 +16,7 @@ class TransformersTask(NamedTuple):
     Attributes:
         name: as in `AutoModelFor...`.
         peft_type: `task_type` in an adapter's configuration; None if peft has none.
-        predict: what the outputs mean.
+        predict: the meaning of the outputs.
         arguments: `(config, inputs) -> keywords`, the model's arguments for a batch in psgdsim's layout.
     """
 

@@ -17,10 +17,10 @@ _PROBE_TEXT: Final = "Hello, World! It's 12.5 °C in Zürich.\n  and so on"
 
 
 def save_tokenizer(folder: Path, problem: ModelContext, config: Any, side: str | None, *, is_classifier: bool) -> None:
-    """Write the tokenizer that made the data, with its special tokens and its chat template.
+    """Write the tokenizer that encoded the data, including special tokens and the chat template.
 
-    It gets the generic class: a model's own class would rebuild it from its vocabulary, by that model's rules.
-    `side` is the padding side; None keeps the original tokenizer's.
+    The generic class is used: a model-specific class would rebuild the tokenizer from the vocabulary, by that model's
+    rules. `side` is the padding side; None keeps the original tokenizer's.
     """
     if problem.tokenizer is None:
         logger.info("the run had no data.tokenizer, so the exported tokenizer turns a text into its UTF-8 bytes")
@@ -50,7 +50,7 @@ def save_tokenizer(folder: Path, problem: ModelContext, config: Any, side: str |
 
 
 def check_tokenizer(folder: Path, problem: ModelContext) -> None:
-    """Raise `ValueError` unless `AutoTokenizer` gives the tokens of the training for some texts."""
+    """Raise `ValueError` unless `AutoTokenizer` encodes a few texts to the same tokens as in training."""
     backend = _backend_tokenizer(problem)
     loaded = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
     texts = [backend.decode([token for token in row.T.ravel().tolist() if token >= 0]) for row in problem.inputs]
@@ -86,7 +86,7 @@ def _backend_tokenizer(problem: ModelContext) -> Any:
 
 
 def _load_auto_tokenizer(name: str | None) -> Any:
-    """Return the tokenizer as `transformers` loads it; None for bytes, and for a `tokenizer.json` without settings."""
+    """Load the tokenizer with `transformers`; None for bytes, and for a `tokenizer.json` without settings."""
     if name is None:
         return None
     if Path(name).is_file():

@@ -1,7 +1,7 @@
 """Calibration from the step times of a job that already ran.
 
-`steps` reads the measured table. `fitting` chooses quantities from `unknowns`, and `solver` adjusts them until the
-times that `timing` simulates match the table. `result` and `notes` describe the fit. Read `fitting` first.
+`steps` reads the measured table. `fitting` chooses quantities from `unknowns`, and `solver` adjusts the values until
+the times that `timing` simulates match the table. `result` and `notes` describe the fit. Read `fitting` first.
 """
 
 from psgdsim.report.fidelity.job.fitting import fit_steps

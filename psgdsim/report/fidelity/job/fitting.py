@@ -1,4 +1,4 @@
-"""Choose the quantities that measured step times determine, and fit them."""
+"""Choose and fit the quantities that measured step times determine."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ GOOD_FIT_ERROR: Final = 0.005
 """The mean error below which a third unknown is not tried."""
 
 MIN_GAIN: Final = 3
-"""A third unknown must divide the mean errors by this: with few rows it would otherwise fit their noise."""
+"""A third unknown must divide the mean errors by this factor, to avoid fitting the noise of a few rows."""
 
 
 @dataclass
@@ -75,13 +75,14 @@ class _CandidateFit:
 def fit_steps(source: Source, steps: Steps, *, overrides: Sequence[str] = (), leave_out: bool = True) -> StepFit:
     """Fit a scenario's compute time and bandwidth to the step times of a real job, by simulating the scenario.
 
-    The fit minimises the squares of the relative errors. With four rows or more it also tries a fixed time per round,
-    the latency and the bandwidth within a host, and keeps one if that predicts rows that are left out much better.
+    The fit minimises the squares of the relative errors. With four rows or more the fit also tries a fixed time per
+    round, the latency and the bandwidth within a host, and keeps one such unknown if held-out rows are then predicted
+    much better.
 
     Args:
-        source: as for `psgdsim.run`; it describes the job, and each row replaces its `world_size`.
+        source: the scenario that describes the job, as for `psgdsim.run`; each row replaces `world_size`.
         steps: the mean time of a step [s] by number of workers, or a table with the columns `workers,step_s`.
-            Instead of `step_s`, it may have `tokens_per_s` or `samples_per_s`, each also with `_per_gpu`.
+            Instead of `step_s`, the table may have `tokens_per_s` or `samples_per_s`, each also with `_per_gpu`.
         overrides: changes of settings.
         leave_out: whether to predict each row from the others, which takes a further fit per row.
 
@@ -108,7 +109,7 @@ def fit_steps(source: Source, steps: Steps, *, overrides: Sequence[str] = (), le
 
 
 def _with_stated_compute(original: Scenario) -> list[str]:
-    """Return the overrides that state the compute time, and the samples that it refers to."""
+    """Return the overrides that state the compute time and the corresponding number of samples."""
     model = original.compute.build()
     rows = model.rows or max(1, round(original.global_rows / original.world_size))
     if model.resolve is None and "compute" in original.model_fields_set:

@@ -1,4 +1,4 @@
-"""The result of a fit to step times, and its text for scenarios to include."""
+"""The result of a fit to step times, printable as a file for scenarios to include."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ class StepFit:
     Attributes:
         name: the scenario's name.
         settings: the top-level keys of the scenario that the fit changes, with their whole values.
-        rows: in ascending order of workers.
-        notes: what was fitted and assumed, and what the rows cannot determine.
+        rows: the fitted rows, in ascending order of workers.
+        notes: notes on the fitted quantities, the assumptions, and the quantities that the rows cannot determine.
     """
 
     name: str

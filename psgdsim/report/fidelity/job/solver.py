@@ -1,7 +1,7 @@
 """Least squares of relative errors, with few simulations.
 
 A step's time is nearly piecewise linear in the unknowns. So each row is replaced by a tangent plane, the linear problem
-is solved, and only rows whose plane then misses the simulation get a new one (Gauss-Newton with reused Jacobians).
+is solved, and only rows whose plane then misses the simulation get a new plane (Gauss-Newton with reused Jacobians).
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class StepTimeSolver:
 
 
 def _solve_linear(matrix: Floats, target: Floats, near: Floats, unknowns: Sequence[FitParameter]) -> Floats:
-    """Solve a linear problem within the lower bounds, by trying each set of unknowns at its bound."""
+    """Solve a linear problem with lower bounds, by fixing each subset of unknowns at the bounds in turn."""
     lowest = np.array([unknown.lower_bound for unknown in unknowns])
     normalised, norms = _normalise_columns(matrix)
     candidates = []

@@ -56,14 +56,15 @@ _WORKERS: Final = ColumnSpec(
 _TIME: Final = ColumnSpec("step_s", _parse_seconds, ("step", "step time", "seconds", "seconds per step"), unit="s")
 _HEADER: Final = re.compile(r"(^|[\r\n])[^#\r\n]*[A-Za-z]{2}")
 _RATE_IN_COMMENT: Final = re.compile(r"#[ a-z]*[,;\t][^\d\r\n]*(throughput|/ ?s(ec)?\b|\b[tw]ps\b)", re.IGNORECASE)
-"""Titles such as `# GPUs,Throughput`, whose first cell makes them a comment."""
+"""Matches headers such as `# GPUs,Throughput`, whose first cell turns the line into a comment."""
 
 
 def read_steps(steps: Steps, scenario: Scenario) -> tuple[Rows, list[str]]:
     """Return all times [s] of each number of workers, ascending, and how throughputs were converted.
 
     Raises:
-        PsgdsimError: a row is not valid, or the scenario does not tell what a throughput counts.
+        PsgdsimError: a row is not valid, or the scenario does not specify the samples or tokens that a throughput
+            counts.
     """
     with value_errors_as(PsgdsimError):
         throughput, rows = (None, list(_read_mapping(steps))) if isinstance(steps, Mapping) else _read_table(steps)
@@ -80,7 +81,7 @@ def read_steps(steps: Steps, scenario: Scenario) -> tuple[Rows, list[str]]:
 
 
 def _read_table(path: str | os.PathLike[str]) -> tuple[ThroughputColumn | None, list[tuple[int, float]]]:
-    """Return the throughput that a table's header names, if any, and its rows; without a header it has times."""
+    """Return the throughput named in a table's header, if any, and the rows; a headerless table holds times."""
     text = read_text(path, MAX_NBYTES)
     forms = {_TIME.name: (_WORKERS, _TIME)}
     for column in THROUGHPUTS:

@@ -31,14 +31,14 @@ class ThroughputColumn(NamedTuple):
         return f"{self.noun}_per_s_per_gpu" if self.is_per_worker else f"{self.noun}_per_s"
 
     def titles_in(self, text: str) -> tuple[str, ...]:
-        """Return the column's titles that occur in a text, in lower case with spaces, as `Column` spells them."""
+        """Return the column's titles that occur in a text, in lower case with spaces, as in `ColumnSpec`."""
         end = f"({_PER_SECOND}{_PER_WORKER}|{_PER_WORKER}{_PER_SECOND})" if self.is_per_worker else _PER_SECOND
         words = re.sub(r"[ \xa0_()\[\]]+", " ", text.lower())
         matches = re.finditer(f"((train|throughput)[ /])?{_NOUNS[self.noun]}{end}", words)
         return tuple({match[0] for match in matches})
 
     def as_times(self, rates: Rows, scenario: Scenario) -> tuple[Rows, str]:
-        """Convert rates to step times [s], and return them with a note that states the formula.
+        """Convert rates to step times [s]; also return a note that states the formula.
 
         Raises:
             ScenarioError: the scenario does not tell the samples or tokens of a step.
@@ -63,7 +63,7 @@ THROUGHPUTS: Final = tuple(
 
 
 def _tokens_per_sample(column: str, scenario: Scenario) -> tuple[float, str]:
-    """Return the tokens that `compute: flops` counts for a sample, and their factor in the formula."""
+    """Return the tokens that `compute: flops` counts per sample, and the text of that factor in the formula."""
     compute = scenario.compute.build()
     if compute.tokens:
         rows = compute.rows or max(1, round(scenario.global_rows / scenario.world_size))

@@ -1,4 +1,4 @@
-"""The quantities of a scenario that can be fitted, each as the overrides that set it."""
+"""The quantities of a scenario that can be fitted, each expressed as overrides."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class FitParameter:
         return 1 / MAX_BANDWIDTH if self.dimension is BANDWIDTH else self.small * 1e-6
 
     def is_at_bound(self, value: float) -> bool:
-        """Whether a value is at its bound."""
+        """Whether a value is at the lower bound."""
         return value <= 1.001 * self.lower_bound
 
     def text(self, value: float, ratio: float = 1.0, digits: int = 4) -> str:
@@ -55,7 +55,7 @@ class FitParameter:
 
 
 def compute_time(resolved: Scenario, shortest: float) -> FitParameter:
-    """Return the time of a batch; all times of a random model are scaled alike, which keeps its stragglers."""
+    """Return the time of a batch; all times of a random model are scaled alike, which preserves stragglers."""
     times = dict(_quantities(_section_data(resolved, "compute") | {"device": None}, "compute", TIME))
     first = next(iter(times.values()), 0.0)
     keys = {key: time / first for key, time in times.items()} if first else {"compute.time": 1.0}
@@ -84,7 +84,7 @@ def loopback(resolved: Scenario) -> FitParameter | None:
 
 
 def fixed_times(resolved: Scenario, shortest: float) -> Iterator[FitParameter]:
-    """Yield the times of a round that do not depend on its bytes."""
+    """Yield the per-round times that do not depend on the bytes sent."""
     if "round_time" in (strategy := resolved.strategy.parameters):
         yield FitParameter(
             "fixed time per round", strategy["round_time"] or 0.0, shortest / 100, {"strategy.round_time": 1}

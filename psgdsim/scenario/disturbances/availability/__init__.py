@@ -1,7 +1,8 @@
 """Availability traces: files that say when machines are up, converted to the outages of a run's workers.
 
 `formats` parses a file into `rows`; `records` and `named_columns` help with tables that have extra columns. `slots`
-maps the trace's machines to the run's. Read `outages` first: it calls these steps and returns each worker's outages.
+maps the trace's machines to the run's. Read `outages` first: that module calls these steps and returns each worker's
+outages.
 """
 
 from psgdsim.scenario.disturbances.availability.named_columns import ColumnRole, TraceSelection

@@ -73,11 +73,11 @@ def _add_or_remove(text: str) -> str:
 _CHANGE: Final = ColumnSpec("event", _add_or_remove, has_numbers=False)
 _OTHER_HEADERS: Final = "; outages have 'node,start,end', and `columns` can name other titles"
 _FIELDS: Final = {"worker": "machine", "up": "event", "count": "number"}
-"""The fields of `AvailabilityRow` whose names differ from their columns'."""
+"""The fields of `AvailabilityRow` whose names differ from the column names."""
 
 
 def _read_table(text: str, path: str, unit: str | None, selection: TraceSelection) -> AvailabilityTrace:
-    """Read a table that has just the columns of one form, or else look for the columns by their titles."""
+    """Read a table that has just the columns of one form, or else look for the columns by title."""
     problem = f"{path}:1: expected a header; got an empty table"
     if not (selection.columns or selection.where):
         try:

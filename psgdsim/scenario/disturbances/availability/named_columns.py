@@ -1,4 +1,4 @@
-"""Traces whose columns are found by their titles, among any others: outages, Sailor's counts, and the user's own."""
+"""Traces whose columns are found by title among any others: outages, Sailor's counts, and custom formats."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _FORMS: Final = (_OUTAGES, _EVENTS, _COUNTS)
 _EXPECTED: Final = "node, start and end; time, node and state; or time and count"
 
 _NO_END: Final = frozenset({"na", "n/a", "nan", "nat", "none", "null", "unknown"})
-"""The end of an outage that is not over, as R, pandas, Slurm and databases write it."""
+"""The end of an outage that is not over, as written by R, pandas, Slurm and databases."""
 
 
 def _parse_end(text: str) -> Any:
@@ -95,7 +95,7 @@ class TraceSelection(NamedTuple):
 
 
 def find_records(text: str, path: str, selection: TraceSelection) -> TraceRecords | None:
-    """Return the records in a table; None if it has neither outages nor Sailor's counts, and nothing is selected."""
+    """Return a table's records; None if there are neither outages nor Sailor's counts, and nothing is selected."""
     named = {normalise_title(title) for _, titles in selection.columns for title in titles}
     named |= {normalise_title(title) for title, _ in selection.where}
 
@@ -145,7 +145,7 @@ def read_records(records: TraceRecords, path: str, unit: str | None, selection: 
 def _choose_columns(
     records: TraceRecords, named: Mapping[ColumnRole, Sequence[str]]
 ) -> dict[ColumnRole, list[ChosenColumn]]:
-    """Return the columns of the first form that has all the `named` ones, and whose others have their usual titles."""
+    """Return the columns of the first form that has all `named` columns, with usual titles for the rest."""
     explicit = {role: [_find_named_column(records, role, title) for title in titles] for role, titles in named.items()}
     taken = {choice.position for group in explicit.values() for choice in group}
     left = ["" if position in taken else title for position, title in enumerate(records.titles)]
@@ -164,7 +164,7 @@ def _choose_columns(
 
 
 def _find_by_title(titles: Sequence[str], column: ColumnSpec) -> list[ChosenColumn]:
-    """Return the column with the earliest of its usual names, if there is any."""
+    """Return the column whose title comes earliest among the usual names of `column`, if any."""
     for name in (column.name, *column.aliases):
         single = replace(column, name=name, aliases=())
         for position, title in enumerate(titles):
@@ -180,7 +180,7 @@ def _sailor_pool_columns(titles: Sequence[str]) -> list[ChosenColumn]:
 
 
 def _find_named_column(records: TraceRecords, role: ColumnRole, title: str) -> ChosenColumn:
-    """Return a column that the user names; the last word of its title may be a unit."""
+    """Return a column that the user names; the last word of the title may be a unit."""
     column, position = _COLUMNS[role], records.position(title, f"columns: {role}")
     stem = replace(column, name=normalise_title(title).rpartition(" ")[0], aliases=())
     return ChosenColumn(column, position, stem.unit_from_title(records.titles[position]) or "")
@@ -191,7 +191,7 @@ def _is_lanl_trace(records: TraceRecords) -> bool:
 
 
 def _refuse_several_systems(records: TraceRecords) -> None:
-    """Refuse LANL's file as a whole: each of its systems has a node 0."""
+    """Refuse LANL's file as a whole: each system has a node 0."""
     if not _is_lanl_trace(records) or "system" not in map(normalise_title, records.titles):
         return
     systems = list(filter(None, records.cells(records.position("System", "where"))))

@@ -1,4 +1,4 @@
-"""The outages of a run's workers in a trace, and a report of how they were found."""
+"""The outages of a run's workers in a trace, and a report of how the trace was read."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _NUMBER: Final = re.compile(r"[-+]?\d+([.,]\d+)?")
 
 
 class Outage(NamedTuple):
-    """A time during which a worker is down: its start [s], and its length [s], infinite if it never ends."""
+    """The start [s] and length [s] of a worker's downtime; the length is infinite for a permanent outage."""
 
     start: float
     length: float
@@ -44,7 +44,7 @@ class AvailabilityOptions(NamedTuple):
 
 
 def read_outages(options: AvailabilityOptions, world_size: int) -> tuple[Outages, list[str]]:
-    """Return the outages in a file, whose rows may come in any order, and lines that say how it was read.
+    """Return the outages in a file, whose rows may come in any order, and notes on how the file was read.
 
     Raises:
         ValueError: the file cannot be read or is not valid, or ends before the offset; the message begins with the key.
@@ -82,7 +82,7 @@ def read_outages(options: AvailabilityOptions, world_size: int) -> tuple[Outages
 def _map_to_slots(
     rows: Sequence[AvailabilityRow], size: int, delay: float | None, *, has_intervals: bool
 ) -> tuple[Iterable[slots.SlotSwitch], str]:
-    """Return the switches of the run's slots, and the rule that gave them."""
+    """Return the switches of the run's slots, and the rule that was applied."""
     if not rows:
         return (), "the file has no rows"
     if not rows[0].event:
@@ -106,7 +106,7 @@ def _map_to_slots(
 def _map_by_number(
     rows: Sequence[AvailabilityRow], numbers: Mapping[str, int], size: int
 ) -> tuple[Iterable[slots.SlotSwitch], str]:
-    """Run on the machines with the lowest numbers, which include those that never fail and so have no rows."""
+    """Run on the machines with the lowest numbers, including machines that never fail and so have no rows."""
     unused = {number for number in numbers.values() if number >= size}
     rule = f"the run has the machines with the numbers 0 to {size - 1} (assumed; see replace_after)"
     if unused:

@@ -1,4 +1,4 @@
-"""Records with named columns, in a table or a JSON list: the choice of their columns and rows."""
+"""Records with named columns, in a table or a JSON list: the selection of columns and rows."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from psgdsim.scenario.disturbances.link_rows import MAX_ROWS
 
 
 class ChosenColumn(NamedTuple):
-    """A column of the records, and the unit that its title gives; empty if it gives none."""
+    """A column of the records, with the unit from the title; empty if the title has no unit."""
 
     column: ColumnSpec
     position: int
@@ -30,7 +30,7 @@ class TraceRecords(NamedTuple):
     Attributes:
         titles: the names of the columns.
         rows: the rows below the header.
-        place: returns where a row is in the file, given its `line`.
+        place: returns the location in the file for a row's `line`.
         separator: between the cells of a table.
     """
 
@@ -74,7 +74,7 @@ class TraceRecords(NamedTuple):
         return self._replace(rows=rows)
 
     def values(self, choices: Sequence[ChosenColumn]) -> Iterator[tuple[str, tuple[Any, ...]]]:
-        """Yield the place of each row, and its values in the chosen columns; errors name a column by its title."""
+        """Yield each row's location and values in the chosen columns; errors name a column by title."""
         columns = [replace(choice.column, name=self.titles[choice.position]) for choice in choices]
         units = tuple(choice.unit or choice.column.unit for choice in choices)
         layout = ColumnPositions(1, len(self.titles), tuple(choice.position for choice in choices), units)

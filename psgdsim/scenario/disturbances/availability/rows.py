@@ -1,4 +1,4 @@
-"""The rows that every format of availability traces is read into, and the values in their cells."""
+"""The rows that every format of availability traces is read into, and the cell values."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ class AvailabilityTrace(NamedTuple):
 
     Attributes:
         rows: in the file's order.
-        form: the format and the meaning of its times, for the user.
+        form: the format and the meaning of the times, for the user.
         has_dates: whether the times count from 1970.
         last_for: how long the last row is known to hold [s].
         has_epoch: whether the format has seconds since 1970.
-        has_intervals: whether the file lists outages, so that it lacks the machines that never fail.
+        has_intervals: whether the file lists outages, and so lacks the machines that never fail.
         notes: further choices that the user should know of.
     """
 
@@ -85,7 +85,7 @@ def _is_number(text: str) -> bool:
 
 
 def _parse_time(text: str) -> float | str:
-    """Return a time [s], or a date as it is: only the whole column shows whether its day or its month is first."""
+    """Return a time [s], or a date unparsed: only the whole column shows whether day or month comes first."""
     return TIME.parse(text) if _is_number(text) else text
 
 
@@ -98,7 +98,7 @@ COUNT_COLUMN: Final = ColumnSpec("count", parse_count, ("machines", "nodes", "in
 
 
 def build_trace(cells: Sequence[dict[str, Any]], form: str, unit: str, order: str | None = None) -> AvailabilityTrace:
-    """Build a trace from the fields of its rows, whose times must be all numbers or all dates.
+    """Build a trace from the fields of the rows, whose times must be all numbers or all dates.
 
     Args:
         cells: the fields of each `AvailabilityRow`.

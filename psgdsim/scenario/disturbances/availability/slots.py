@@ -1,4 +1,4 @@
-"""Rules that choose a run's machines among those of a trace. A slot is the run's place for one machine."""
+"""Rules that choose a run's machines from a trace. A slot is the run's place for one machine."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from psgdsim.scenario.disturbances.availability.rows import AvailabilityRow
 
 
 class SlotSwitch(NamedTuple):
-    """From `time` [s] on, a slot or a machine is up or down. All are up before their first switch."""
+    """From `time` [s] on, a slot or a machine is up or down. The initial state is up."""
 
     time: float
     which: int
@@ -54,7 +54,7 @@ def parse_machine_numbers(rows: Iterable[AvailabilityRow]) -> dict[str, int] | N
 
 
 def number_by_name(rows: Iterable[AvailabilityRow]) -> dict[str, int]:
-    """Number the machines by name, `node2` before `node10`. The file's order would favour those that fail early."""
+    """Number the machines by name, `node2` before `node10`. File order would favour machines that fail early."""
     names = {row.machine for row in rows}
     padded = sorted((re.sub(r"\d+", lambda digits: digits[0].zfill(20), name), name) for name in names)
     return {name: i for i, (_, name) in enumerate(padded)}
@@ -80,7 +80,7 @@ def machine_switches(rows: Sequence[AvailabilityRow], numbers: Mapping[str, int]
 def replace_lost_machines(
     switches: Iterable[SlotSwitch], num_machines: int, size: int, delay: float
 ) -> Iterator[SlotSwitch]:
-    """Give a slot that lost its machine a free one after `delay` [s], unless the lost machine returns sooner.
+    """Replace a slot's lost machine with a free machine after `delay` [s], unless the lost one returns sooner.
 
     The lowest slot chooses first, and takes the machine that has been free for longest.
     """

@@ -1,4 +1,4 @@
-"""Checkpoints are not written without values: they would replace real ones, and be as large as the model."""
+"""Skip checkpoints without values, which would overwrite real checkpoints and be as large as the model."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class CheckpointSkipper:
         return original(file, mode, *args, **kwargs)
 
     def _copy(self, original: Wrapper, src: Any, dst: Any, *args: Any, **kwargs: Any) -> Any:
-        """Leave out the second half of an atomic write, and copies such as that of the best model."""
+        """Skip the second half of an atomic write, and copies of a skipped file, such as the best model."""
         if os.path.realpath(src) not in self._skipped:
             return original(src, dst, *args, **kwargs)
         target = Path(dst, Path(src).name) if Path(dst).is_dir() else dst

@@ -44,7 +44,7 @@ def replace_back_ends() -> None:
 
 
 class FakeCollectives:
-    """Carries out the operations of the namespace `c10d`, whose first argument has the tensors that they write."""
+    """Runs the operations of the namespace `c10d`, whose first argument holds the output tensors."""
 
     def __init__(self, allocator: FakeAllocator, reporter: RecordReporter) -> None:
         self._allocator = allocator
@@ -72,7 +72,7 @@ class FakeCollectives:
         return (None, work, (args[0], work))[len(op._schema.returns)]
 
     def _receive(self, tensor: torch.Tensor) -> None:
-        """Guess integers, such as the votes of a pipeline's stages: a peer is taken to send what this rank has sent."""
+        """Guess integers, such as the votes of pipeline stages: a peer is assumed to send the same as this rank."""
         if is_fake(tensor) or not _is_integer(tensor):
             self._allocator.forget_values(tensor)
             return

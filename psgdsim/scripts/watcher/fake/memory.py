@@ -18,8 +18,8 @@ _SETUP_GC_THRESHOLD: Final = 200_000
 class PeakMemoryTracker:
     """Adds up the storages that are alive, and reports each new peak.
 
-    A model is often whole before it is sharded, so the peak restarts with the first step: the first call of a module,
-    and again that after an optimizer is made.
+    A model is often whole before sharding, so the peak restarts with the first step: the first call of a module,
+    and again the first call after an optimizer is created.
     """
 
     def __init__(self, reporter: RecordReporter) -> None:

@@ -1,6 +1,6 @@
 """Run a script on fake tensors, as one rank of any number.
 
-A tensor is fake if it is large, needs a gradient, or is computed from a fake one. All others have their values, so
+A tensor is fake if it is large, needs a gradient, or is computed from a fake tensor. All other tensors have values, so
 samplers, masks, schedules and counters work as usual.
 """
 
@@ -46,7 +46,7 @@ _KINDS: Final[dict[str, _OpKind]] = {
     "equal": "read",
     "allclose": "read",
 }
-"""The operations whose schema does not tell their kind."""
+"""The operations whose kind cannot be derived from the schema."""
 
 
 def install(reporter: RecordReporter) -> None:
@@ -125,7 +125,7 @@ class NoValuesMode(WatcherMode):
         return self._fake_op(kind, op, args, kwargs, inputs)
 
     def _fake_op(self, kind: _OpKind, op: Any, args: Any, kwargs: Any, inputs: list[torch.Tensor]) -> Any:
-        """Return the result of an operation without computing it."""
+        """Return the result of an operation without computing values."""
         if kind == "read":
             return self._reads.read_scalar(args[0]) if len(inputs) == 1 else self._reads.report_stand_in(True)
         for position, name in _written_arguments(op):
@@ -159,7 +159,7 @@ class NoValuesMode(WatcherMode):
 
 
 def _size_bound(value: Any) -> float:
-    """Return the product of all sizes and numbers in an operation's arguments, which its results hardly exceed."""
+    """Return the product of all sizes and numbers in an operation's arguments: a rough bound on result size."""
     if isinstance(value, list | tuple):
         return math.prod(map(_size_bound, value))
     if isinstance(value, torch.Tensor):
@@ -189,6 +189,6 @@ def _infer_or_refuse(op: Any, args: Any, kwargs: Any) -> Any:
 
 
 def _as_indices(index: torch.Tensor | None) -> tuple[torch.Tensor | None, ...]:
-    """Replace a mask that has values by its indices, whose number gives the shape."""
+    """Convert a mask with values to indices, whose number gives the shape."""
     is_known_mask = index is not None and index.dtype is torch.bool and index.ndim and not _lacks_values(index)
     return index.nonzero(as_tuple=True) if index is not None and is_known_mask else (index,)

@@ -1,4 +1,4 @@
-"""The stand-ins that a script gets when it reads a fake tensor."""
+"""The stand-in values that a script reads from a fake tensor."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MAX_NOTED_LINES: Final = 4
 """The most lines that the user is told of."""
 
 _MAX_FILLED_ELEMENTS: Final = 2**24
-"""A tensor with more elements is read as it is, which gives zeros and takes no memory."""
+"""A tensor with more elements is read unfilled, which gives zeros and takes no memory."""
 
 
 def stand_in(tensor: torch.Tensor) -> bool | int | float:

@@ -1,4 +1,4 @@
-"""The layouts of an operation's results. PyTorch's `FakeTensorMode` finds them, once for all calls that are alike."""
+"""The layouts of an operation's results, inferred by PyTorch's `FakeTensorMode` once for all like calls."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ class ResultSpec(NamedTuple):
     """A tensor that an operation returns.
 
     Attributes:
-        layout: its layout.
-        nbytes: the size of its storage.
-        source: the index of the tensor among the arguments whose storage it has; None for a new storage.
-        offset: where it begins, relative to that tensor [elements].
-        is_source: whether it is that tensor itself.
+        layout: the result's layout.
+        nbytes: the size of the storage.
+        source: the index of the argument tensor whose storage the result shares; None for a new storage.
+        offset: the result's offset from the source tensor [elements].
+        is_source: whether the result is the source tensor itself.
     """
 
     layout: TensorLayout
@@ -54,7 +54,7 @@ def infer_results(op: Any, args: Any, kwargs: dict[str, Any]) -> Any:
 
 
 def _to_cache_key(value: Any) -> tuple[Any, ...]:
-    """Return a key for an argument; it has the type, because 1, 1.0 and True are equal."""
+    """Return a key for an argument; the key includes the type, because 1, 1.0 and True are equal."""
     if isinstance(value, torch.Tensor):
         if value.layout is not torch.strided:
             raise NeedsValuesError

@@ -16,7 +16,7 @@ _WRITES_ALL_RESULTS: Final = (2, 13)
 
 
 class SmallCollectives:
-    """Runs a collective on PyTorch's fake back end, and completes what that leaves out."""
+    """Runs a collective on PyTorch's fake back end, and fills in the results that the back end omits."""
 
     def __init__(self) -> None:
         self._must_write = torch_versions.is_before(_WRITES_ALL_RESULTS)
@@ -34,7 +34,7 @@ class SmallCollectives:
                 tensor.mul_(dist.ProcessGroup.unbox(args[1]).size())
 
     def _is_sum(self, boxed: Any) -> bool:
-        """Return whether an all-reduce adds; in older releases, only its caller knows."""
+        """Return whether an all-reduce is a sum; in older releases, only the caller knows the reduction."""
         if hasattr(boxed, "op"):
             return bool(boxed.op() == int(dist.ReduceOp.SUM))
         return bool(self._reduction == dist.ReduceOp.SUM)

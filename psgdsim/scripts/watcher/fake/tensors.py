@@ -1,8 +1,8 @@
 """Tensors without values.
 
-A fake tensor here is a plain CPU tensor with a mark on its storage. A large one points into address space that is never
-touched. PyTorch's `FakeTensor` only finds the shapes: as a subclass, it is several times slower, and libraries that
-recognize it take other paths than they do in training.
+A fake tensor here is a plain CPU tensor with a marked storage. A large fake tensor points into address space that is
+never touched. PyTorch's `FakeTensor` only finds the shapes: that subclass is several times slower, and libraries that
+recognize the subclass take other code paths than in training.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _NUM_ADDRESSES: Final = 2**30
 
 
 class TensorLayout(NamedTuple):
-    """A tensor apart from its values and its storage."""
+    """A tensor's metadata, without values or storage."""
 
     shape: tuple[int, ...]
     stride: tuple[int, ...]
@@ -40,12 +40,12 @@ class TensorLayout(NamedTuple):
 
 @dataclass(slots=True)
 class FakeStorageMark:
-    """The attribute that marks a storage as fake; it lives as long as the storage.
+    """The attribute that marks a storage as fake, and lives as long as the storage.
 
     Attributes:
         memory: the tracker that counts the storage.
-        nbytes: the size that the script has given it.
-        truth: the stand-in for its elements, if they are booleans.
+        nbytes: the storage size set by the script.
+        truth: the stand-in for boolean elements.
     """
 
     memory: PeakMemoryTracker
@@ -60,7 +60,7 @@ class FakeStorageMark:
 
 
 def mark_of(tensor: torch.Tensor) -> FakeStorageMark | None:
-    """Return the mark of a plain tensor; None if it has values."""
+    """Return the mark of a plain tensor; None for a tensor with values."""
     return getattr(tensor.untyped_storage(), "fake_mark", None) if tensor.layout is torch.strided else None
 
 
@@ -70,7 +70,7 @@ def is_fake(tensor: torch.Tensor) -> bool:
 
 
 class FakeAllocator:
-    """Makes fake tensors, and follows the changes of their storages' sizes."""
+    """Allocates fake tensors, and tracks changes in storage size."""
 
     def __init__(self, memory: PeakMemoryTracker) -> None:
         self._memory = memory
@@ -82,13 +82,13 @@ class FakeAllocator:
         wrap_function(torch.UntypedStorage, "nbytes")(_size)
 
     def allocate(self, layout: TensorLayout, nbytes: int) -> torch.Tensor:
-        """Return a fake tensor with a storage of its own."""
+        """Return a fake tensor with a new storage."""
         if layout.is_meta:
             return torch.empty_strided(layout.shape, layout.stride, dtype=layout.dtype, device="meta")
         return self.reallocate(torch.empty(0, dtype=layout.dtype, device=_CPU), layout, nbytes)
 
     def reallocate(self, tensor: torch.Tensor, layout: TensorLayout, nbytes: int) -> torch.Tensor:
-        """Give a tensor a new fake storage, and return it."""
+        """Give a tensor a new fake storage, and return the tensor."""
         # Storages overlap, but their addresses differ, because libraries find tied weights by them.
         address = self._start + next(self._numbers) % _NUM_ADDRESSES * _ALIGNMENT
         storage = torch._C._construct_storage_from_data_pointer(address, _CPU, nbytes)
@@ -96,14 +96,14 @@ class FakeAllocator:
         return tensor.set_(storage, 0, layout.shape, layout.stride)
 
     def forget_values(self, tensor: torch.Tensor) -> None:
-        """Make a tensor fake, with all that share its storage."""
+        """Make a tensor fake, along with all tensors on the same storage."""
         if mark_of(tensor) is None and tensor.layout is torch.strided and not tensor.is_meta:
             storage = tensor.untyped_storage()
             storage.fake_mark = FakeStorageMark(self._memory, storage.nbytes())
 
 
 def _resize(original: Wrapper, storage: Any, nbytes: int) -> Any:
-    """Count the change with which FSDP frees and restores its parameters."""
+    """Count the storage resize with which FSDP frees and restores parameters."""
     mark = getattr(storage, "fake_mark", None)
     if mark is None or storage.resizable():
         original(storage, nbytes)

@@ -21,7 +21,7 @@ class GroupLayout:
     """The first worker's group, and its shifted copies, which cover all `num` workers.
 
     Attributes:
-        members: the workers, with a column for each group and a row for each position in it.
+        members: the workers, with a column for each group and a row for each position in a group.
         group_of: the group of each worker.
 
     Example:
@@ -43,15 +43,15 @@ class GroupLayout:
         self.group_of = self._order % len(shifts)
 
     def by_worker(self, grouped: NDArray[_Number]) -> NDArray[_Number]:
-        """Return the entry of each worker, given an array whose first two axes are those of `members`."""
+        """Return the entry of each worker, given an array whose first two axes match `members`."""
         return grouped.reshape(-1, *grouped.shape[2:])[self._order]
 
     def broadcast(self, per_group: Floats) -> Floats:
-        """Return for each worker the entry of its group."""
+        """Expand an array with one entry per group to one entry per worker."""
         return per_group.take(self.group_of, mode="clip")  # that mode checks no bounds, and is faster
 
     def latest_in_group(self, times: Floats) -> Floats:
-        """Return for each worker the latest time in its group."""
+        """Return the latest time in each worker's group."""
         return self.broadcast(self.group_max(times))
 
     def group_max(self, per_worker: Floats) -> Floats:
@@ -63,7 +63,7 @@ class GroupLayout:
 
 
 class CollectiveTiming(NamedTuple):
-    """When each worker ends a collective, and how long it has sent or received in it [s]."""
+    """Each worker's end time in a collective, and the time spent sending or receiving [s]."""
 
     ends: Floats
     transfer: Floats
@@ -83,15 +83,15 @@ class CollectiveCostModel(ABC):
 
     Attributes:
         groups: the groups.
-        sent: each worker's total of frames and of the tensors in them [byte].
-        seconds: the time of each group if its members enter together.
+        sent: each worker's total frame size and tensor size [byte].
+        seconds: the time of each group if all members enter together.
         demand: the link time for which the collective competes with other collectives.
         load: the collective's load on the links.
         is_dense: whether each member sends to all others.
-        has_shared_rounds: whether members change their peers, so that an early one may slow a late one's links.
+        has_shared_rounds: whether members change peers, so that an early member may slow a late member's links.
         is_fragile: whether the times are far off if members enter while others are in the previous collective.
-        peers: the peer to which each worker sends over its slowest route.
-        peer_seconds: the time in which that route carries its traffic.
+        peers: the receiver on each worker's slowest route.
+        peer_seconds: the transfer time of that route's traffic.
     """
 
     groups: GroupLayout
@@ -107,7 +107,7 @@ class CollectiveCostModel(ABC):
 
     @abstractmethod
     def is_exact(self, starts: Floats, /) -> bool:
-        """Return whether the model's times equal those of simulated messages, given the entry times [s]."""
+        """Return whether the model gives the same times as simulated messages, given the entry times [s]."""
 
     @abstractmethod
     def timing(self, starts: Floats) -> CollectiveTiming:
@@ -119,4 +119,4 @@ class CollectiveCostModel(ABC):
 
     @abstractmethod
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
-        """Return `sent` if each worker begins no further message from its time in `stops` on [s]."""
+        """Return `sent`, counting only messages begun before the sender's time in `stops` [s]."""

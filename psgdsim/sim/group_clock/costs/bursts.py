@@ -1,7 +1,7 @@
 """Cost models of collectives that send in bursts: all at once, as in an all-to-all, or in a few rounds.
 
-A bottleneck never rests while it has a message. So whatever the shares are, it finishes when a queue would that serves
-the messages in their order of entry.
+A bottleneck is never idle while a message is pending. So whatever the shares are, the bottleneck finishes at the
+same time as a queue that serves the messages in order of entry.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ class MessageBurst:
     """One message of `nbits` bits on each of `flows`; each message stands for `weight` equal messages.
 
     Attributes:
-        sent: each worker's total of frames and of the tensors in them [byte].
+        sent: each worker's total frame size and tensor size [byte].
         load: the load on the links.
-        contended_seconds: each message's time on its links if all start together [s].
+        contended_seconds: each message's time on the links if all messages start together [s].
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class MessageBurst:
         self._assign_queues(flows.link, work)
 
     def _assign_queues(self, queue: Ints, work: Floats) -> None:
-        """Give each entry of the flows' matrix a queue, and its time there [s]."""
+        """Assign a queue and a service time [s] to each entry of the flows' matrix."""
         flows = self.flows
         totals = np.bincount(queue, work, flows.num_links).astype(float)
         counts = np.bincount(queue, minlength=flows.num_links)
@@ -59,7 +59,7 @@ class MessageBurst:
         self.load = flows.load(self.nbits, self.contended_seconds / self.nbits, self._weight)
 
     def balance_over(self, bundles: LinkBundles, flows_per_route: float) -> None:
-        """Let parallel links share their messages as a hash would; ranks of the same two hosts have one route."""
+        """Spread messages over parallel links as a hash would; ranks of the same two hosts have one route."""
         link = self.flows.link
         imbalance = bundles.imbalance(bundles.bundle_mean(self.load.peak_messages) / flows_per_route)
         self._assign_queues(bundles.bundle_of[link], self._work * (imbalance / bundles.width)[link])
@@ -75,7 +75,7 @@ class MessageBurst:
         return float(abs(half_load / full_load - 1)) if full_load else 0.0
 
     def arrivals(self, starts: Floats, windows: CongestionWindows | None) -> Floats:
-        """Return when each message arrives at the latest [s], given when each worker sends its own."""
+        """Return each message's latest possible arrival time [s], given each worker's send time."""
         flows = self.flows
         enters: Floats = starts[flows.src] + flows.delay
         if windows is not None:
@@ -91,7 +91,7 @@ class MessageBurst:
         return QueuedMessages(self.flows, self.nbits, self._weight, self._queue, self._work)
 
     def _drain_times(self, enters: Floats) -> Floats:
-        """Return when each queue has served its last message [s]."""
+        """Return when each queue has served all messages [s]."""
         turn = np.empty(len(enters), np.int64)
         turn[np.argsort(enters)] = np.arange(len(enters))
         order = np.argsort(self._queue * len(enters) + turn[self.flows.flow])
@@ -105,7 +105,7 @@ class MessageBurst:
 
     @cached_property
     def is_even(self) -> bool:
-        """Whether each sender's messages take equally long, limited by its own link whenever the others send."""
+        """Whether each sender's messages take equally long, limited by the sender's link whenever others send."""
         flows = self.flows
         if self.windows is not None or not len(self._queue):
             return self.windows is None and not np.ptp(flows.delay)
@@ -148,7 +148,7 @@ class BurstCostModel(CollectiveCostModel):
         return seconds
 
     def _demand(self) -> LinkDemand:
-        """Divide the load of each link among the groups by their flows on it."""
+        """Divide each link's load among the groups, in proportion to each group's flows on the link."""
         group = np.concatenate([self.groups.group_of[burst.flows.src[burst.flows.flow]] for burst in self._bursts])
         link = np.concatenate([burst.flows.link for burst in self._bursts])
         pairs, counts = np.unique(group * len(self.load.busy) + link, return_counts=True)
@@ -172,7 +172,7 @@ class BurstCostModel(CollectiveCostModel):
         return ends
 
     def is_exact(self, _starts: Floats, /) -> bool:
-        """Return whether the model's times equal those of simulated messages."""
+        """Return whether the model gives the same times as simulated messages."""
         return self.is_dense and all(burst.is_even for burst in self._bursts)
 
     def timing(self, starts: Floats) -> CollectiveTiming:
@@ -203,7 +203,7 @@ class BurstCostModel(CollectiveCostModel):
         return self.groups.by_worker(gaps)
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
-        """Return `sent` if each worker begins no further message from its time in `stops` on [s]."""
+        """Return `sent`, counting only messages begun before the sender's time in `stops` [s]."""
         sent = np.zeros_like(self.sent)
         for burst in self._bursts:
             sent += burst.sent * (starts < stops)[:, None]

@@ -79,7 +79,7 @@ class CostCache:
         self.select_state(self._current.state)
 
     def shift_last_use(self, seconds: float) -> None:
-        """Move the last use of each connection, because steps that use it alike were skipped."""
+        """Shift each connection's last use by `seconds`, after steps with the same traffic were skipped."""
         for windows in self._windows.values():
             windows.last_used = windows.last_used + seconds
 
@@ -117,7 +117,7 @@ class CostCache:
         return value
 
     def copy_cost(self, pairs: Sequence[tuple[int, int]], payloads: Sequence[Payload]) -> CollectiveCostModel:
-        """Return the cost model of sending all payloads at once from each pair's first rank to its second."""
+        """Return the cost model of sending all payloads at once for each (sender, receiver) pair of ranks."""
         src, dst = np.searchsorted(self._ranks, pairs).repeat(len(payloads), axis=0).T
         frames = np.array([self._sizes.measure(payload) for payload in payloads] * len(pairs))
         return BurstCostModel(self._groups_of(range(len(self._ranks))), [self._burst(src, dst, frames)])

@@ -24,12 +24,12 @@ MAX_BLOCKS: Final = 64
 
 
 class RoughMessages:
-    """One message of `nbits` bits on each of `flows`; each message waits for all others on its links.
+    """One message of `nbits` bits on each of `flows`; each message waits for all others on the same links.
 
     A message may stand for `num_turns` equal, consecutive messages.
 
     Attributes:
-        delay: the time before each message enters its links.
+        delay: the time before each message enters the links.
         window_seconds: each message's minimum time, given TCP's window.
         seconds: each message's time on its slowest link.
         effects: the effects of random delays.
@@ -62,7 +62,7 @@ class RoughMessages:
         return nbits / self.flows.goodput / self.effects(delays).rates
 
     def signature(self, state: NetworkState) -> Floats:
-        """Return a time of each message that changes with its latency and its bandwidth [s]."""
+        """Return a time for each message that changes with both latency and bandwidth [s]."""
         return self.delay(state) + self.seconds(state)
 
     def arrivals(self, begins: Floats, conditions: CollectiveConditions, shares: Floats | float = 1.0) -> Floats:
@@ -77,7 +77,7 @@ class RoughMessages:
 
 
 class QueuedMessages(RoughMessages):
-    """Messages that stand for `weight` each; they arrive after their own time, once their queues drain.
+    """Messages that count `weight` times; a message arrives after its transfer time, once its queues drain.
 
     Args:
         queue: the queue of each entry of the flows' matrix.
@@ -94,7 +94,7 @@ class QueuedMessages(RoughMessages):
 
     @staticmethod
     def on_links(flows: FlowArrays, nbits: Floats) -> QueuedMessages:
-        """Return single messages whose queues are their links."""
+        """Return single messages, with one queue per link."""
         work = flows.cost * nbits[flows.flow] if flows.has_sharing else np.zeros_like(flows.cost)
         return QueuedMessages(flows, nbits, 1.0, flows.link, work)
 
@@ -108,7 +108,7 @@ class QueuedMessages(RoughMessages):
         return seconds
 
     def _find_totals(self, state: NetworkState) -> Floats:
-        """Return the time of each queue; it counts as stopped if a partition stops most of its messages."""
+        """Return the time of each queue; infinite if a partition stops most of the queue's messages."""
         flows = self.flows
         work = self._share * flows.work_in(state, self._nbits, self._weight)[self._is_queued]
         num_cut = np.bincount(self._queue, flows.are_cut_in(state)[flows.flow[self._is_queued]])
@@ -178,7 +178,7 @@ class CoarseRing:
         return times.take(self._entry_of)
 
     def _delay_per_phase(self, hops: Floats, delays: RandomDelays) -> Floats:
-        """Return each ring's random delay per phase [s], sampled on a small ring around its slowest hop."""
+        """Return each ring's random delay per phase [s], sampled on a small ring around the slowest hop."""
         pools = self._streams.effects(delays).pools.reshape(-1, *hops.shape)
         num = len(self._firsts)
         slowest = (hops + delays.means(pools)).argmax(axis=0)

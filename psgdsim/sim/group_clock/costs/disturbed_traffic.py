@@ -14,11 +14,11 @@ from psgdsim.sim.group_clock.link_states import NetworkState
 from psgdsim.sim.network.max_min import Floats, Ints
 
 STALLED_BIT_TIME: Final = 1e20
-"""The time per bit of a message that must wait [s]; infinity would turn its remaining bits into NaN."""
+"""The time per bit of a message that must wait [s]; infinity would turn the remaining bits into NaN."""
 
 
 class DisturbedTraffic:
-    """The model of disturbed `traffic`; `duty` is the fraction of its flows that are active at a time."""
+    """The model of disturbed `traffic`; `duty` is the fraction of flows that are active at a time."""
 
     def __init__(self, traffic: ScheduledTraffic, duty: float) -> None:
         self.traffic = traffic
@@ -28,7 +28,7 @@ class DisturbedTraffic:
         self.costs_in = lru_cache(NUM_CACHED_STATES)(self._find_costs)
 
     def _find_costs(self, state: NetworkState) -> tuple[Floats, Floats]:
-        """Return `FlowArrays.cost` in a state of the links, and each flow's time per bit on its links alone [s]."""
+        """Return `FlowArrays.cost` in a state of the links, and each flow's time per bit alone on the links [s]."""
         flows = self.traffic.flows
         nbits = self.nbits / self._duty
         cost = np.minimum(flows.work_in(state, nbits, self._duty) / nbits[flows.flow], STALLED_BIT_TIME)

@@ -1,4 +1,4 @@
-"""The paths of many messages as arrays, and their rates in the fluid model."""
+"""The paths and fluid-model rates of many messages, as arrays."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ COARSE_STEP: Final = 0.05
 
 
 class FlowArrays:
-    """One flow from each worker position in `src` to its entry in `dst`; `hosts` has each position's host.
+    """One flow from each worker position `src[i]` to `dst[i]`; `hosts` has each position's host.
 
     The `network` is in the given `state`.
 
     Attributes:
         goodput: the payload per bit on a link.
-        cpu: the time that a message takes on the CPUs of its two hosts [s].
-        delay: that time, and the time before each flow enters its links [s].
-        penalty: each flow's share of a bottleneck is proportional to its inverse.
-        flow: the flow of each entry in the sparse matrix of flows and the links that they load.
+        cpu: the time that a message takes on the sender's and the receiver's CPUs [s].
+        delay: `cpu` plus the time before each flow enters the links [s].
+        penalty: each flow's share of a bottleneck is proportional to `1 / penalty`.
+        flow: the flow of each entry in the sparse matrix of flows and loaded links.
         link: the link of each entry.
         cost: the link's busy time per bit of the flow, for each entry [s].
     """
@@ -60,7 +60,7 @@ class FlowArrays:
         self._refuse_queues()
 
     def _refuse_queues(self) -> None:
-        """Raise `EngineNotApplicable` if whole messages would queue, because their order then decides their times."""
+        """Raise `EngineNotApplicable` if whole messages would queue, because times then depend on the order."""
         if self._is_fifo and not self.are_disjoint:
             raise EngineNotApplicable("network.model")
         if self._has_bursts and not self.are_disjoint:
@@ -80,17 +80,17 @@ class FlowArrays:
 
     @cached_property
     def solo_bit_time(self) -> Floats:
-        """The time per bit of each flow if it has its links to itself [s]."""
+        """The time per bit of each flow without competing flows [s]."""
         return self._route_seconds(self.cost, self.penalty / self._ceiling / self.goodput)
 
     def _route_seconds(self, per_entry: Floats, minimum: Floats) -> Floats:
-        """Return the time of each flow, which crosses its links at once, or with store and forward in turn [s]."""
+        """Return each flow's time [s]; links are crossed simultaneously, or in turn with store and forward."""
         if self._is_fifo:
             return np.maximum(np.bincount(self.flow, per_entry, len(minimum)), minimum)
         return self.max_per_flow(per_entry, minimum)
 
     def mean_bit_time(self, nbits: Floats) -> Floats:
-        """Return the mean time per bit of each flow if all send a message of these sizes at the same time [s]."""
+        """Return each flow's mean time per bit if all flows send messages of `nbits` at the same time [s]."""
         if self.are_disjoint or not self.has_sharing:
             return self.solo_bit_time
         now = 0.0
@@ -116,7 +116,7 @@ class FlowArrays:
         return bit_time
 
     def max_per_flow(self, per_entry: Floats, minimum: Floats) -> Floats:
-        """Return for each flow the largest value of its entries, but at least its value in `minimum`."""
+        """Return the maximum over each flow's entries, but at least the flow's value in `minimum`."""
         largest = minimum.copy()
         np.maximum.at(largest, self.flow, per_entry)
         return largest
@@ -128,7 +128,7 @@ class FlowArrays:
     # --- in other states of the links -------------------------------------------------------------------------
 
     def cost_in(self, state: NetworkState) -> Floats:
-        """Return `cost` in another state of the links; it is infinite on a link that is down."""
+        """Return `cost` in another state of the links; infinite on a link that is down."""
         with np.errstate(divide="ignore"):
             return self._coefficient / self.goodput / state.bandwidth[self.link]
 
@@ -152,7 +152,7 @@ class FlowArrays:
         return minimum
 
     def work_in(self, state: NetworkState, nbits: Floats, weight: float = 1.0) -> Floats:
-        """Return each entry's time on its link, with background traffic [s]; a flow stands for `weight` messages."""
+        """Return each entry's link time, with background traffic [s]; a flow stands for `weight` messages."""
         work = self.cost_in(state) * nbits[self.flow]
         if self._is_fifo and any(np.isin(source.links, self.link).any() for source, _ in state.background):
             raise EngineNotApplicable("network.model")
@@ -166,7 +166,7 @@ class FlowArrays:
         return work * factor[self.link]
 
     def seconds_in(self, state: NetworkState, work: Floats) -> Floats:
-        """Return the time of each flow, given those of its entries [s]; infinite if its hosts are cut off."""
+        """Return each flow's time, given the time of each entry [s]; infinite if the flow's hosts are cut off."""
         return self._route_seconds(work, np.where(self.are_cut_in(state), np.inf, 0.0))
 
     def are_cut_in(self, state: NetworkState) -> Bools:
@@ -177,7 +177,7 @@ class FlowArrays:
         return is_cut
 
     def sum_along_routes(self, of_links: Floats) -> Floats:
-        """Return for each flow the sum of the values of the links on its route."""
+        """Return the sum of the links' values along each flow's route."""
         crossings = np.floor(self._coefficient)  # the fraction is that of acknowledgements
         return np.bincount(self.flow, crossings * of_links[self.link], len(self.src)).astype(float)
 

@@ -1,7 +1,7 @@
 """The recurrence of a ring in closed form: N log N operations instead of N^2.
 
-A recurrence of sums and maxima is a longest path. This one starts at some member's entry, and in each phase either
-moves on to the successor or stays with the member for its next message. All stays are best spent on the slowest hop
+A recurrence of sums and maxima is a longest path. The path starts at any member's entry, and in each phase either
+moves on to the successor or stays with the member for the next message. All stays are best spent on the slowest hop
 that the path visits. If that takes c per stay, the last message of member k arrives at
 
     max over j of start(j) + visit(j) + ... + visit(k) + (phases - 1 - (k - j)) c,

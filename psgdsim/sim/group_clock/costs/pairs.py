@@ -1,4 +1,4 @@
-"""The pairs of an all-to-all: all of them, or an even sample that stands for millions."""
+"""The pairs of an all-to-all: either all pairs, or an even sample that stands for millions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _GOLDEN: Final = (math.sqrt(5) - 1) / 2
 
 
 class PairSample(NamedTuple):
-    """Senders and receivers by their positions in a group; each pair stands for `weight` pairs."""
+    """The positions of senders and receivers in a group; each pair stands for `weight` pairs."""
 
     src: Ints
     dst: Ints
@@ -34,7 +34,7 @@ class PairSample(NamedTuple):
 
 
 def sample_pairs(groups: GroupLayout) -> PairSample:
-    """Return pairs in which all members send and receive equally often, so that their own links have the true load."""
+    """Return pairs in which all members send and receive equally often, so access links have the true load."""
     num = groups.size
     num_peers = min(num - 1, max(MIN_PEERS, MAX_PAIRS // groups.members.size))
     src = np.arange(num)
@@ -56,11 +56,11 @@ def _remove_self_sends(dst: Ints) -> Ints:
 
 
 class LinkBundles:
-    """The sets of parallel links among which a hash spreads routes; a sample is too small to show that it does.
+    """The sets of parallel links over which a hash spreads routes; a sample is too small to show the spread.
 
     Attributes:
         bundle_of: the bundle of each link.
-        width: for each link, the number of links in its bundle.
+        width: the number of links in each link's bundle.
     """
 
     def __init__(self, topology: Topology) -> None:
@@ -75,7 +75,7 @@ class LinkBundles:
         self.width: Ints = np.bincount(self.bundle_of)[self.bundle_of]
 
     def bundle_mean(self, per_link: Floats) -> Floats:
-        """Return for each link the mean of its bundle."""
+        """Return the mean over each link's bundle."""
         return np.bincount(self.bundle_of, per_link)[self.bundle_of] / self.width
 
     def imbalance(self, num_routes: Floats) -> Floats:

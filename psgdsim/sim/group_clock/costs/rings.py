@@ -1,4 +1,4 @@
-"""Cost models of rings. Each hop has the mean rate that it gets if all members of all groups send together."""
+"""Cost models of rings. A hop's rate is the mean rate when all members of all groups send together."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ MAX_UNEVENNESS: Final = 4e-6
 """The closed form ignores that parts differ by one value. Up to `MANY_PHASES`, that must be this small a share."""
 
 IDLE_TOLERANCE: Final = 0.003
-"""The share of a ring's time that the closed form may miss where connections fall idle within it."""
+"""The share of a ring's time that the closed form may miss if connections fall idle during the ring."""
 
 
 class RingHops(NamedTuple):
@@ -83,11 +83,11 @@ class _BaseRingCost(CollectiveCostModel):
         return total
 
     def is_exact(self, _starts: Floats, /) -> bool:
-        """Return whether the model's times equal those of simulated messages."""
+        """Return whether the model gives the same times as simulated messages."""
         return self._windows is None and self._is_uncontended
 
     def _chunked_seconds(self, streams: Floats, delays: Floats) -> Floats:
-        """Return each worker's time in a ring in chunks, given those of the hops' streams, and their latencies [s]."""
+        """Return each worker's time in a chunked ring, given each hop's stream time and latency [s]."""
         hops = streams_critical_path(self._exchange, self._model, self._sent[0, 0], delays, streams)
         return self.groups.broadcast(np.maximum(streams.max(axis=0), hops))
 
@@ -96,7 +96,7 @@ class _BaseRingCost(CollectiveCostModel):
         return QueuedMessages.on_links(self._flows, self._hop_nbits.ravel())
 
     def _stream_ends(self, begins: Floats, conditions: CollectiveConditions, shares: Floats | float = 1.0) -> Floats:
-        """Return when each worker ends if the hops begin to carry these shares of their streams at these times [s]."""
+        """Return each worker's end time if the hops start to carry `shares` of the streams at `begins` [s]."""
         groups = self.groups
         is_new = np.equal(shares, 1)  # a frozen worker begins no stream, but one that has begun continues
         sends = np.where(
@@ -130,7 +130,7 @@ class StreamRingCost(_BaseRingCost):
         return network.nbits(self._sent[..., 0])
 
     def is_exact(self, starts: Floats, /) -> bool:
-        """Return whether the times equal those of simulated streams; on shared links, all must begin together."""
+        """Return whether the times match simulated streams; on shared links, all groups must begin together."""
         if self._windows is not None:
             return False
         return self._is_uncontended or bool(np.ptp(self.groups.group_max(starts)) <= 1e-7 * self.seconds.max())
@@ -153,7 +153,7 @@ class StreamRingCost(_BaseRingCost):
 
 
 class _RecurrenceRingCost(_BaseRingCost):
-    """A ring whose members begin when they enter; `_visit` and `_stay` are as in `longest_path`."""
+    """A ring whose members begin on entry; `_visit` and `_stay` are as in `longest_path`."""
 
     _visit: Floats
     _stay: Floats
@@ -179,7 +179,7 @@ class _RecurrenceRingCost(_BaseRingCost):
 
     @cached_property
     def _busy(self) -> Floats:
-        """How long each member sends or receives, if it does both at once [s]."""
+        """The time for which each member sends or receives, if sending and receiving overlap [s]."""
         per_phase = np.maximum(self._stay, self._visit)
         return self._num_phases * np.maximum(per_phase, from_predecessors(per_phase))
 
@@ -236,7 +236,7 @@ class PlainRingCost(_RecurrenceRingCost):
         return self._coarse.ends(starts, conditions)
 
     def _slow_start_delay(self, windows: CongestionWindows, starts: Floats) -> Floats:
-        """Return the time that each connection loses until its window fits its messages, after two of them [s]."""
+        """Return each connection's time lost over two messages, after which the window fits a message [s]."""
         first = windows.extra_delay(starts, self._nbits, self._delay, self._solo_bit_time)
         return first + windows.extra_delay(windows.last_used, self._nbits, self._delay, self._solo_bit_time)
 
@@ -246,7 +246,7 @@ class PlainRingCost(_RecurrenceRingCost):
         return self._slow_start_delay(self._windows.idle_copy(), np.zeros_like(self._delay))
 
     def _may_fall_idle(self, starts: Floats) -> bool:
-        """Return whether connections wait so long within the ring that their further slow starts matter."""
+        """Return whether connections wait so long within the ring that further slow starts matter."""
         if self._windows is None:
             return False
         ready = starts + self._slow_start_delay(copy.copy(self._windows), starts)
@@ -267,7 +267,7 @@ class PlainRingCost(_RecurrenceRingCost):
         return bool((front > limit[ring]).any())
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
-        """Return `sent` if each worker begins no further message from its time in `stops` on [s]."""
+        """Return `sent`, counting only messages begun before the sender's time in `stops` [s]."""
         members = self.groups.members
         stops = stops[members]
         num_begun = np.zeros_like(members)
@@ -281,7 +281,7 @@ class PlainRingCost(_RecurrenceRingCost):
 
 
 class ChunkedRingCost(_RecurrenceRingCost):
-    """A ring in chunks that has its links to itself; see `network.ring_in_chunks`."""
+    """A chunked ring on links without other traffic; see `network.chunked_ring`."""
 
     def __init__(self, network: SimNetwork, exchange: CollectiveSpec, hops: RingHops, frames: Ints) -> None:
         super().__init__(network, exchange, hops, frames)
@@ -317,7 +317,7 @@ class ChunkedRingCost(_RecurrenceRingCost):
     def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
         """Return each worker's approximate end time under `conditions` [s].
 
-        A ring continues as streams from its first disturbance on, or from its last entry if that is later.
+        A ring continues as streams from the first disturbance on, or from the last member's entry if that is later.
         """
         groups = self.groups
         entries = starts[groups.members]

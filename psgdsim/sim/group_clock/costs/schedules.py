@@ -27,7 +27,7 @@ class MessageRound(NamedTuple):
     """Messages between positions in a group. A member sends once all its messages of earlier rounds have arrived.
 
     Attributes:
-        frames: the sizes by message and group; an axis on which they do not differ has length 1.
+        frames: the sizes by message and group; an axis along which the sizes are equal has length 1.
         lane: rounds in different lanes do not wait for each other.
     """
 
@@ -38,7 +38,7 @@ class MessageRound(NamedTuple):
 
 
 class PayloadSizes(NamedTuple):
-    """The sizes of a payload and its parts; `lengths` has each group's vector length if these may differ."""
+    """The sizes of a payload and its parts; `lengths` has each group's vector length if lengths may differ."""
 
     sizes_of: SizeFunction
     payload: Payload
@@ -52,7 +52,7 @@ class PayloadSizes(NamedTuple):
         return part_frame_sizes(self.sizes_of, self.payload, self.lengths[None])
 
     def parts(self, first: Ints, num_sent: int, num_parts: int) -> Ints:
-        """Return the sizes of messages with `num_sent` of the vector's `num_parts` parts, each from its `first` on."""
+        """Return the sizes of messages with `num_sent` of the vector's `num_parts` parts, starting at `first`."""
         lengths = np.array(self.payload.shape[:1]) if self.lengths is None else self.lengths
         starts = np.outer(first, lengths) // num_parts
         stops = np.outer(first + num_sent, lengths) // num_parts
@@ -91,7 +91,7 @@ def _powers_of_two(num: int) -> list[int]:
 
 
 def reduction_rounds(num: int, group_size: int, frames: PayloadSizes) -> list[MessageRound]:
-    """Return the rounds in which each `group_size` neighbours send their sum to the first of them."""
+    """Return the rounds that sum each block of `group_size` neighbours at the block's first member."""
     positions = np.arange(num) % group_size
     rounds = []
     for distance in _powers_of_two(min(num, group_size)):
@@ -113,7 +113,7 @@ def _ring_rounds(members: Ints, frames: PayloadSizes) -> Iterator[MessageRound]:
 
 
 def bulk_ring_rounds(members: Ints, num_rounds: int, frames: PayloadSizes) -> list[MessageRound]:
-    """Return about the traffic of a ring's first lap, as fewer and longer messages in a lane of their own."""
+    """Approximate the traffic of a ring's first lap by fewer and longer messages in a separate lane."""
     part = frames.parts(np.zeros(1, np.int64), 1, num_rounds)
     return [MessageRound(members, np.roll(members, -1), part, lane=1)] * num_rounds
 
@@ -162,7 +162,7 @@ def _pipeline_rounds(num: int, lane: int, segments: int, frames: PayloadSizes) -
 
 
 def _parents_and_depths(num: int, lane: int) -> tuple[Ints, Ints]:
-    """Return each member's parent, which for the root is itself, and its depth."""
+    """Return each member's parent and depth; the root is its own parent."""
     raw_parents = (two_trees(position, num)[lane].parent for position in range(num))
     parents = np.array([position if parent is None else parent for position, parent in enumerate(raw_parents)])
     depths = np.zeros(num, np.int64)

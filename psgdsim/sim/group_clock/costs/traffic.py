@@ -1,7 +1,7 @@
-"""The fluid model for many messages that wait for each other, in a few hundred steps instead of one for each event.
+"""The fluid model for many messages that wait for each other, in a few hundred steps instead of one per event.
 
-Each message keeps its own times of entry and arrival. Only the rates are approximate: they are computed anew after
-each step, and hold from the mean time of its events on. A message that has entered in it gets its rate from the start.
+Entry and arrival times are tracked per message. Only the rates are approximate: rates are recomputed after each step,
+and apply from the mean time of the step's events. A message that entered during the step gets the new rate from entry.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class _KeyIndex:
         self._firsts = np.cumsum(self._counts) - self._counts
 
     def lookup(self, keys: Ints) -> tuple[Ints, Ints]:
-        """Return all entries that have one of `keys`, and for each entry the index of its key in `keys`."""
+        """Return all entries whose key is in `keys`, and the index of each entry's key in `keys`."""
         counts = self._counts[keys]
         owner = np.repeat(np.arange(len(keys)), counts)
         shifts = self._firsts[keys] - (np.cumsum(counts) - counts)
@@ -44,7 +44,7 @@ class _KeyIndex:
 
 
 class MessageSpans(NamedTuple):
-    """Messages on `flows`: each message's flow, and when it enters and leaves its links [s]."""
+    """Messages on `flows`: each message's flow, and the times of entering and leaving the links [s]."""
 
     flows: FlowArrays
     flow: Ints
@@ -53,7 +53,7 @@ class MessageSpans(NamedTuple):
 
 
 def is_overloaded(*all_spans: MessageSpans) -> bool:
-    """Return whether any link is ever too slow for its messages, each at the rate that it would have alone."""
+    """Return whether any link is ever overloaded if every message runs at its uncontended rate."""
     if not all_spans[0].flows.has_sharing:
         return False
     for piece in range(NUM_LINK_SETS):
@@ -78,13 +78,13 @@ def _utilisation_changes(spans: MessageSpans, piece: int) -> tuple[Ints, Floats,
 
 
 class MessageOrder:
-    """The order of messages, given the number of each one's round, and the clocks of its sender and its receiver.
+    """The order of messages, given each message's round number, sender clock and receiver clock.
 
-    A gate stands for one clock in one round. It opens once the gate before it has, and its messages have arrived.
-    Each clock's first gate has no messages, and opens when its worker enters.
+    A gate stands for one clock in one round. A gate opens once its messages have arrived and the previous gate is open.
+    Each clock's first gate has no messages, and opens when the clock's worker enters.
 
     Attributes:
-        gates: each message's gate at its sender and at its receiver, in two rows.
+        gates: each message's gate at the sender and at the receiver, in two rows.
         clock: the clock of each gate.
         first: each clock's first gate.
         last: each clock's last gate.
@@ -127,7 +127,7 @@ class _GateStates:
 
 
 class MessageTimes(NamedTuple):
-    """When each message is sent, enters its links and arrives, and when each clock ends [s]."""
+    """The send, link entry and arrival times of each message, and the end time of each clock [s]."""
 
     begins: Floats
     enters: Floats
@@ -160,7 +160,7 @@ class ScheduledTraffic:
         return TrafficSolver(self, starts, windows, earliest).run(bit_time_of, step)
 
     def bottleneck_seconds(self, messages: Ints) -> Floats:
-        """Return a bound on each message's time on its links, if all `messages` enter together [s]."""
+        """Return a bound on each message's time on the links, if all `messages` enter together [s]."""
         flows = self.flows
         entry, owner = self._entries.lookup(self.flow[messages])
         link = flows.link[entry]
@@ -176,7 +176,7 @@ class ScheduledTraffic:
         return np.bincount(self.flows.link[entry], minlength=self.flows.num_links)
 
     def bit_time(self, flow: Ints, of_entries: Floats, of_flows: Floats) -> Floats:
-        """Return the time per bit of messages on these flows, which share their links max-min fairly [s].
+        """Return the time per bit of messages on the given flows, with max-min fair sharing of links [s].
 
         `of_entries` and `of_flows` are as `FlowArrays.cost` and `FlowArrays.solo_bit_time`.
         """
@@ -225,7 +225,7 @@ class TrafficSolver:
         self._send(*self._gates.satisfy(traffic.order.first, starts))
 
     def run(self, bit_time_of: Callable[[Ints], Floats], step: float) -> MessageTimes:
-        """Return all times, given a function from flows to their time per bit, and the length of a step [s]."""
+        """Return all times, given a function that returns each flow's time per bit, and the step length [s]."""
         while len(self._live) or len(self._waiting):
             self._advance(bit_time_of(self._traffic.flow[self._live]), step)
         return self._times()
@@ -234,7 +234,7 @@ class TrafficSolver:
         return MessageTimes(self._begins, self._enters, self._arrivals, self._gates.times[self._traffic.order.last])
 
     def _advance(self, bit_time: Floats, step: float, until: float = math.inf) -> None:
-        """Make one step, in which the links keep their state `until` a time [s]."""
+        """Advance by one step; the state of the links is constant up to `until` [s]."""
         live = self._live
         ends = self._since[live] + self._bits_left[live] * bit_time
         event = min(ends.min(initial=math.inf), self._enters[self._waiting].min(initial=math.inf))
@@ -256,7 +256,7 @@ class TrafficSolver:
         self._send(*self._gates.satisfy(gates.ravel(), np.concatenate([times, times])))
 
     def _send_times(self, messages: Ints, times: Floats) -> tuple[Floats, Floats]:
-        """Return when messages are sent that are due at these times, and how much later they enter their links [s]."""
+        """Return the send times of messages that are due at `times`, and the delays until link entry [s]."""
         if self._earliest is not None:
             times = np.maximum(times, self._earliest[messages])
         flows = self._traffic.flows
@@ -275,7 +275,7 @@ class TrafficSolver:
         self._waiting = np.concatenate([self._waiting, messages])
 
     def _admit(self) -> Ints:
-        """Return the waiting messages that have entered their links by now."""
+        """Return the waiting messages that have entered the links by now."""
         waiting = self._waiting
         has_entered = self._enters[waiting] <= self._now
         self._waiting = waiting[~has_entered]

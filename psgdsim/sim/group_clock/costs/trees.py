@@ -42,7 +42,7 @@ from psgdsim.sim.network.ring_model import from_predecessors
 _Number = TypeVar("_Number", bound=np.generic)
 
 ConnectFunction = Callable[[Ints, Ints], tuple[FlowArrays, CongestionWindows | None]]
-"""A function from sender and receiver positions to their flows and congestion windows."""
+"""A function from sender and receiver positions to flows and congestion windows."""
 
 NUM_STEPS: Final = 400
 NUM_DISTURBED_STEPS: Final = 100
@@ -77,7 +77,7 @@ def _has_few_leaders(leaders: Ints) -> bool:
 
 
 class ScheduledCostModel(CollectiveCostModel):
-    """The same rounds in each group. Messages of different rounds share links if their senders are out of step."""
+    """The same rounds in each group. Messages of different rounds share links if senders are out of step."""
 
     def __init__(
         self, network: SimNetwork, connect: ConnectFunction, groups: GroupLayout, rounds: Sequence[MessageRound]
@@ -135,7 +135,7 @@ class ScheduledCostModel(CollectiveCostModel):
         return ends
 
     def _transfer(self, times: MessageTimes) -> Floats:
-        """Return how long each worker sends or receives, if it does both at once within a round [s]."""
+        """Return how long each worker sends or receives, if sending and receiving overlap within a round [s]."""
         order = self._traffic.order
         per_gate = np.zeros(len(order.clock))
         np.maximum.at(per_gate, order.gates.ravel(), np.tile(times.arrivals - times.begins, 2))
@@ -164,12 +164,12 @@ class ScheduledCostModel(CollectiveCostModel):
         return self._uncontended_times(starts) or self._shared_times(starts, windows, self.seconds.max() / NUM_STEPS)
 
     def exact_spans(self, starts: Floats) -> tuple[MessageSpans, Floats] | None:
-        """Return the messages' spans and each worker's end time [s]; None if these are estimates."""
+        """Return the messages' spans and each worker's end time [s]; None if the times are only estimates."""
         times = self._uncontended_times(starts)
         return None if times is None else (self._spans(times), self._ends(times))
 
     def is_exact(self, starts: Floats, /) -> bool:
-        """Return whether the model's times equal those of simulated messages, given the entry times [s]."""
+        """Return whether the model gives the same times as simulated messages, given the entry times [s]."""
         return self._uncontended_times(starts) is not None
 
     def timing(self, starts: Floats) -> CollectiveTiming:
@@ -193,7 +193,7 @@ class ScheduledCostModel(CollectiveCostModel):
     def first_lane_ends(self, starts: Floats, last_starts: Floats, *, is_trial: bool = False) -> Floats:
         """Return when each worker ends the first lane, given the earliest times of the last rounds' messages [s].
 
-        A trial leaves the congestion windows as they are.
+        A trial leaves the congestion windows unchanged.
         """
         windows = copy.copy(self._windows) if is_trial else self._windows
         earliest = np.pad(last_starts, (len(self._src) - len(last_starts), 0))
@@ -207,7 +207,7 @@ class ScheduledCostModel(CollectiveCostModel):
         return self._sent_by_worker(self._frames * (times.begins < stops[self._src])[:, None]), self._ends(times)
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
-        """Return `sent` if each worker begins no further message from its time in `stops` on [s]."""
+        """Return `sent`, counting only messages begun before the sender's time in `stops` [s]."""
         return self.dry_run(starts, stops)[0]
 
 
@@ -228,7 +228,7 @@ def _merge_demands(demands: Sequence[LinkDemand]) -> LinkDemand:
 
 
 class LeaderRingCost(CollectiveCostModel):
-    """A reduction to the leaders, their ring and a broadcast, each with its own cost model."""
+    """A reduction to the leaders, a ring among the leaders and a broadcast, with one cost model each."""
 
     def __init__(
         self, network: SimNetwork, connect: ConnectFunction, groups: GroupLayout, group_size: int, frames: PayloadSizes
@@ -262,7 +262,7 @@ class LeaderRingCost(CollectiveCostModel):
         return replaced
 
     def is_exact(self, starts: Floats, /) -> bool:
-        """Return whether the model's times equal those of simulated messages, given the entry times [s]."""
+        """Return whether the model gives the same times as simulated messages, given the entry times [s]."""
         if (exact := self._reduce.exact_spans(starts)) is None or not self._ring.is_exact(starts[self._leaders]):
             return False
         up, reduced = exact
@@ -313,7 +313,7 @@ class LeaderRingCost(CollectiveCostModel):
         return np.ravel(starts)
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
-        """Return `sent` if each worker begins no further message from its time in `stops` on [s]."""
+        """Return `sent`, counting only messages begun before the sender's time in `stops` [s]."""
         sent, reduced = self._reduce.dry_run(starts, stops)
         entries = reduced[self._leaders]
         sent[self._leaders] += self._ring.sent_before(entries, stops[self._leaders])

@@ -9,9 +9,9 @@ from psgdsim.sim.network.slow_start import IDLE_TIMEOUT
 
 
 class CongestionWindows:
-    """The congestion windows of connections, which begin with `first` bits. Its arrays are never changed in place.
+    """The congestion windows of connections, initially `first` bits. The arrays are never changed in place.
 
-    `cpu` is the part of each message's delay that is no latency [s]. Connections with the same number in `routes`
+    `cpu` is the part of each message's delay that is not latency [s]. Connections with the same number in `routes`
     keep each other from falling idle.
 
     Attributes:
@@ -50,7 +50,7 @@ class CongestionWindows:
         return latest[self._routes].reshape(self.last_used.shape)
 
     def extra_delay_on(self, indices: Ints, starts: Floats, nbits: Floats, delay: Floats, bit_time: Floats) -> Floats:
-        """Like `extra_delay`, for only the connections with these indices."""
+        """Like `extra_delay`, for only the connections in `indices`."""
         subset = CongestionWindows(self._initial_window, indices.shape, self._cpu)
         subset._window = self._window[indices]
         subset.last_used = self.last_used[indices]

@@ -36,7 +36,7 @@ class StochasticCode(ApproximateCode):
 
     If each worker is missing with probability p, the received sums divided by 1 - p are an unbiased estimate of the
     gradient. If workers are missing independently, the variance is p / (1 - p) times the sum of |u_j|^2. If exactly s
-    of N are missing, it is N s / (N - s) times the variance among the u_j (with N - 1 in the denominator).
+    of N are missing, the variance is N s / (N - s) times the variance among the u_j (with N - 1 in the denominator).
 
     Source: Bitar, Wootters and El Rouayheb, ISIT 2019, arXiv 1905.05383.
 

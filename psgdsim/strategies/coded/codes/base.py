@@ -13,13 +13,13 @@ CodeWeight: TypeAlias = Any
 
 
 class GradientCode(ABC):
-    """A code for N = `num` workers that tolerates s = `stragglers` missing ones.
+    """A code for N = `num` workers that tolerates s = `stragglers` missing workers.
 
     Each block's gradient is cut into m = `pieces` pieces. A worker sends one packet of the size of a piece: a weighted
     sum of the pieces of its blocks. Each piece of the whole gradient is a weighted sum of N - s packets.
 
     Attributes:
-        num_blocks: the number of blocks; N unless a subclass changes it.
+        num_blocks: the number of blocks; N unless overridden by a subclass.
         is_exact: whether decoding gives the exact gradient.
         note: a note on the code, shown before the run; may be empty.
     """
@@ -45,7 +45,7 @@ class GradientCode(ABC):
             arrived: the workers whose sums have arrived, in arrival order.
 
         Returns:
-            Weights for a subset of these workers; None if their sums are not enough.
+            Weights for a subset of `arrived`; None if the received sums are not enough.
         """
 
     def error_growth(self) -> float:
@@ -53,7 +53,7 @@ class GradientCode(ABC):
         return 1.0
 
     def holders(self) -> list[tuple[int, ...]]:
-        """Return for each block the workers that compute it, ascending."""
+        """Return the workers that compute each block, in ascending order."""
         holders: list[list[int]] = [[] for _ in range(self.num_blocks)]
         for worker in range(self.num_workers):
             for block in self.row(worker):
@@ -67,7 +67,8 @@ class GradientCode(ABC):
     def decoding_error(self, weights: Mapping[int, CodeWeight]) -> float:
         """Return the decoding error: the sum of the squared deviations of each block's total weight from 1.
 
-        With several pieces, it is the mean over the pieces, and includes what one piece adds to another.
+        With several pieces, the error is the mean over the pieces, and includes the leakage from one piece into
+        another.
         """
         counts = np.zeros((self.num_blocks, self.pieces, self.pieces))
         for worker, weight in weights.items():

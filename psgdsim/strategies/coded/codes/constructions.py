@@ -1,7 +1,7 @@
 """Exact codes in which s + m workers hold each block, and send 1/m of a gradient: the trade-off of Ye and Abbe.
 
-Their polynomials (ICML 2018, arXiv 1802.03475) amplify rounding errors too much for float32, so these codes keep the
-trade-off and use other matrices.
+The paper's polynomials (ICML 2018, arXiv 1802.03475) amplify rounding errors too much for float32, so these codes keep
+the trade-off and use other matrices.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def no_straggler_code(num: int, holders: BlockHolders) -> MatrixCode:
     """Return a code for `num` workers with as many pieces as a block has holders.
 
     The sum is `decoder @ packets`, so the holders of a block weight its pieces with the inverse of their columns of the
-    decoder. If they are neighbours, all weights are 0, 1 or -1.
+    decoder. If the holders are neighbours, all weights are 0, 1 or -1.
 
     Example:
         >>> no_straggler_code(3, [(0, 1), (1, 2), (0, 2)]).coefficients[0].tolist()
@@ -77,7 +77,8 @@ def small_ring_code(num: int, stragglers: int, pieces: int, seed: int) -> Matrix
 def _draw_ring(num: int, stragglers: int, pieces: int, generator: np.random.Generator) -> MatrixCode:
     """Draw packets that combine N - s vectors, so that any N - s packets determine these vectors.
 
-    The first m vectors are the pieces of the sum. The others cancel each block in the packets of workers without it.
+    The first m vectors are the pieces of the sum. The other vectors cancel each block in the packets of workers that
+    lack the block.
     """
     size = num - stragglers
     rotation, triangle = np.linalg.qr(generator.standard_normal((size, size)))

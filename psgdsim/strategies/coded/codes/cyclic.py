@@ -82,7 +82,7 @@ class RandomRingCode(GradientCode):
 
 
 def _random_ring(num: int, stragglers: int, seed: int) -> RandomRingCode | None:
-    """Return the best of several draws; None unless its weights are small for every set of stragglers."""
+    """Return the best of several draws; None unless the weights are small for every set of stragglers."""
     if stragglers == 0:
         return RandomRingCode(np.eye(num), stragglers)
     if math.comb(num, stragglers) > MAX_SETS:
@@ -148,7 +148,7 @@ class SmallRingsCode(GradientCode):
 
 
 def _small_rings(num: int, stragglers: int, pieces: int, seed: int) -> SmallRingsCode | None:
-    """Return as many rings as possible; None if one of them amplifies rounding errors too much."""
+    """Return as many rings as possible; None if any ring amplifies rounding errors too much."""
     sizes = split_rows(num, num // (stragglers + pieces))
     if stragglers > MAX_RING_STRAGGLERS and max(sizes) > stragglers + pieces + 2:
         return None

@@ -1,4 +1,4 @@
-"""Fractional repetition: workers send plain sums of their blocks, and other workers repeat them."""
+"""Fractional repetition: workers send plain sums of blocks, and several workers send the same sum."""
 
 from __future__ import annotations
 
@@ -81,14 +81,14 @@ class TeamRepetition(GradientCode):
         return self._team_code.error_growth()
 
     def row(self, worker: int) -> dict[int, CodeWeight]:
-        """Return the coefficient of the worker's team for its share of the blocks."""
+        """Return the team's coefficient for each block in the worker's share."""
         position, team = divmod(worker, self._team_code.num_workers)
         size = len(range(team, self.num_workers, self._team_code.num_workers))
         blocks = range(position * self.num_workers // size, (position + 1) * self.num_workers // size)
         return dict.fromkeys(blocks, self._team_code.row(team)[0])
 
     def weights(self, arrived: Sequence[int]) -> dict[int, CodeWeight] | None:
-        """Return the weight of its team for each worker of a complete team."""
+        """Return the team's weight for each worker of a complete team."""
         num_teams = self._team_code.num_workers
         incomplete = {worker % num_teams for worker in set(range(self.num_workers)).difference(arrived)}
         by_team = self._team_code.weights([team for team in range(num_teams) if team not in incomplete])

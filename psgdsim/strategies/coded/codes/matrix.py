@@ -1,4 +1,4 @@
-"""A gradient code that is given by its coefficients: its decoder, and the check that it decodes."""
+"""Gradient codes defined by a coefficient matrix: decoding, and the check for decodability."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MAX_SETS: Final = 20_000
 """A code is checked on every set of stragglers if there are at most this many."""
 
 NUM_SAMPLED_SETS: Final = 256
-"""Otherwise it is checked on all sets of neighbours, and on this many random sets."""
+"""A code that is not checked exhaustively is checked on all sets of neighbours and this many random sets."""
 
 ZERO_TOLERANCE: Final = 1e-12
 """A number below this share of its peers is the rounding error of a zero in float64."""
@@ -35,14 +35,14 @@ _SETS_PER_BATCH: Final = 64
 
 
 class WorstCase(NamedTuple):
-    """The stragglers without which decoding multiplies rounding errors most; `growth` is infinite if it fails."""
+    """The straggler set that amplifies rounding errors most; `growth` is infinite if decoding fails."""
 
     stragglers: tuple[int, ...]
     growth: float
 
 
 class MatrixCode(GradientCode):
-    """A code with coefficients of the shape `(worker, block, piece)`; it decodes with the least rounding error.
+    """A code with coefficients of shape `(worker, block, piece)`, decoded with the least rounding error.
 
     Example:
         >>> code = MatrixCode(np.array([[0.5, 1, 0], [0, 1, -1], [0.5, 0, 1]])[..., None], stragglers=1)
@@ -68,7 +68,7 @@ class MatrixCode(GradientCode):
         return _nonzero_rows(self.coefficients[worker])
 
     def weights(self, arrived: Sequence[int]) -> dict[int, CodeWeight] | None:
-        """Return the weights; for an approximate code, those that come closest to counting each block once."""
+        """Return the weights; an approximate code counts each block as close to once as possible."""
         if self.is_exact:
             missing = sorted(set(range(self.num_workers)).difference(arrived))
             [decoder] = self._unit_decoders(np.array([missing], int))
@@ -110,8 +110,9 @@ class MatrixCode(GradientCode):
     def _unit_decoders(self, straggler_sets: np.ndarray) -> np.ndarray:
         """Return the smallest weights of the unit rows, `(set, worker, piece)`; infinite for a set that has none.
 
-        Every decoder is that of all workers plus a combination of packets that cancels out. So the unknowns are either
-        the survivors' weights, or the combination that gives the stragglers none; the smaller system is solved.
+        Every decoder is the decoder for all workers plus a combination of packets that cancels out. So the unknowns are
+        either the survivors' weights, or the combination that gives the stragglers zero weight; the smaller system is
+        solved.
         """
         full_decoder, effective, cancelling = self._solution_space
         has_arrived = np.ones((len(straggler_sets), self.num_workers, 1))
@@ -144,7 +145,7 @@ class MatrixCode(GradientCode):
 
 
 def _least_squares(matrices: np.ndarray, targets: np.ndarray) -> np.ndarray:
-    """Solve a batch of systems. They are parts of orthonormal bases, so the cut-off is absolute, unlike numpy's."""
+    """Solve a batch of systems taken from orthonormal bases, so the cut-off is absolute, unlike numpy's."""
     left, values, right = np.linalg.svd(matrices, full_matrices=False)
     inverse = np.divide(1, values, out=np.zeros_like(values), where=values > _EXACT_RCOND)
     solutions: np.ndarray = right.mT @ (inverse[..., None] * (left.mT @ targets))

@@ -1,4 +1,4 @@
-"""The family of codes: the built-in ones, and the check of those that users give as a matrix."""
+"""The family of codes: the built-in codes, and the validation of user-supplied matrices."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class CodePart(MatrixPart):
         copies: int | None = None,
         is_exact: bool = True,
     ) -> GradientCode:
-        """Return the code for a number of workers; `check` tells whether it decodes.
+        """Return the code for a number of workers; use `check` to verify decodability.
 
         Raises:
             ValueError: there is no such code.
@@ -146,7 +146,7 @@ register_code = codes.register
 
 
 def as_code(code: str | CodePart) -> CodePart:
-    """Return a code that may be given by its name."""
+    """Return a `CodePart`, given either the part or a code name."""
     return codes[code].build() if isinstance(code, str) else code
 
 
@@ -154,9 +154,10 @@ def as_code(code: str | CodePart) -> CodePart:
 def cyclic_repetition(world_size: int, stragglers: int, pieces: int, code_seed: int) -> GradientCode:
     """Give each worker of a ring the next s + m blocks; exact.
 
-    One large ring amplifies rounding errors. It is used only for m = 1, and only if its decoding weights stay below
-    1,000 for every set of stragglers. Otherwise, neighbours form rings of at least s + m workers, with the same load.
-    If even these would multiply rounding errors by more than 1,000, the run uses `fractional_repetition`, and says so.
+    One large ring amplifies rounding errors. Such a ring is used only for m = 1, and only if its decoding weights stay
+    below 1,000 for every set of stragglers. Otherwise, neighbours form rings of at least s + m workers, with the same
+    load. If even the small rings would multiply rounding errors by more than 1,000, the run uses
+    `fractional_repetition`, and says so.
 
     Source: Tandon, Lei, Dimakis and Karampatziakis, ICML 2017, arXiv 1612.03301; Ye and Abbe, arXiv 1802.03475.
 
@@ -170,8 +171,8 @@ def cyclic_repetition(world_size: int, stragglers: int, pieces: int, code_seed: 
 def fractional_repetition(world_size: int, stragglers: int, pieces: int) -> GradientCode:
     """Give the same blocks to groups of s + m workers; exact.
 
-    With m = 1, it does not amplify the errors of rounding or of a codec. If s + m does not divide N, each block is
-    still on s + m workers, but some workers compute more blocks than others.
+    With m = 1, the code does not amplify the errors of rounding or of a codec. If s + m does not divide N, each block
+    is still on s + m workers, but some workers compute more blocks than others.
 
     Source: Tandon, Lei, Dimakis and Karampatziakis, ICML 2017, arXiv 1612.03301.
     """
@@ -182,7 +183,7 @@ def fractional_repetition(world_size: int, stragglers: int, pieces: int) -> Grad
 def stochastic(world_size: int, stragglers: int, copies: int) -> GradientCode:
     """Put each block on d workers, with equal weights; exact on average if the stragglers are random.
 
-    With d = 1, it simply ignores the stragglers.
+    With d = 1, the code simply ignores the stragglers.
 
     Source: Bitar, Wootters and El Rouayheb, ISIT 2019, arXiv 1905.05383.
     """

@@ -4,7 +4,7 @@ The strategy's program needs no change. It runs once per view, on a node whose w
 (`view`), and continues from the state that it last passed to `Node.checkpoint`, as if it were resumed. `state`
 carries that state into the next view, and packs it for a worker that joins.
 
-Read `worker` first: it holds the loop over views.
+Read `worker` first, for the loop over views.
 """
 
 from __future__ import annotations
@@ -44,20 +44,21 @@ def elastic(
     """Return a strategy whose workers may leave and join.
 
     Args:
-        strategy: a strategy in lock step without servers. Its program must work with any number of workers up to
-            `world_size`, use one block of samples per worker, and support `Node.restore`. With `Recovery.group`, it
-            gets whole groups, or a single rank in the warm-up of a real run.
-        on_peer_loss: `fail` leaves the programs as they are; `drop` continues without a lost worker; `wait` pauses
-            until it is back.
+        strategy: a strategy in lock step without servers. The program must work with any number of workers up to
+            `world_size`, use one block of samples per worker, and support `Node.restore`. With `Recovery.group`, the
+            program gets whole groups, or a single rank in the warm-up of a real run.
+        on_peer_loss: `fail` leaves the programs unchanged; `drop` continues without a lost worker; `wait` pauses
+            until the worker is back.
         min_workers: training pauses while there are fewer workers; each rank of a whole group counts.
         is_local: `(task, step)` -> whether the program waits for no message in that step. Such a step needs no vote,
             so it is no barrier, and no worker joins after it.
         shared: `(state)` -> the state with `RESET` for each part that depends on the members, such as a codec's.
-            Those parts start afresh when the members change, and are not copied. It must accept its own result.
-        keeps_feedback: whether workers that stay keep their error feedback in those parts, and whatever else a codec
-            declares with `carry_over`. The residuals of a codec's `Reduction` survive a join, but no loss.
-        private: `(initial, own)` -> the initial state with further values that a worker keeps in those parts if it
-            stays, given its own state before the change.
+            `RESET` parts start afresh when the members change, and are not copied. The function must accept its own
+            result.
+        keeps_feedback: whether workers that stay keep their error feedback in the `RESET` parts, and whatever else a
+            codec declares with `carry_over`. The residuals of a codec's `Reduction` survive a join, but no loss.
+        private: `(initial, own)` -> the initial state with further values that a remaining worker keeps in the `RESET`
+            parts, given the worker's state before the change.
 
     Raises:
         ValueError: the strategy or `min_workers` does not fit.
@@ -106,7 +107,7 @@ def _ineffective_keys(elasticity: Elasticity) -> dict[str, str]:
 
 
 def _membership_groups(strategy: Strategy) -> RankGroups:
-    """Return the ranks that leave and join together, or raise `ValueError` if that is always all of them."""
+    """Return the groups that leave and join together; raise `ValueError` if a group is always all ranks."""
     shard = strategy.models.shard
     if shard is None:
         return RankGroups(strategy.recovery.group)

@@ -14,8 +14,8 @@ from psgdsim.strategies.common.elastic.worker import ElasticWorker, ViewEnded
 class GroupedWorker(ElasticWorker):
     """The program of one rank of a group.
 
-    Its local steps wait for messages of its group, so a loss within the group interrupts them too. The other groups
-    continue until their next vote.
+    Local steps wait for messages from the group, so a loss within the group also interrupts local steps. The other
+    groups continue until their next vote.
     """
 
     _is_group_broken = False

@@ -18,7 +18,7 @@ RESET: Final = "start anew"
 """In a state, the placeholder for a part that takes its initial value."""
 
 NUM_STATE_PARTS: Final = 8
-"""Messages per state transfer, so that a state may exceed a frame; fixed, as both models of `timed_as` send them."""
+"""Messages per state transfer, so that a state may exceed a frame; fixed, as both `timed_as` models send the state."""
 
 _PADDING_KEY: Final = "array of padding"
 _OUTLINE: Final = "outline of a container"
@@ -41,12 +41,12 @@ def _replace_resets(state: Any, initial: Any) -> Any:
 
 
 def apply_carry_over(initial: Any, previous: Any, step: int) -> Any:
-    """Return an initial state with the fields that its codecs declare with `carry_over`.
+    """Return an initial state with the fields that the codecs declare with `carry_over`.
 
     Args:
         initial: a program's initial state.
         previous: this worker's state before the members changed; None for a new member.
-        step: the step after which they changed.
+        step: the step after which the members changed.
     """
     if not container_base(initial):
         return initial
@@ -86,7 +86,7 @@ def unpack_state(payloads: Sequence[Payload]) -> Any:
 
 
 def _for_wire(tree: Any, _: None = None) -> Any:
-    """Replace each container that no frame carries by its outline."""
+    """Substitute an outline for each container that a frame cannot carry."""
     has_text_keys = type(tree) is dict and all(type(key) is str for key in tree)
     if has_text_keys or type(tree) in (list, tuple):
         return map_children(_for_wire, tree)

@@ -1,4 +1,4 @@
-"""The node and the task of one view: the program sees its members as ranks 0, 1, ..., each with its own samples."""
+"""The node and task of one view: the program sees the members as ranks 0, 1, ..., with separate samples."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class StepHandler(Protocol):
     """The handler of a program's calls at the boundaries of steps; see `Node`."""
 
     def restore(self, state: Any) -> Any:
-        """Return the state from which the program continues, given its initial state."""
+        """Return the state from which the program continues, given the initial state."""
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: Any) -> bool:
         """End a step, and return whether to continue."""
@@ -31,10 +31,10 @@ class StepHandler(Protocol):
 
 
 class ViewNode(SubgroupNode):
-    """A worker as a member of one view; its methods are those of `Node`.
+    """A worker as a member of one view, with the interface of `Node`.
 
     Attributes:
-        has_failed: whether one of its jobs has lost a peer.
+        has_failed: whether any of the worker's jobs has lost a peer.
     """
 
     def __init__(self, node: Node, view: View, handler: StepHandler) -> None:
@@ -45,11 +45,11 @@ class ViewNode(SubgroupNode):
 
     @property
     def view(self) -> View:
-        """The members, by their ranks in the whole run."""
+        """The members, identified by global rank."""
         return self._view
 
     async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
-        """Run a collective of the members, and let the driver know that they do nothing beside it."""
+        """Run a collective, and tell the driver that the members do nothing else concurrently."""
 
         def among_members(node: Node, vector: Array, *, tag: str) -> Coroutine[Any, Any, Any]:  # noqa: ARG001
             return operation(self, vector, tag=tag)
@@ -57,7 +57,7 @@ class ViewNode(SubgroupNode):
         return await self._node.collective(among_members, vector, tag=tag)
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
-        """Run a coroutine in the background; if it loses a peer, that fails the next vote instead of the run."""
+        """Run a coroutine in the background; a lost peer fails the next vote instead of the run."""
 
         async def guarded() -> Any:
             try:
@@ -100,7 +100,7 @@ class ViewNode(SubgroupNode):
 
 
 class _ViewJob:
-    """A job that raises its loss of a peer only in the coroutine that waits for it."""
+    """A job that raises `PeerLost` only in the waiting coroutine."""
 
     def __init__(self, job: Job) -> None:
         self._job = job
@@ -116,7 +116,7 @@ class _ViewJob:
 
 
 class ViewTask:
-    """A `Task` that begins after a view's step, with the blocks of its members; the kernels are the run's own."""
+    """A `Task` that begins after a view's step, with the members' blocks and the run's kernels."""
 
     def __init__(self, task: Task, view: View, world_size: int) -> None:
         self._task, self.first_step = task, view.step + 1
@@ -162,7 +162,7 @@ _ORDER_CACHE: Final[WeakValueDictionary[tuple[int, int], _ViewSampleOrder]] = We
 
 
 def _cached_view_order(order: SampleOrder, members: Sequence[int]) -> _ViewSampleOrder:
-    """Return the members' sample order; simulated ranks share it, or each rank would list all members."""
+    """Return the members' sample order, shared so that not every simulated rank lists all members."""
     key = id(order), id(members)  # an entry keeps both alive
     view_order = _ORDER_CACHE.get(key)
     if view_order is None:

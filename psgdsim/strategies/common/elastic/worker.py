@@ -1,4 +1,4 @@
-"""A worker's side of the protocol: it joins one view after the other, and runs the strategy's program in each."""
+"""A worker's side of the protocol: join successive views, and run the strategy's program in each."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from psgdsim.strategies.common.elastic.view import ViewNode, ViewTask
 from psgdsim.strategies.common.master_copies import master_copy_nbytes
 
 STATE_TAG: Final = "state"
-"""The tag of the messages from which a new member gets its state."""
+"""The tag of the messages that transfer the state to a new member."""
 
 
 class ElasticOptions(NamedTuple):
-    """The arguments of `elastic` that its workers need."""
+    """The arguments of `elastic` that the workers need."""
 
     strategy: Strategy
     is_local: Callable[[Task, int], bool]
@@ -43,7 +43,7 @@ class ViewEnded(Exception):
 class ElasticWorker:
     """A worker's program that runs the strategy's program once per view.
 
-    Only steps that end with a vote are ever interrupted. All members therefore give up the same step, and none of them
+    Only steps that end with a vote are ever interrupted. All members therefore give up the same step, and no member
     leaves a view while others wait for it at a barrier.
 
     Attributes:
@@ -86,7 +86,7 @@ class ElasticWorker:
         self._previous_members = self._view.members
 
     async def _train_in_view(self, view: View) -> bool:
-        """Train in a view, and return whether the run has ended in it."""
+        """Train in a view, and return whether the run has ended."""
         if self.state is not None and (view.copies or view.members != self._view.members):
             self.state = self._options.shared(self.state)
             if self._has_lost_residuals(view):
@@ -106,7 +106,8 @@ class ElasticWorker:
         """Return whether a lost member held one of the residuals that are only meaningful as a sum.
 
         In a codec's `Reduction`, each residual holds all differences so far between its worker's updates and the mean.
-        These cancel out over all members. Without one of them, the rest would hit the model in a single step.
+        The residuals cancel out over all members. With one residual missing, the rest would hit the model in a single
+        step.
         """
         strategy, codec = self._options.strategy, self._task.codec
         if self._private_state is None or codec.is_summable or not strategy.updates.is_summed:
@@ -115,7 +116,7 @@ class ElasticWorker:
         return bool(lost) and strategy.choose(len(self._previous_members), codec).get("algorithm") != "broadcast"
 
     async def _watch_revocation(self, job: Job) -> None:
-        """Interrupt the program when the view is revoked: it may be waiting for a member that has given up."""
+        """When the view is revoked, interrupt the program, which may be waiting for a member that gave up."""
         await self._node.consult(MembershipRequest("watch", self._view.number))
         self._is_revoked = True
         if self._is_interruptible:
@@ -139,7 +140,7 @@ class ElasticWorker:
         return True
 
     async def transfer_state(self, donor: int, receiver: int) -> None:
-        """Send or receive the state. A receiver claims the step only once it has all of it."""
+        """Send or receive the state. A receiver claims the step only after receiving the whole state."""
         node, tag = self._node, tag_with_view(self._view.number, STATE_TAG)
         if node.rank == donor:
             parts = pack_state(self.state, self._master_copy_nbytes())
@@ -175,7 +176,7 @@ class ElasticWorker:
         self._step_started_at = self._node.now
 
     async def is_last(self, step: int) -> bool:
-        """Return whether the run ends with the current step, which then needs a vote even if it was to be local."""
+        """Return whether the current step is the run's last; even a local step then needs a vote."""
         if self._is_last_step or self._task.has_former_views:
             return self._is_last_step
         is_last = await self._node.is_last(step)
@@ -184,7 +185,7 @@ class ElasticWorker:
         return is_last
 
     async def _commit(self, step: int) -> bool:
-        """Vote for a step, and return whether a new view follows it."""
+        """Vote for a step, and return whether a new view follows."""
         self._is_interruptible = False
         verdict = FAILED
         if not self._view_node.has_failed:
@@ -195,7 +196,7 @@ class ElasticWorker:
         return verdict == CHANGING
 
     def restore(self, state: Any) -> Any:
-        """Return the state from which the program continues, given its initial state."""
+        """Return the state from which the program continues, given the initial state."""
         if self.state is None:
             return state
         if self._options.keeps_feedback and not self._task.has_former_views:
