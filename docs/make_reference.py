@@ -13,7 +13,7 @@ from names_reference import names_page
 from python_reference import escape, python_page
 
 from psgdsim.base.output.diagnostic_codes import NOTE_CODES, WARNING_CODES
-from psgdsim.scenario.catalogue import ParameterRow, PartRow, catalogue, key_rows
+from psgdsim.scenario.catalogue import ParameterRow, PartRow, catalogue_rows, key_rows
 
 FOLDER = Path(__file__).parent / "reference"
 
@@ -76,7 +76,7 @@ PAGES = {
 
 def pages() -> dict[str, str]:
     """Return the text of each file, by name."""
-    rows = [row for row in catalogue() if re.match(r"psgdsim\.(?!testing)", row.module)]
+    rows = [row for row in catalogue_rows() if re.match(r"psgdsim\.(?!testing)", row.module)]
     lists = {name: [row for row in rows if row.family in page.families] for name, page in PAGES.items()}
     texts = {f"{name}.md": _page(page, lists[name]) for name, page in PAGES.items()}
     others = {

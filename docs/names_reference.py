@@ -12,7 +12,7 @@ from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.advice import format_key_refusal
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.vocabulary import key_aliases, kind_aliases, presets_of
+from psgdsim.scenario.vocabulary import key_aliases, kind_aliases, preset_rows
 
 HEAD = """# Names in other tools and in papers
 
@@ -38,7 +38,7 @@ def names_page() -> str:
 
 def _family(family: PartRegistry) -> Iterator[str]:
     parts = [part for part in family if part.is_built_in and not part.module.startswith("psgdsim.testing")]
-    kinds = [(_codes(row.names), f"`{row.spec}`") for row in presets_of(family)]
+    kinds = [(_codes(row.names), f"`{row.spec}`") for row in preset_rows(family)]
     kinds += [(_codes(kind_aliases(part)), f"`{part.name}`") for part in parts if kind_aliases(part)]
     yield from _table(("kind", "it means"), kinds)
     owners = {"any": family.names.keys} | {f"`{part.name}`": aliases_of(part.factory).keys for part in parts}

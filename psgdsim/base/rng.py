@@ -23,10 +23,10 @@ def derive(seed: int, purpose: str, *numbers: int) -> int:
     Returns:
         An integer in [0, 2**128) that depends only on the arguments.
     """
-    return int.from_bytes(_digest(seed, purpose, numbers), "little")
+    return int.from_bytes(_seed_digest(seed, purpose, numbers), "little")
 
 
-def _digest(seed: int, purpose: str, numbers: Sequence[int]) -> bytes:
+def _seed_digest(seed: int, purpose: str, numbers: Sequence[int]) -> bytes:
     text = "\0".join([str(int(seed)), purpose, *[str(int(number)) for number in numbers]])
     return hashlib.blake2b(text.encode(), digest_size=16).digest()
 
@@ -34,7 +34,7 @@ def _digest(seed: int, purpose: str, numbers: Sequence[int]) -> bytes:
 def stream(seed: int, purpose: str, *numbers: int) -> np.random.Generator:
     """Return a numpy generator for one purpose, seeded with the result of `derive`."""
     # Pass 32-bit words: numpy would take longer to split an integer into words than to do everything else here.
-    words = np.frombuffer(_digest(seed, purpose, numbers), "<u4")
+    words = np.frombuffer(_seed_digest(seed, purpose, numbers), "<u4")
     return np.random.Generator(np.random.PCG64(np.random.SeedSequence(words)))
 
 

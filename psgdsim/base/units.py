@@ -62,28 +62,30 @@ class Dimension:
             )
         match = _QUANTITY.fullmatch(text.strip()) if isinstance(text, str) and len(text) <= 64 else None
         if match is None:
-            raise self._error(text)
+            raise self._parse_error(text)
         number, unit = match.groups()
         size = self.units.get(unit) or self.symbols.get(unit) or self.words.get((unit or "").lower())
         if size is None:
-            raise self._error(text, self._advice(number, unit))
+            raise self._parse_error(text, self._unit_advice(number, unit))
         if _THOUSANDS.fullmatch(number):
-            raise self._error(text, _format_proposals(f"{number.replace(',', mark)} {unit}" for mark in ("", ".")))
+            raise self._parse_error(
+                text, _format_proposals(f"{number.replace(',', mark)} {unit}" for mark in ("", "."))
+            )
         try:
             value = float(Decimal(number.replace(",", ".")) * size)
         except (DecimalException, OverflowError):
-            raise self._error(text) from None
+            raise self._parse_error(text) from None
         if not 0 <= value < float("inf"):
             raise ValueError(
                 f"expected a {self.name} of at least 0, such as '{self.example}'; got {format_value(text)}"
             )
         return value
 
-    def _error(self, text: object, advice: str = "") -> ValueError:
+    def _parse_error(self, text: object, advice: str = "") -> ValueError:
         got = f"{format_value(text)}: {advice}" if advice else format_value(text)
         return ValueError(f"expected a {self.name} such as '{self.example}'; got {got}")
 
-    def _advice(self, number: str, unit: str | None) -> str:
+    def _unit_advice(self, number: str, unit: str | None) -> str:
         if unit is None:
             return f"the unit is missing; one of {', '.join(self.units)}"
         if unit in self.readings:

@@ -98,7 +98,7 @@ def server(
     from psgdsim.scenario.parallel_sgd import MethodOptions
 
     counts, changes = _node_counts(node_count), overrides or []
-    method = MethodOptions(psgd, codec, server_codec, redundancy, block_assignment, label=_flag)
+    method = MethodOptions(psgd, codec, server_codec, redundancy, block_assignment, label=_option_to_flag)
     specs = method.specs()
     is_step_an_epoch = "local_epochs" in specs["strategy"]
     scenario = {
@@ -124,7 +124,7 @@ def server(
         run_and_print(scenario, mode, out=out, overrides=changes, seed=None, is_json=as_json)
 
 
-def _flag(option: str) -> str:
+def _option_to_flag(option: str) -> str:
     return f"--{option.replace('_', '-')}"
 
 

@@ -16,7 +16,7 @@ from psgdsim.cli.launched import refuse_launched_script
 def join(file: Path, mode: str, changes: list[str], out: Path | None, stack: contextlib.ExitStack) -> None:
     """Join the other processes. The first returns and writes the run folder; the others exit here after the run."""
     from psgdsim import scenario
-    from psgdsim.real.launchers.devices import gpus, prepare
+    from psgdsim.real.launchers.devices import prepare, usable_gpus
     from psgdsim.real.launchers.external import find_group
     from psgdsim.real.net.tcp import format_address
     from psgdsim.runs import preflight
@@ -33,7 +33,7 @@ def join(file: Path, mode: str, changes: list[str], out: Path | None, stack: con
     resolved = scenario.load(file, changes)
     preflight.check(resolved, "sim", out)  # fail early, before other processes wait for this one
     prepare(resolved, is_real=False)
-    own_gpu = [group.local_rank] if 1 < group.local_size <= len(gpus()) else None
+    own_gpu = [group.local_rank] if 1 < group.local_size <= len(usable_gpus()) else None
     stack.enter_context(
         processes.process_group(format_address(group.host, group.port), group.rank, group.size, own_gpu)
     )

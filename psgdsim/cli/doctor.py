@@ -59,7 +59,7 @@ def doctor(
 def _check_machines(file: Path | None, hosts: Path | None, overrides: Sequence[str], *, as_json: bool) -> None:
     from psgdsim import scenario
     from psgdsim.real.doctor.backend_ports import backend_use
-    from psgdsim.real.doctor.examine import examine
+    from psgdsim.real.doctor.examine import examine_hosts
     from psgdsim.real.doctor.facts import collect_facts
     from psgdsim.real.doctor.findings import diagnose
     from psgdsim.real.launchers.ray_cluster import find_hosts
@@ -74,7 +74,7 @@ def _check_machines(file: Path | None, hosts: Path | None, overrides: Sequence[s
         machines = list(listed.hosts)
         use = backend_use(resolved, listed)
         output.show(f"looking at {len(machines)} machines, for about ten seconds", err=True)
-    reports = examine(machines, place, "" if resolved is None else scenario.dump(resolved), use)
+    reports = examine_hosts(machines, place, "" if resolved is None else scenario.dump(resolved), use)
     problems = diagnose(reports, collect_facts(), place[1], use)
     if as_json:
         output.print_json(_reports_json(reports, problems))
@@ -96,7 +96,9 @@ def _check_gpus(*, as_json: bool) -> None:
     output.show(f"training small models on {format_count(num_gpus, 'GPU')}, for about a minute", err=True)
     verdicts = []
     table = output.StreamingTable((), (NAME_WIDTH, 7, max(20, output.page().width - NAME_WIDTH - 11)))
-    for verdict in chain([checks.check_packages()], checks.check_trials(checks.trials_on("cuda", "nccl"), num_gpus)):
+    for verdict in chain(
+        [checks.check_packages()], checks.check_trials(checks.device_trials("cuda", "nccl"), num_gpus)
+    ):
         verdicts.append(verdict)
         if not as_json:
             fix = f"; fix: {verdict.advice}" if verdict.advice else ""

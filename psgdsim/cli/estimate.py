@@ -8,12 +8,12 @@ from typing import Annotated, Any
 
 import typer
 
-from psgdsim.base.output.terminal import layout_for
+from psgdsim.base.output.terminal import stream_layout
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import OverridesOption
 
 
-def _option(metavar: str, text: str, *names: str) -> Any:
+def _typer_option(metavar: str, text: str, *names: str) -> Any:
     return typer.Option(*names, metavar=metavar, help=text)
 
 
@@ -22,28 +22,34 @@ def estimate(
         str, typer.Argument(help="A size such as 8B, a config.json or its folder, a name on the hub, or a scenario.")
     ],
     *,
-    sites: Annotated[int | None, _option("N", "Number of data centres (default: 1).")] = None,
-    gpus: Annotated[int | None, _option("N", "GPUs in each site (default: 8).")] = None,
-    device: Annotated[str | None, _option("NAME", "Such as a100 or b200 (default: h100).")] = None,
-    bandwidth: Annotated[str | None, _option("RATE", "Of each site's link; with one site, of each machine's.")] = None,
-    latency: Annotated[str | None, _option("TIME", "One way between sites; with one site, between machines.")] = None,
-    gpus_per_machine: Annotated[int | None, _option("N", "GPUs that share a link (default: 8).")] = None,
-    local_bandwidth: Annotated[str | None, _option("RATE", "With several sites, of each machine's link.")] = None,
-    tcp: Annotated[str | None, _option("PRESET", "linux, nccl, gloo, or unlimited for RDMA.")] = None,
-    context: Annotated[int | None, _option("N", "Tokens per sequence (default: 4096).")] = None,
-    batch_size: Annotated[int | None, _option("N", "Sequences per GPU and step, in all micro-batches.")] = None,
-    global_batch_size: Annotated[int | None, _option("N", "Sequences per step on all GPUs, instead.")] = None,
-    accumulation: Annotated[int | None, _option("N", "Micro-batches per step.")] = None,
-    mfu: Annotated[float | None, _option("SHARE", "Of its peak that a GPU reaches, such as 0.45.")] = None,
-    tokens: Annotated[str | None, _option("COUNT", "The length of the training, such as 15T, for its days.")] = None,
-    island: Annotated[int | None, _option("N", "GPUs that share one model in HSDP and DiLoCo.")] = None,
-    period: Annotated[int | None, _option("N", "Local steps per round.")] = None,
-    methods: Annotated[list[str] | None, _option("NAME", "Only this row; may be repeated.", "--method")] = None,
-    steps: Annotated[Path | None, _option("FILE", "Calibrate with a table of workers,step_s.", "--from")] = None,
-    measured_with: Annotated[str | None, _option("NAME", "The method of that table, such as fsdp.")] = None,
-    over: Annotated[str | None, _option("[KEY=]VALUES", "Plot utilisation over 1Gbit/s..1Tbit/s, say.")] = None,
+    sites: Annotated[int | None, _typer_option("N", "Number of data centres (default: 1).")] = None,
+    gpus: Annotated[int | None, _typer_option("N", "GPUs in each site (default: 8).")] = None,
+    device: Annotated[str | None, _typer_option("NAME", "Such as a100 or b200 (default: h100).")] = None,
+    bandwidth: Annotated[
+        str | None, _typer_option("RATE", "Of each site's link; with one site, of each machine's.")
+    ] = None,
+    latency: Annotated[
+        str | None, _typer_option("TIME", "One way between sites; with one site, between machines.")
+    ] = None,
+    gpus_per_machine: Annotated[int | None, _typer_option("N", "GPUs that share a link (default: 8).")] = None,
+    local_bandwidth: Annotated[str | None, _typer_option("RATE", "With several sites, of each machine's link.")] = None,
+    tcp: Annotated[str | None, _typer_option("PRESET", "linux, nccl, gloo, or unlimited for RDMA.")] = None,
+    context: Annotated[int | None, _typer_option("N", "Tokens per sequence (default: 4096).")] = None,
+    batch_size: Annotated[int | None, _typer_option("N", "Sequences per GPU and step, in all micro-batches.")] = None,
+    global_batch_size: Annotated[int | None, _typer_option("N", "Sequences per step on all GPUs, instead.")] = None,
+    accumulation: Annotated[int | None, _typer_option("N", "Micro-batches per step.")] = None,
+    mfu: Annotated[float | None, _typer_option("SHARE", "Of its peak that a GPU reaches, such as 0.45.")] = None,
+    tokens: Annotated[
+        str | None, _typer_option("COUNT", "The length of the training, such as 15T, for its days.")
+    ] = None,
+    island: Annotated[int | None, _typer_option("N", "GPUs that share one model in HSDP and DiLoCo.")] = None,
+    period: Annotated[int | None, _typer_option("N", "Local steps per round.")] = None,
+    methods: Annotated[list[str] | None, _typer_option("NAME", "Only this row; may be repeated.", "--method")] = None,
+    steps: Annotated[Path | None, _typer_option("FILE", "Calibrate with a table of workers,step_s.", "--from")] = None,
+    measured_with: Annotated[str | None, _typer_option("NAME", "The method of that table, such as fsdp.")] = None,
+    over: Annotated[str | None, _typer_option("[KEY=]VALUES", "Plot utilisation over 1Gbit/s..1Tbit/s, say.")] = None,
     overrides: OverridesOption = None,
-    out: Annotated[Path | None, _option("DIR", "The folder for each row's scenario.")] = None,
+    out: Annotated[Path | None, _typer_option("DIR", "The folder for each row's scenario.")] = None,
     is_json: Annotated[bool, typer.Option("--json", help="Print the rows as JSON, and the rest on stderr.")] = False,
 ) -> None:
     """Time a large model's step with each usual method.
@@ -80,6 +86,6 @@ def estimate(
     )
     if is_json:
         output.print_json(result.to_list())
-        typer.echo(result.remarks(layout_for(sys.stderr)), err=True)
+        typer.echo(result.remarks(stream_layout(sys.stderr)), err=True)
     else:
         output.show_result(result)

@@ -94,10 +94,10 @@ def fidelity(
 
 def _is_sweep(file: Path, overrides: Sequence[str]) -> bool:
     from psgdsim.runs.sweeps.plan import is_sweep
-    from psgdsim.runs.sweeps.run import axes_of
+    from psgdsim.runs.sweeps.run import parse_axes
     from psgdsim.scenario.sweep import read_assignments
 
-    return is_sweep(file, axes_of(read_assignments(overrides), ()))
+    return is_sweep(file, parse_axes(read_assignments(overrides), ()))
 
 
 def _compare_sweep(

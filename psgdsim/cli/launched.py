@@ -70,12 +70,12 @@ def _is_written_by_this_job(folder: Path, file: Path | None, changes: Sequence[s
     from psgdsim import scenario
     from psgdsim.real.launchers import torchrun
     from psgdsim.runs.results import backup
-    from psgdsim.runs.results.identity import read_identity, settings_of
+    from psgdsim.runs.results.identity import non_default_settings, read_identity
 
     identity = read_identity(folder) or read_identity(folder / backup.BACKUP_FOLDER)
     if identity is None:
         return False
-    job = torchrun.job_of(os.environ)
+    job = torchrun.job_from_env(os.environ)
     if torchrun.is_same_agent(identity.job, job):
         return True
     if not torchrun.may_be_same_job(identity.job, job, has_restarted=_is_env_set("TORCHELASTIC_RESTART_COUNT")):
@@ -83,14 +83,14 @@ def _is_written_by_this_job(folder: Path, file: Path | None, changes: Sequence[s
     if file is None:
         return True
     ignored = {"real": None}  # the port changes with each rendezvous
-    return {**identity.settings, **ignored} == {**settings_of(scenario.load(file, changes)), **ignored}
+    return {**identity.settings, **ignored} == {**non_default_settings(scenario.load(file, changes)), **ignored}
 
 
 def _is_unfinished(folder: Path) -> bool:
     from psgdsim.runs.results import recovery
 
     try:
-        return bool(recovery.reopen(folder).summary["status"] != "completed")
+        return bool(recovery.reopen_run(folder).summary["status"] != "completed")
     except PsgdsimError:
         return is_killed_without_status(folder)
 

@@ -16,13 +16,13 @@ from psgdsim.scenario.catalogue import (
     SCENARIOS,
     ParameterRow,
     PartRow,
-    catalogue,
+    catalogue_rows,
     key_rows,
     rows_of_key,
 )
 from psgdsim.scenario.examples import examples
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
-from psgdsim.scenario.vocabulary import PresetRow, key_aliases, kind_aliases, presets_of
+from psgdsim.scenario.vocabulary import PresetRow, key_aliases, kind_aliases, preset_rows
 
 _INDENT: Final = " " * 4
 
@@ -85,7 +85,7 @@ def _pages_for_name(name: str, names: Sequence[str], width: int) -> list[list[Di
     if (family := FAMILY_OF_KEY.get(name, name)) in (SCENARIOS, *FAMILIES):
         return [_family_page(family)]
     keys = rows_of_key(name)
-    parts = catalogue([name], may_be_empty=bool(keys))
+    parts = catalogue_rows([name], may_be_empty=bool(keys))
     return [list(_part_page(row, names, width)) for row in parts] or [
         list(_parameter_blocks(keys, key_aliases(), width))
     ]
@@ -96,8 +96,8 @@ def _top_keys() -> list[ParameterRow]:
 
 
 def _family_page(name: str) -> list[DisplayBlock]:
-    blocks: list[DisplayBlock] = [TextTable((name, ""), [(row.kind, row.summary) for row in catalogue([name])])]
-    if name in FAMILIES and (presets := presets_of(FAMILIES[name])):
+    blocks: list[DisplayBlock] = [TextTable((name, ""), [(row.kind, row.summary) for row in catalogue_rows([name])])]
+    if name in FAMILIES and (presets := preset_rows(FAMILIES[name])):
         blocks += ["", TextTable(("presets", ""), [(row.names[0], row.spec) for row in presets])]
     return blocks
 
@@ -105,7 +105,7 @@ def _family_page(name: str) -> list[DisplayBlock]:
 def _part_page(row: PartRow, names: Sequence[str], width: int) -> Iterator[DisplayBlock]:
     family = FAMILIES[row.family]
     part = family[row.kind]
-    presets = [entry for entry in presets_of(family) if entry.preset.kind == row.kind]
+    presets = [entry for entry in preset_rows(family) if entry.preset.kind == row.kind]
     asked = [entry for entry in presets if any(entry.preset is family.resolve_kind(name) for name in names)]
     for entry in asked:
         yield from _wrap_lines(f"{entry.names[0]} is short for {entry.spec}", width)

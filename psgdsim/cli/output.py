@@ -15,7 +15,7 @@ import typer
 from psgdsim.base.errors import error_notes
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable, as_text
 from psgdsim.base.output.log import print_message as print_message  # noqa: PLC0414 - the commands take it from here
-from psgdsim.base.output.terminal import TextLayout, layout_for
+from psgdsim.base.output.terminal import TextLayout, stream_layout
 from psgdsim.base.output.text_tables import StyledText
 from psgdsim.base.system import shell
 from psgdsim.base.system.streams import occupy_standard_streams, use_utf8_output
@@ -44,12 +44,12 @@ def print_json(value: Any) -> None:
 
 def page() -> TextLayout:
     """Return the layout of standard output."""
-    return layout_for(sys.stdout)
+    return stream_layout(sys.stdout)
 
 
 def show(*blocks: DisplayBlock, err: bool = False) -> None:
     """Print lines and tables to fit standard output, or standard error with `err`."""
-    layout = layout_for(sys.stderr if err else sys.stdout)
+    layout = stream_layout(sys.stderr if err else sys.stdout)
     typer.echo(as_text(blocks, layout), err=err, color=layout.has_colour)
 
 

@@ -88,11 +88,11 @@ def check(
 
 
 def _run_fault_search(file: Path, scenario: Scenario, num_scripts: int) -> None:
-    from psgdsim.runs.results.identity import settings_of
+    from psgdsim.runs.results.identity import non_default_settings
     from psgdsim.testing.faults import search_faults
 
     errors: list[Exception | None] = []
-    find = search_faults([{"name": scenario.name, **settings_of(scenario)}], num_scripts, on_end=errors.append)
+    find = search_faults([{"name": scenario.name, **non_default_settings(scenario)}], num_scripts, on_end=errors.append)
     if find is not None:
         raise StrategyError(f"{file}: faults break the run: {find}")
     output.show(f"{file}: no flaw found; the run survived {errors.count(None)} of {len(errors)} scripts of faults")
@@ -101,7 +101,7 @@ def _run_fault_search(file: Path, scenario: Scenario, num_scripts: int) -> None:
 
 
 def _check_scenario(file: Path, overrides: Sequence[str]) -> Scenario:
-    from psgdsim.runs.preflight import workload_of
+    from psgdsim.runs.preflight import make_workload
     from psgdsim.scenario import read
     from psgdsim.scenario.experiment import read_files
     from psgdsim.scenario.reading.objects import SourceWithObjects
@@ -112,7 +112,7 @@ def _check_scenario(file: Path, overrides: Sequence[str]) -> Scenario:
         output.print_message(note)
     read_files(scenario)
     sweep_note = "" if scenario.sweep is None else _check_sweep(file, overrides)
-    description, lines = workload_of(scenario, "sim").dry_run()
+    description, lines = make_workload(scenario, "sim").dry_run()
     for line in lines:
         output.print_message(line)
     output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {description}{sweep_note}")
@@ -168,11 +168,11 @@ def list_parts(
     from dataclasses import asdict
 
     from psgdsim.cli import listing
-    from psgdsim.scenario.catalogue import catalogue
+    from psgdsim.scenario.catalogue import catalogue_rows
 
     _import_plugins(plugins)
     if as_json:
-        output.print_json([asdict(row) for row in catalogue(names or [])])
+        output.print_json([asdict(row) for row in catalogue_rows(names or [])])
         return
     pages = listing.pages(names or [], output.page().width) or [listing.index()]
     output.show(*[block for page in pages for block in ("", *page)][1:])

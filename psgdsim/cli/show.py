@@ -46,7 +46,7 @@ def topology(
 ) -> None:
     """Draw the network of a scenario, and print its routes."""
     from psgdsim.report.plots.files import save_plot
-    from psgdsim.report.plots.topology import plot_topology, routes
+    from psgdsim.report.plots.topology import plot_topology, route_rows
     from psgdsim.scenario.experiment import placed_topology
 
     scenario = _read_scenario(file, overrides or [])
@@ -56,7 +56,9 @@ def topology(
     built = placed_topology(scenario).build(ranks)
     pairs = permutations(range(ranks), 2) if src is None else ((src, dst) for dst in range(ranks) if dst != src)
     total = ranks * (ranks - 1) if src is None else ranks - 1
-    shown = routes(built, (pair for pair, _ in zip(pairs, range(MAX_ROUTES if src is None else total), strict=False)))
+    shown = route_rows(
+        built, (pair for pair, _ in zip(pairs, range(MAX_ROUTES if src is None else total), strict=False))
+    )
     plot_file = out or Path(f"{scenario.name}-topology.png")
     title = f"{scenario.topology.kind.replace('_', ' ')} network with {ranks} ranks"
     save_plot(plot_topology(built, ranks, title=title), plot_file)

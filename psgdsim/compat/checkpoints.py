@@ -98,7 +98,7 @@ def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:
 def former_processes(steps: Mapping[str, Array], ranks: Mapping[int, Any]) -> list[list[Row]]:
     """Return the rows of `steps.csv` that the states of a checkpoint's ranks lack, process by process."""
     first_saved = {rank: saved["log"]["rows"][0]["step"] for rank, saved in ranks.items()}
-    by_place = {(row["rank"], row["step"]): row for row in _rows(steps)}
+    by_place = {(row["rank"], row["step"]): row for row in _columns_to_rows(steps)}
     processes: list[list[Row]] = []
     last = None
     for (rank, step), row in sorted(by_place.items()):
@@ -110,7 +110,7 @@ def former_processes(steps: Mapping[str, Array], ranks: Mapping[int, Any]) -> li
     return processes
 
 
-def _rows(steps: Mapping[str, Array]) -> Iterator[Row]:
+def _columns_to_rows(steps: Mapping[str, Array]) -> Iterator[Row]:
     for values in zip(*(column.tolist() for column in steps.values()), strict=True):
         yield {
             name: int(value) if name == "incarnation" else value

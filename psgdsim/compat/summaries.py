@@ -38,7 +38,7 @@ def former_remark_code(text: str) -> str:
     return next((code for phrase, code in _FORMER_REMARKS.items() if phrase in text), "stored-remark")
 
 
-def engine_of(summary: Summary) -> Any:
+def engine_from_way(summary: Summary) -> Any:
     """Return `engine`, of which the first releases have only `way`."""
     return {way: engine for engine, way in FORMER_ENGINES.items()}[summary["way"]]
 

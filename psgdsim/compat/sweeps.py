@@ -49,7 +49,7 @@ class LegacySweepRun:
         for compute in [self.stored["compute"], *map(_without_later_keys, computes)]:
             scenario = {**self.stored, "compute": compute}
             for mode_label in (mode, f"{mode} on hosts"):
-                if self._key_of(scenario, mode_label) == self.key:
+                if self._content_key(scenario, mode_label) == self.key:
                     return scenario, mode_label
         return None
 
@@ -57,7 +57,7 @@ class LegacySweepRun:
         """Whether a file that the key does not cover, such as one in a folder, was written after the run began."""
         return any(newer_inputs(self.folder, inputs, spared=set(_hashed_files(scenario))))
 
-    def _key_of(self, data: Document, mode: str) -> str:
+    def _content_key(self, data: Document, mode: str) -> str:
         hashes = [self.file_hash(file) for file in dict.fromkeys(_hashed_files(data))]
         content = json.dumps([json.dumps(data, ensure_ascii=False), mode, self.version, hashes])
         return hashlib.sha256(content.encode()).hexdigest()

@@ -20,7 +20,7 @@ class CustomLossEvaluator(Evaluator):
     """An evaluator that averages over consecutive batches of the training's size, weighted by size."""
 
     @property
-    def _loss(self) -> UserLoss:
+    def _user_loss(self) -> UserLoss:
         assert self.model.own_loss is not None
         return self.model.own_loss
 
@@ -28,25 +28,25 @@ class CustomLossEvaluator(Evaluator):
         data, row = self.dataset, dict.fromkeys(["train_loss", "test_loss", "test_accuracy"])
         splits = ("train", data.train_inputs, data.train_targets), ("test", data.test_inputs, data.test_targets)
         for split, inputs, targets in splits:
-            for name, values in self._scores(params, inputs, targets, self._evaluated_ids(inputs)).items():
+            for name, values in self._score_samples(params, inputs, targets, self._evaluated_ids(inputs)).items():
                 row[f"{split}_{name}"] = float(values.mean()) if len(values) else None
         return row
 
-    def _scores(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
+    def _score_samples(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
         ids = self._usable_ids(ids)
-        return self._loss.scores(params, inputs[ids], targets[ids], self._num_samples(inputs, ids))
+        return self._user_loss.scores(params, inputs[ids], targets[ids], self._num_samples(inputs, ids))
 
     def _num_samples(self, inputs: Array, ids: np.ndarray) -> int:  # noqa: ARG002
         return len(ids)
 
     def _usable_ids(self, ids: np.ndarray) -> np.ndarray:
-        return ids[: len(ids) - len(ids) % self._loss.rows] if self._loss.needs_full_batches else ids
+        return ids[: len(ids) - len(ids) % self._user_loss.rows] if self._user_loss.needs_full_batches else ids
 
     def _sample_limit(self, inputs: Array) -> int:
-        return super()._sample_limit(inputs) if self._loss.is_whole else self.max_rows or MAX_STREAMED_EVAL_ROWS
+        return super()._sample_limit(inputs) if self._user_loss.is_whole else self.max_rows or MAX_STREAMED_EVAL_ROWS
 
     def _gradient_batches(self, _params: Params, ids: np.ndarray) -> list[np.ndarray]:
-        ids, rows = self._usable_ids(ids), self._loss.rows
+        ids, rows = self._usable_ids(ids), self._user_loss.rows
         batches = [ids[start : start + rows] for start in range(0, len(ids), rows)]
         return batches[:-1] if len(batches[-1]) == 1 < rows and batches[:-1] else batches  # it cannot be normalised
 
@@ -62,12 +62,12 @@ class CustomLossEvaluator(Evaluator):
 
     def _predict(self, params: Params, ids: np.ndarray) -> Any:
         data, ids = self.dataset, self._usable_ids(ids)
-        scores = self._scores(params, data.test_inputs, data.test_targets, ids)
+        scores = self._score_samples(params, data.test_inputs, data.test_targets, ids)
         return SamplePredictions(ids, {f"test_{name}": values for name, values in scores.items()}) if len(ids) else None
 
     @property
     def _state_rows(self) -> int:
-        return self._loss.rows
+        return self._user_loss.rows
 
     def _state_after(self, params: Params, ids: np.ndarray) -> Any:
         return self._next_state(params, self.dataset.train_inputs[ids], self.dataset.train_targets[ids], ids)

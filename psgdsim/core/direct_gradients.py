@@ -11,18 +11,18 @@ from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.models.base import DirectCalls, batch_key, torch_seed
 
 
-def _seed(ids: Array, *draw: Any) -> Array:
+def _batch_seed(ids: Array, *draw: Any) -> Array:
     return torch_seed(batch_key(ids, *draw))
 
 
-def _seeds(ids: Array, *draws: Any) -> Array:
-    return jax.vmap(_seed)(ids, *draws)
+def _batch_seeds(ids: Array, *draws: Any) -> Array:
+    return jax.vmap(_batch_seed)(ids, *draws)
 
 
-BATCH_SEED: Final = lazy_jit(_seed)
+BATCH_SEED: Final = lazy_jit(_batch_seed)
 """`(ids, *draw) -> seed`: the seed that `Model.train_loss` passes to PyTorch."""
 
-BATCH_SEEDS: Final = lazy_jit(_seeds)
+BATCH_SEEDS: Final = lazy_jit(_batch_seeds)
 """`BATCH_SEED` for each row of the arguments."""
 
 

@@ -192,7 +192,9 @@ class Evaluator:
 
     def _measure_model(self, params: Params, loss: Any, replicas: Mapping[int, Params] | None) -> EvaluationRow:
         others = [] if replicas is None else [replicas[rank] for rank in sorted(replicas)] or [params]
-        view = ModelView(self.model, params, loss, others, partial(self._gradient, params), lambda: self._min_loss)
+        view = ModelView(
+            self.model, params, loss, others, partial(self._train_loss_gradient, params), lambda: self._min_loss
+        )
         row = {}
         for name, metric in self.measures.metrics.items():
             if metric.of_model is not None:
@@ -200,7 +202,7 @@ class Evaluator:
                     row[name] = float(metric.of_model(view))
         return row
 
-    def _gradient(self, params: Params) -> list[np.ndarray]:
+    def _train_loss_gradient(self, params: Params) -> list[np.ndarray]:
         """Return the arrays of the gradient of the mean training loss, in float64."""
         inputs, targets = self.dataset.train_inputs, self.dataset.train_targets
         expected = self.model.facts.expected_loss

@@ -22,7 +22,7 @@ from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.io.row_series import LINK_KEY, RowSeries
 from psgdsim.base.io.stored_arrays import StoredArray, to_stored_array
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.state.serialiser import from_outline, outline
+from psgdsim.base.state.serialiser import from_outline, to_outline
 from psgdsim.compat.checkpoints import FORMER_FORMAT, with_present_keys
 
 FOLDER: Final = "checkpoints"
@@ -50,7 +50,7 @@ class RunState(NamedTuple):
 
     Attributes:
         step: the last step that all ranks finished.
-        ranks: the driver and program state of each rank, as a tree (see `base.state.serialiser.outline`).
+        ranks: the driver and program state of each rank, as a tree (see `base.state.serialiser.to_outline`).
         evals: the rows of all evaluations until then.
     """
 
@@ -68,7 +68,7 @@ class PackedTree(NamedTuple):
     """A tree whose arrays are named by content, so that equal arrays are saved and sent only once.
 
     Attributes:
-        outline: see `base.state.serialiser.outline`.
+        outline: see `base.state.serialiser.to_outline`.
         names: the name of each array of the outline.
         arrays: the arrays by name.
     """
@@ -84,7 +84,7 @@ class PackedTree(NamedTuple):
 
 def pack(tree: Any) -> PackedTree:
     """Convert a tree's arrays to `StoredArray`; raise `CheckpointError` if the tree cannot be saved."""
-    structure, arrays = outline(tree)
+    structure, arrays = to_outline(tree)
     distinct = {id(array): array for array in arrays}  # the same array often occurs many times
     named = {array_id: _name_by_digest(to_stored_array("checkpoint", array)) for array_id, array in distinct.items()}
     return PackedTree(
@@ -156,22 +156,22 @@ def remove_after(folder: Path, last: int, spared: Collection[int] = ()) -> None:
 
 
 def write(path: Path, tree: Any) -> None:
-    """Write a tree to a file (see `base.state.serialiser.outline` for the types), or raise `CheckpointError`."""
+    """Write a tree to a file (see `base.state.serialiser.to_outline` for the types), or raise `CheckpointError`."""
     packed = pack(tree)
     try:
         path.parent.mkdir(exist_ok=True)
     except OSError as error:
         raise CheckpointError(f"{path}: cannot be written: {error.strerror or error}") from None
-    checkpoint.save(path, packed.arrays, _metadata(packed))
+    checkpoint.save(path, packed.arrays, _file_metadata(packed))
 
 
 def dumps(tree: Any) -> bytes:
     """Return the content of the file that `write` would make."""
     packed = pack(tree)
-    return checkpoint.dumps("checkpoint", packed.arrays, _metadata(packed))
+    return checkpoint.dumps("checkpoint", packed.arrays, _file_metadata(packed))
 
 
-def _metadata(packed: PackedTree) -> dict[str, str]:
+def _file_metadata(packed: PackedTree) -> dict[str, str]:
     return {"run": msgspec.json.encode([packed.outline, packed.names]).decode(), "run format": str(FORMAT)}
 
 
@@ -200,7 +200,7 @@ def _unpack_tree(name: object, arrays: Mapping[str, Any], metadata: Mapping[str,
 
 def load_arrays(tree: Any) -> Any:
     """Return a tree with the value of each `StoredArray`, and with plain tuples for named ones."""
-    structure, arrays = outline(tree)
+    structure, arrays = to_outline(tree)
     distinct = {id(array): array for array in arrays if isinstance(array, StoredArray)}
     values = {array_id: array.value() for array_id, array in distinct.items()}
     return from_outline(structure, [values.get(id(array), array) for array in arrays])
@@ -208,7 +208,7 @@ def load_arrays(tree: Any) -> Any:
 
 def to_program_state(saved: Any, like: Any) -> Any:
     """Convert a loaded state back to the program's types, using the initial state `like` as the template."""
-    structure, arrays = outline(saved)
+    structure, arrays = to_outline(saved)
     return with_present_keys(from_outline(structure, list(map(_to_program_array, arrays))), like)
 
 

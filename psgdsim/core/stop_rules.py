@@ -71,7 +71,7 @@ class Schedule:
     last_ended: Callable[[], int] | None = None
 
     @property
-    def _target(self) -> StopTarget | None:
+    def _stop_target(self) -> StopTarget | None:
         accuracy = self.target_accuracy
         return self.target if accuracy is None else StopTarget(MetricCriterion("test_accuracy", "max"), accuracy)
 
@@ -123,11 +123,11 @@ class Schedule:
         """
         if self.is_stalled(so_far):
             return "stalled"
-        return None if self._target is None else self._target.criterion.best(rows)
+        return None if self._stop_target is None else self._stop_target.criterion.best(rows)
 
     def is_reached(self, score: TargetScore) -> bool:
         """Whether a result of `score` reaches the target or shows that the patience has run out."""
-        target = self._target
+        target = self._stop_target
         if score == "stalled" or target is None or target.value is None:
             return score == "stalled"
         return target.criterion.merit(score) >= target.criterion.merit(target.value)

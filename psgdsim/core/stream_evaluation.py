@@ -14,8 +14,8 @@ from psgdsim.core.custom_loss_evaluation import CustomLossEvaluator
 class StreamEvaluator(CustomLossEvaluator):
     """An evaluator that weights batches by sample count; in `BatchSlots` all batches have equally many ids."""
 
-    def _scores(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
-        scores = super()._scores(params, inputs, targets, ids)
+    def _score_samples(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
+        scores = super()._score_samples(params, inputs, targets, ids)
         return {name: values[:: inputs.width].repeat(inputs.batch_sizes(ids)) for name, values in scores.items()}
 
     def _num_samples(self, inputs: Array, ids: np.ndarray) -> int:

@@ -18,7 +18,7 @@ from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Key, Params, PyTree
 from psgdsim.base.xla import host_arrays
-from psgdsim.base.xla.jaxprs import equations
+from psgdsim.base.xla.jaxprs import iter_equations
 from psgdsim.base.xla.jit import HeldArrays, cached_jit, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.oriented import adapt_to_layout
@@ -160,12 +160,12 @@ class Task:
             return self.origin.blocks(num_blocks)
         if num_blocks > self.global_rows:
             raise ValueError(f"{num_blocks} blocks need at least {num_blocks} rows per step; got {self.global_rows}")
-        if num_blocks not in self._orders:
-            self._orders[num_blocks] = self._partition_samples(num_blocks)
-        return self._orders[num_blocks]
+        if num_blocks not in self._sample_orders:
+            self._sample_orders[num_blocks] = self._partition_samples(num_blocks)
+        return self._sample_orders[num_blocks]
 
     @cached_property
-    def _orders(self) -> dict[int, SampleOrder]:
+    def _sample_orders(self) -> dict[int, SampleOrder]:
         """The sample orders by number of blocks, shared by the ranks of one process."""
         return {}
 
@@ -234,7 +234,7 @@ class Task:
 
         def gradient(params: Params, *batch: Any) -> Any:
             with explain_param_mismatch("task.gradients", params, self.model, self.dataset):
-                return self._gradient(params, *self._train_rows, *batch)
+                return self._gradient_fn(params, *self._train_rows, *batch)
 
         def gradients(
             models: Sequence[Params], blocks: Sequence[np.ndarray], *draws: Any
@@ -278,7 +278,7 @@ class Task:
         """
         key = (function, *facts)
         if key not in self._training_kernels:
-            gradient = self._gradient
+            gradient = self._gradient_fn
             apply = self.apply.function
 
             # The samples are arguments, so that they do not become constants of the compiled program.
@@ -295,7 +295,7 @@ class Task:
         """Whether jax computes convolutions for the model; such gradients are far slower in a compiled loop."""
         if not self.model.facts.has_values or self.model.is_opaque:
             return False
-        primitives = (equation.primitive for equation in equations(trace_train_loss(self.backward)))
+        primitives = (equation.primitive for equation in iter_equations(trace_train_loss(self.backward)))
         return jax.lax.conv_general_dilated_p in primitives
 
     @_shared_property
@@ -332,7 +332,7 @@ class Task:
     @_shared_property
     def apply(self) -> Kernel:
         """`(TrainState, gradient) -> TrainState`: one optimizer step."""
-        transform = self._transform
+        transform = self._optax_transform
         schedule = self.optimizer.schedule
         has_state = self.model.has_shared_state
 
@@ -385,10 +385,10 @@ class Task:
         """
         if self.optimizer.to_average is None:
             return state.params
-        return await node.compute(self._average, state)
+        return await node.compute(self._average_kernel, state)
 
     @_shared_property
-    def _average(self) -> Kernel:
+    def _average_kernel(self) -> Kernel:
         to_average: Any = self.optimizer.to_average
 
         def average(state: TrainState) -> Params:
@@ -408,12 +408,12 @@ class Task:
         adapted = adapt_to_layout(codec, layout or self.model.layout)
         coding = CodecKernels(adapted, self.seed, purpose, self.on_nonfinite, hooks)
         self._used_codecs.add(codec)
-        return self._codings.setdefault(coding, coding)
+        return self._codec_kernel_cache.setdefault(coding, coding)
 
     @cached_property
-    def _codings(self) -> dict[CodecKernels, CodecKernels]:
+    def _codec_kernel_cache(self) -> dict[CodecKernels, CodecKernels]:
         """The `CodecKernels` in use."""
-        return {} if self.origin is None else self.origin._codings  # noqa: SLF001 (the same class)
+        return {} if self.origin is None else self.origin._codec_kernel_cache  # noqa: SLF001 (the same class)
 
     @cached_property
     def _used_codecs(self) -> set[Codec]:
@@ -481,7 +481,7 @@ class Task:
         return kind(self.model, self.dataset, self.evaluated_rows, self.measures)
 
     @_shared_property
-    def _transform(self) -> Any:
+    def _optax_transform(self) -> Any:
         return self.optimizer.for_layout(self.model.layout)
 
     @property
@@ -496,7 +496,7 @@ class Task:
 
     @_shared_property
     def _initial_state(self) -> Callable[..., TrainState]:
-        transform = self._transform
+        transform = self._optax_transform
         has_state = self.model.has_shared_state
 
         def start(params: Params, rate: Array) -> TrainState:
@@ -515,7 +515,7 @@ class Task:
         return mean_loss
 
     @_shared_property
-    def _gradient(self) -> Callable[..., Any]:
+    def _gradient_fn(self) -> Callable[..., Any]:
         mean_loss = self._mean_loss
 
         def gradient(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> tuple[Array, Params]:

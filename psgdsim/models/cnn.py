@@ -10,7 +10,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax
-from psgdsim.base.parts.aliases import also_called, as_list
+from psgdsim.base.parts.aliases import also_called, int_to_list_alias
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, Stage, compose, register_model
 from psgdsim.models.fast_layers import max_pool
@@ -36,7 +36,7 @@ from psgdsim.models.layers import (
 
 
 @register_model("cnn")
-@also_called("convnet", {"hidden": as_list("hidden"), "filters": "channels"})
+@also_called("convnet", {"hidden": int_to_list_alias("hidden"), "filters": "channels"})
 def cnn(
     channels: tuple[Width, Width] = (8, 16),
     kernel_size: Annotated[int, Field(ge=1, le=31)] = 5,

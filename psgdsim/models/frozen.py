@@ -81,7 +81,7 @@ class _ParameterSplit:
         self._model = model
         self._problem = problem
         tuning = model.setup.tuning
-        like = jax.eval_shape(lambda: self._init(jax.random.key(0)))
+        like = jax.eval_shape(lambda: self._init_params(jax.random.key(0)))
         self._structure, self._base_shapes = jax.tree.structure(like), dict(trees.named_leaves(like))
         params, self.state = (self._base_shapes, {}) if model.stateful_apply is None else split_state(self._base_shapes)
         self._listed_trainable = match_patterns("trainable", tuning.trainable or (), params)
@@ -101,7 +101,7 @@ class _ParameterSplit:
             matrices, [name for name in matrices if params[name].ndim == 2 and not is_embedding(name)]
         )
 
-    def _init(self, key: Key) -> Params:
+    def _init_params(self, key: Key) -> Params:
         return self._model.init(key, self._problem.inputs.shape[1:], self._problem.num_outputs)
 
     def _factor_shapes(self, target: str) -> dict[str, Any]:
@@ -141,10 +141,10 @@ class _ParameterSplit:
             return {name: np.zeros(leaf.shape, leaf.dtype) for name, leaf in base_shapes if name not in self.state}, []
         shapes = {name: leaf.shape for name, leaf in self.shapes.items()}
         optional = [*self._listed_trainable, *self._adapters, *self.state]
-        arrays, notes = weights.load(tuning.weights, shapes, optional, self._translate, tuning.inherited)
+        arrays, notes = weights.load(tuning.weights, shapes, optional, self._translate_weights, tuning.inherited)
         return {name: array.astype(self.shapes[name].dtype, copy=False) for name, array in arrays.items()}, notes
 
-    def _translate(self, arrays: dict[str, Any], shapes: weights.Shapes, folder: Path) -> dict[str, Any]:
+    def _translate_weights(self, arrays: dict[str, Any], shapes: weights.Shapes, folder: Path) -> dict[str, Any]:
         if self._model.stateful_apply is not None and not self.state:  # it is recomputed
             arrays = {name: array for name, array in arrays.items() if not name.startswith(f"{STATE_KEY}.")}
         return arrays if self._model.facts.translate is None else self._model.facts.translate(arrays, shapes, folder)
@@ -153,7 +153,7 @@ class _ParameterSplit:
         """Return a function that initializes the arrays `names`; base arrays start as without tuning."""
 
         def draw(key: Key) -> dict[str, Any]:
-            arrays = dict(trees.named_leaves(self._init(key))) | self.zeros(self._adapters)
+            arrays = dict(trees.named_leaves(self._init_params(key))) | self.zeros(self._adapters)
             for i, (name, fan_in) in enumerate(self._random_factors):
                 like, subkey = self._adapters[name], jax.random.fold_in(key, 2**31 + i)
                 arrays[name] = jax.random.uniform(subkey, like.shape, like.dtype, -1, 1) / math.sqrt(fan_in)

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Literal
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.parts.aliases import RejectedAlias, accept_only, also_called, as_list
+from psgdsim.base.parts.aliases import RejectedAlias, accept_only, also_called, int_to_list_alias
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, compose, register_model
 from psgdsim.models.layers import (
@@ -29,7 +29,7 @@ from psgdsim.models.layers import (
 @also_called(
     "perceptron multilayer_perceptron",
     {
-        "hidden": as_list("hidden"),
+        "hidden": int_to_list_alias("hidden"),
         "layers num_layers hidden_layers depth": RejectedAlias(
             "list the widths of the hidden layers", "hidden: [128, 128]"
         ),

@@ -97,7 +97,9 @@ def _with_state(model: Model, form: _ParamStructure, shapes: Mapping[str, Any], 
 
     def whole(params: Params) -> Params:
         state = state_in(params if dtypes.keys() <= params.keys() else start(jax.random.key(0)))
-        return form.from_arrays({**params, **{name: _as_type(state[name], dtype) for name, dtype in dtypes.items()}})
+        return form.from_arrays(
+            {**params, **{name: _round_and_cast(state[name], dtype) for name, dtype in dtypes.items()}}
+        )
 
     def init(key: Key, _input_shape: tuple[int, ...], _num_outputs: int) -> Params:
         trained, state = split_state(start(key))
@@ -122,7 +124,7 @@ def _with_state(model: Model, form: _ParamStructure, shapes: Mapping[str, Any], 
     )
 
 
-def _as_type(array: Any, dtype: Any) -> Any:
+def _round_and_cast(array: Any, dtype: Any) -> Any:
     """Cast floats to a dtype; integers are rounded, as a mean of equal counters can fall slightly short."""
     return (array if jnp.issubdtype(dtype, jnp.floating) else jnp.round(array)).astype(dtype)
 

@@ -33,13 +33,15 @@ def in_precision(model: Model, dtype: Precision) -> Model:
         raise ValueError("dtype: a PyTorch module computes in its own precision; use module.to(torch.bfloat16)")
 
     def halved(params: Params) -> Params:
-        half = _cast(params, "bfloat16")
+        half = _cast_floats(params, "bfloat16")
         return half if model.stateful_apply is None else {**half, STATE_KEY: params[STATE_KEY]}
 
     def in_half(apply: Callable[..., Any] | None) -> Any:
         if apply is None:
             return None
-        return lambda params, inputs, *key: _cast(apply(halved(params), _cast(inputs, "bfloat16"), *key), "float32")
+        return lambda params, inputs, *key: _cast_floats(
+            apply(halved(params), _cast_floats(inputs, "bfloat16"), *key), "float32"
+        )
 
     return replace(
         model,
@@ -51,7 +53,7 @@ def in_precision(model: Model, dtype: Precision) -> Model:
     )
 
 
-def _cast(tree: PyTree, dtype: str) -> Any:
+def _cast_floats(tree: PyTree, dtype: str) -> Any:
 
     def cast(leaf: Array) -> Any:
         return leaf.astype(dtype) if jnp.issubdtype(getattr(leaf, "dtype", int), jnp.floating) else leaf

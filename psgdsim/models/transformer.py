@@ -125,41 +125,44 @@ class _TransformerInitializer:
     def params(self, context: int, num_tokens: int) -> dict[str, Any]:
         """Return the initial parameters."""
         return {
-            "tokens": self._draw(0, num_tokens, self.width),
-            "positions": self._draw(1, context, self.width),
-            "blocks": [self._block(2 + 4 * i) for i in range(self.depth)],
-            "norm": self._norm(),
+            "tokens": self._init_weight(0, num_tokens, self.width),
+            "positions": self._init_weight(1, context, self.width),
+            "blocks": [self._init_block(2 + 4 * i) for i in range(self.depth)],
+            "norm": self._init_norm(),
         }
 
     def head(self, num_classes: int) -> dict[str, Any]:
         """Return the output layer of a classifier."""
-        return {"weight": self._draw(2 + 4 * self.depth, self.width, num_classes), "bias": jnp.zeros(num_classes)}
+        return {
+            "weight": self._init_weight(2 + 4 * self.depth, self.width, num_classes),
+            "bias": jnp.zeros(num_classes),
+        }
 
-    def _block(self, index: int) -> dict[str, Any]:
+    def _init_block(self, index: int) -> dict[str, Any]:
         width, share = self.width, 1 / math.sqrt(2 * self.depth)  # keeps the blocks' total variance constant
         return {
             "attention": {
-                "norm": self._norm(),
-                "inputs": self._draw(index, width, 3 * width),
-                "outputs": self._draw(index + 1, width, width, scale=share),
-                **self._biases(input_bias=3 * width, output_bias=width),
+                "norm": self._init_norm(),
+                "inputs": self._init_weight(index, width, 3 * width),
+                "outputs": self._init_weight(index + 1, width, width, scale=share),
+                **self._init_biases(input_bias=3 * width, output_bias=width),
             },
             "perceptron": {
-                "norm": self._norm(),
-                "inputs": self._draw(index + 2, width, 4 * width),
+                "norm": self._init_norm(),
+                "inputs": self._init_weight(index + 2, width, 4 * width),
                 "bias": jnp.zeros(4 * width),
-                "outputs": self._draw(index + 3, 4 * width, width, scale=share),
-                **self._biases(output_bias=width),
+                "outputs": self._init_weight(index + 3, 4 * width, width, scale=share),
+                **self._init_biases(output_bias=width),
             },
         }
 
-    def _biases(self, **widths: int) -> dict[str, Any]:
+    def _init_biases(self, **widths: int) -> dict[str, Any]:
         return {name: jnp.zeros(width) for name, width in widths.items() if self.has_biases}
 
-    def _norm(self) -> dict[str, Any]:
+    def _init_norm(self) -> dict[str, Any]:
         return {"scale": jnp.ones(self.width), "shift": jnp.zeros(self.width)}
 
-    def _draw(self, index: int, *shape: int, scale: float = 1.0) -> Any:
+    def _init_weight(self, index: int, *shape: int, scale: float = 1.0) -> Any:
         return INIT_STD * scale * jax.random.normal(jax.random.fold_in(self.key, index), shape)
 
 

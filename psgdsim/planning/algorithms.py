@@ -11,7 +11,7 @@ from psgdsim.planning.methods import MethodVariant
 from psgdsim.planning.sites import group_sizes_by_level
 from psgdsim.planning.trials import AlgorithmChoice, TrialRunner
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.spec import specs_in
+from psgdsim.scenario.spec import iter_specs
 from psgdsim.scenario.sweep import Setting
 from psgdsim.scenario.warnings.slow_broadcast import shard_group_size
 from psgdsim.strategies.common.averaging import AllReduceAlgorithm
@@ -37,7 +37,7 @@ def choose_exchanges(trials: TrialRunner, variant: MethodVariant, among: Collect
     scenarios = [trials.scenario(variant, index) for index in indices]
     first = scenarios[0]
     shipped = list(map(_library_options, scenarios))
-    options: dict[str, Setting] = {algorithm_of(first): {}}
+    options: dict[str, Setting] = {algorithm_name(first): {}}
     if may_choose_algorithm(variant, first) and not needs_broadcast(first):
         others = {
             name: keys for scenario in scenarios for name, keys in _algorithm_options(scenario) if name not in options
@@ -45,7 +45,7 @@ def choose_exchanges(trials: TrialRunner, variant: MethodVariant, among: Collect
         wanted = {*(among or others)}.union(*shipped)
         options |= {name: keys for name, keys in others.items() if name in wanted}
     elif first.timed_as is None or trials.period(variant) == 1:  # nothing reads the time of its step
-        return [AlgorithmChoice(algorithm_of(scenario)) for scenario in scenarios]
+        return [AlgorithmChoice(algorithm_name(scenario)) for scenario in scenarios]
     seconds = {name: trials.step_times(variant, ((i, keys) for i in indices)) for name, keys in options.items()}
     chosen = [
         AlgorithmChoice(name, options[name], seconds[name][i]) for i, name in enumerate(pick_few_algorithms(seconds))
@@ -59,7 +59,7 @@ def choose_exchanges(trials: TrialRunner, variant: MethodVariant, among: Collect
 def _library_options(scenario: Scenario) -> tuple[str, ...]:
     """Return the options that stand for a library's algorithms; torchft sums between islands, not over all ranks."""
     names = library_algorithms(scenario)
-    size = _replicas(scenario) // shard_group_size(scenario)
+    size = _num_replicas(scenario) // shard_group_size(scenario)
     return (_grouped_name("hierarchical", size),) if names and size > 1 else names
 
 
@@ -71,7 +71,7 @@ def _add_library_delay(chosen: AlgorithmChoice, seconds: Mapping[str, float]) ->
     return chosen._replace(library_algorithm=name, library_delay=least - chosen.seconds)
 
 
-def algorithm_of(scenario: Scenario) -> str:
+def algorithm_name(scenario: Scenario) -> str:
     """Return the name of a scenario's algorithm; empty if the strategy has none."""
     return str(scenario.strategy.parameters.get("algorithm", ""))
 
@@ -83,8 +83,8 @@ def may_choose_algorithm(variant: MethodVariant, scenario: Scenario) -> bool:
 
 def needs_broadcast(scenario: Scenario) -> bool:
     """Whether to keep `broadcast`: other algorithms re-encode means, known to be safe only for quantisers."""
-    return algorithm_of(scenario) == "broadcast" and all(
-        spec.kind != "block_quantize" for spec in specs_in(scenario.codec)
+    return algorithm_name(scenario) == "broadcast" and all(
+        spec.kind != "block_quantize" for spec in iter_specs(scenario.codec)
     )
 
 
@@ -124,7 +124,7 @@ def _algorithm_options(scenario: Scenario) -> Iterator[tuple[str, Setting]]:
 def _group_sizes(scenario: Scenario) -> list[int]:
     """Return the sizes that follow the network. With `shard`, an algorithm's members are whole groups of shards."""
     sizes = [
-        _replicas(scenario),
+        _num_replicas(scenario),
         *(size for level in group_sizes_by_level(scenario) for size in (math.gcd(*level), level[0])),
     ]
     return sorted({size // shard_group_size(scenario) for size in sizes} - {0, 1}, reverse=True)
@@ -134,5 +134,5 @@ def _grouped_name(algorithm: str, size: int) -> str:
     return f"{algorithm} in groups of {size}"
 
 
-def _replicas(scenario: Scenario) -> int:
+def _num_replicas(scenario: Scenario) -> int:
     return int(scenario.strategy.parameters.get("replicas") or 1)

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, TypeVar
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, as_text
 from psgdsim.base.output.terminal import TextLayout
 from psgdsim.planning import figure, text
-from psgdsim.planning.large_models import compression_of
-from psgdsim.planning.libraries import library_of
+from psgdsim.planning.large_models import compression_ratios
+from psgdsim.planning.libraries import library_name
 from psgdsim.planning.search import MethodSearch
 from psgdsim.planning.standings import CandidatePoint, PlanStandings
 from psgdsim.planning.trials import SearchArm, Trial
@@ -66,7 +66,7 @@ class Plan(PlanStandings, DisplayableResult):
         """Return the answer as text for a terminal or a file; `plan.txt` has the notes that do not fit a screen."""
         return as_text(text.brief_blocks(self), page)
 
-    def _blocks(self) -> Iterable[DisplayBlock]:
+    def _display_blocks(self) -> Iterable[DisplayBlock]:
         return text.blocks(self)
 
     def __fspath__(self) -> str:
@@ -111,10 +111,10 @@ def _build_point(search: MethodSearch, arm: SearchArm, index: int) -> CandidateP
         steps,
         folders,
         wider=_wider_steps(search, arm, index),
-        compression=compression_of(seeds[0].run),
+        compression=compression_ratios(seeds[0].run),
         band=search.band(arm, index),
         steady_seconds=search.steady_seconds(arm, index),
-        library=library_of(search.trials.scenario(arm.variant, index)),
+        library=library_name(search.trials.scenario(arm.variant, index)),
         algorithm=exchange.name,
         library_algorithm=exchange.library_algorithm,
         variant=arm.variant.name,

@@ -13,7 +13,7 @@ from psgdsim.planning.large_models import with_scaled_rank
 from psgdsim.planning.methods import MethodVariant, merge_settings, sweep_variants
 from psgdsim.planning.shortlist import ONE_STEP_BASELINE, is_federated, shortlist_entries
 from psgdsim.planning.sites import island_size
-from psgdsim.runs.results.identity import settings_of
+from psgdsim.runs.results.identity import non_default_settings
 from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment, build
@@ -65,7 +65,7 @@ class PlanVariants:
         self.notes: list[str] = []
         self._inherited = self._inheritable_keys()
         self._replicas = self._island_sizes(axis)
-        first, *others = self._entries()
+        first, *others = self._usable_shortlist()
         overlap = {key: value for key, value in self._overlap_keys(first).items() if key not in self._inherited}
         self._inherited = overlap | self._inherited
         variants = [self._build_variant(first)]
@@ -99,7 +99,7 @@ class PlanVariants:
         current = max(self._inherited.get("replicas", 1), shard.group_size(self._base.world_size) if shard else 1)
         return tuple(sizes) if max(sizes) > current else ()
 
-    def _entries(self) -> list[PlanCandidate]:
+    def _usable_shortlist(self) -> list[PlanCandidate]:
         """Return the shortlist; if the model's own code refuses the baseline, only the methods with whole rounds."""
         task = self._experiment.task
         shortlist = [entry for entry in shortlist_entries(self._base) if entry.method != PER_SITE or self._replicas]
@@ -110,13 +110,13 @@ class PlanVariants:
         return [ONE_STEP_BASELINE, *(entry for entry in shortlist if entry not in refused)]
 
     def _acts_between_steps(self, entry: PlanCandidate) -> bool:
-        resolved = self._try_read(_setting(entry))
+        resolved = self._try_read(_scenario_overrides(entry))
         return resolved is not None and resolved.strategy.build().steps.between_steps is not None
 
     def _can_run(self, entry: PlanCandidate) -> bool:
         from psgdsim.sim.unsupported import check_sim_support
 
-        if (resolved := self._try_read(_setting(entry))) is None:
+        if (resolved := self._try_read(_scenario_overrides(entry))) is None:
             return False
         try:
             check_sim_support(build(resolved, is_timed=False))
@@ -127,7 +127,7 @@ class PlanVariants:
     def _inheritable_keys(self) -> dict[str, Any]:
         """Return the keys of the scenario's strategy that other strategies may inherit."""
         spec = self._base.strategy
-        keys = {*settings_of(self._base)["strategy"]} - spec.chosen
+        keys = {*non_default_settings(self._base)["strategy"]} - spec.chosen
         keys |= {"client_fraction", "local_epochs"} if is_federated(self._base) else set()  # their defaults differ
         keys |= {"on_peer_loss"} if self._experiment.strategy.recovery.tolerates_loss else set()
         keys -= set() if "algorithm" in spec.parameters else {key for group in _ALGORITHM_KEY_GROUPS for key in group}
@@ -161,14 +161,14 @@ class PlanVariants:
             )
 
         tries = list(_peer_loss_fallbacks(extended(entry, *_PRIORITY_KEYS)))
-        entry = next((option for option in tries if self._try_read(_setting(option))), tries[0])
+        entry = next((option for option in tries if self._try_read(_scenario_overrides(option))), tries[0])
         for keys in (*(_ALGORITHM_KEY_GROUPS if "algorithm" in known else ()), *((key,) for key in _OPTIONAL_KEYS)):
-            if (more := extended(entry, *keys)) != entry and self._try_read(_setting(more)):
+            if (more := extended(entry, *keys)) != entry and self._try_read(_scenario_overrides(more)):
                 entry = more
         return MethodVariant(
             entry.method,
             entry.detail,
-            _setting(entry),
+            _scenario_overrides(entry),
             is_reserve=entry.is_reserve,
             has_default_algorithm=entry.strategy.get("algorithm") not in (None, self._inherited.get("algorithm")),
             replicas=self._replicas if entry.method == PER_SITE else (),
@@ -196,7 +196,7 @@ def _strategy_keys(entry: PlanCandidate) -> set[str]:
     return {parameter.name for parameter in FAMILIES["strategies"][entry.strategy["kind"]].parameters}
 
 
-def _setting(entry: PlanCandidate) -> dict[str, str]:
+def _scenario_overrides(entry: PlanCandidate) -> dict[str, str]:
     parts: Mapping[str, Any] = {"strategy": dict(entry.strategy), "codec": dict(entry.codec), **entry.more}
     return {key: as_yaml(value) for key, value in parts.items()}
 

@@ -41,7 +41,7 @@ from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.keys import value_at
 from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, wrap_objects
-from psgdsim.scenario.reading.overrides import Overrides, assignments_of
+from psgdsim.scenario.reading.overrides import Overrides, to_assignments
 from psgdsim.scenario.reading.spelling import standard_setting
 from psgdsim.scenario.sweep import read_assignments
 from psgdsim.scenario.yaml.writer import write
@@ -119,7 +119,7 @@ def plan(
     """
     started, limit, axis = time.monotonic(), arguments.read_budget(budget), arguments.read_over(over or {})
     arguments.check_arguments(target_loss, target, metric, minimise, seeds)
-    overrides = assignments_of(overrides)
+    overrides = to_assignments(overrides)
     with console(quiet=quiet, announce=announce, progress=False):  # reading may reload a plugin, and says so
         source = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
         base, notes = scenario.read(source, overrides), list[str](source.notes)
@@ -154,7 +154,7 @@ def plan(
         kind = MethodSearch if base.timed_as is None else partial(LargeModelSearch, wider=second)
         search = kind(trials, steps, minimise, lambda: time.monotonic() - started > SEARCH_SHARE * limit)
         baseline = search.admit(candidates.variants[:1])[0]
-        _prepare(search, candidates, seeds)
+        _prepare_search(search, candidates, seeds)
         trials.set_target(_default_target(search, baseline, notes) if target is None else target)
         _run_search(search, candidates, seeds)
         result = _build_plan(search, base, folder)
@@ -169,7 +169,7 @@ def plan(
     return replace(result, _runs=PlanRuns(folder, listing=listing))
 
 
-def _prepare(search: MethodSearch, candidates: PlanVariants, seeds: int) -> None:
+def _prepare_search(search: MethodSearch, candidates: PlanVariants, seeds: int) -> None:
     """Admit the variants that are tried first, choose their algorithms, and forecast the work."""
     search.admit(variant for variant in candidates.variants[1:] if not variant.is_reserve)
     search.choose_algorithms(search.variants)
@@ -256,7 +256,7 @@ def _collect_notes(
         *with_code("uncertain-plan", remarks.missing_bands(result, search)),
         *network_notes(search, result.own),
         *candidates.notes,
-        *remarks.omissions(result, search, candidates),
+        *remarks.omission_notes(result, search, candidates),
     ]
 
 
@@ -272,7 +272,7 @@ def _build_listing(result: Plan, trials: TrialRunner) -> PlanListing:
             if method in close:
                 best += names
     question = trials.criterion.metric, trials.target, result.axis.key
-    return PlanListing(*question, text.winners(result), runs, best, result.objective)
+    return PlanListing(*question, text.winner_lines(result), runs, best, result.objective)
 
 
 def _write_results(result: Plan, source: ScenarioSource, listing: PlanListing) -> None:

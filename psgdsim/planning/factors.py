@@ -39,7 +39,7 @@ def table(plan: PlanStandings) -> list[list[str]]:
     return [head, *body] if indices else []
 
 
-def caption(plan: PlanStandings) -> str:
+def table_caption(plan: PlanStandings) -> str:
     """Return the caption of `table`."""
     return (
         f"steps: guessed from small models, relative to those of {plan.baseline}; further columns: the simulated "
@@ -71,7 +71,7 @@ def _format_range(low: float, high: float) -> str:
     return f"{low:.2f} or more" if high == math.inf else " to ".join(dict.fromkeys([f"{low:.2f}", f"{high:.2f}"]))
 
 
-def sentences(plan: PlanStandings) -> Iterator[str]:
+def break_even_notes(plan: PlanStandings) -> Iterator[str]:
     """Yield the leader's break-evens against the baseline and undecided rivals, then compression ratios."""
     for index, points in enumerate(plan.points):
         first = next(iter(points), "")
@@ -97,7 +97,7 @@ def _break_even_sentence(plan: PlanStandings, index: int, method: str, rival: st
     )
 
 
-def columns(plan: PlanStandings, method: str, index: int) -> dict[str, Any]:
+def extra_csv_columns(plan: PlanStandings, method: str, index: int) -> dict[str, Any]:
     """Return the further columns of `plan.csv`."""
     has_baseline = plan.baseline in plan.points[index]
     low, high = plan.steps(method, index) if has_baseline else (None, None)

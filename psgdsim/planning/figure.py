@@ -15,7 +15,7 @@ from psgdsim.report.plots.colours import Style, method_styles
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.legends import legend_below
-from psgdsim.report.plots.text import escape_label, in_words
+from psgdsim.report.plots.text import escape_label, keys_in_words
 from psgdsim.report.units import bytes_text
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ def draw(plan: PlanStandings, ax: Axes | None) -> Axes:
     styles = method_styles(leading if len(methods) > MAX_NAMED else [*leading, *methods])
     styles |= {method: styles[method] | _LEADER_STYLE for method in leading}
     (_draw_curves if axis.key else _draw_columns)(axes, plan, methods, styles)
-    axes.set(xlabel=escape_label(in_words(axis.key)), yscale="log", ylabel=f"{plan.objective} to the target")
+    axes.set(xlabel=escape_label(keys_in_words(axis.key)), yscale="log", ylabel=f"{plan.objective} to the target")
     if axis.key:
         _limit_height(axes, plan, leading)
     _set_y_ticks(axes, plan)
@@ -71,7 +71,7 @@ def draw(plan: PlanStandings, ax: Axes | None) -> Axes:
         legend_below(axes, owns_figure=ax is None)
     else:  # the names of the methods are below the axes
         axes.legend(frameon=False, fontsize="small", loc="upper left", bbox_to_anchor=(1, 1))
-    return finish(axes, escape_label(in_words(plan.target)))
+    return finish(axes, escape_label(keys_in_words(plan.target)))
 
 
 def _draw_curves(axes: Axes, plan: PlanStandings, methods: Sequence[str], styles: Mapping[str, Style]) -> None:

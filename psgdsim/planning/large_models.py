@@ -54,7 +54,7 @@ def scales_rank(setting: Mapping[str, str]) -> bool:
     return _SCALE_RANK in setting
 
 
-def compression_of(run: StoredRun | None) -> tuple[float, ...]:
+def compression_ratios(run: StoredRun | None) -> tuple[float, ...]:
     """Return a run's compression ratios for the small and the large model; empty without `timed_as`."""
     if run is None:
         return ()

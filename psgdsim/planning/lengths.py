@@ -110,30 +110,30 @@ class LongRuns:
             return math.inf
 
         def reached(doublings: int) -> float:
-            arm = self._baseline(baseline, doublings)
-            return self.merit(Trial(arm, baseline.place, trial.seed), self._steps(doublings))
+            arm = self._tuned_baseline(baseline, doublings)
+            return self.merit(Trial(arm, baseline.place, trial.seed), self._doubled_steps(doublings))
 
         high = 0
-        while reached(high) < merit and self._steps(high) < 2 * length:
+        while reached(high) < merit and self._doubled_steps(high) < 2 * length:
             high += 1
             if high > 1 and reached(high) <= reached(high - 2):  # one doubling may be lost in the noise
                 return None
-        while self._steps(high) > 1 and reached(high - 1) >= merit:
+        while self._doubled_steps(high) > 1 and reached(high - 1) >= merit:
             high -= 1
         below, above = reached(high - 1), reached(high)
         share = (above - merit) / (above - below) if below < merit < above else 0.0
         is_at_limit = merit == above and reached(high + 1) <= above  # such as an accuracy of 1
         if is_at_limit or above == -math.inf:
             return None
-        return length / self._steps(high) * math.pow(2, share)
+        return length / self._doubled_steps(high) * math.pow(2, share)
 
-    def _steps(self, doublings: int) -> int:
+    def _doubled_steps(self, doublings: int) -> int:
         return math.ceil(self._short_trials.steps * 2.0**doublings)
 
-    def _baseline(self, baseline: Trial, doublings: int) -> SearchArm:
+    def _tuned_baseline(self, baseline: Trial, doublings: int) -> SearchArm:
         """Return the baseline's tuned arm at one length; tuning starts from the previous length's arm."""
         doublings = max(doublings, 0)
         if (baseline, doublings) not in self._baselines:
-            start = baseline._replace(arm=self._baseline(baseline, doublings - 1)) if doublings else baseline
-            self._baselines[baseline, doublings] = self.with_best_rate(start, self._steps(doublings)).arm
+            start = baseline._replace(arm=self._tuned_baseline(baseline, doublings - 1)) if doublings else baseline
+            self._baselines[baseline, doublings] = self.with_best_rate(start, self._doubled_steps(doublings)).arm
         return self._baselines[baseline, doublings]

@@ -11,23 +11,23 @@ from psgdsim.strategies.catalogue.methods import METHODS
 _RULES: Final = {method.kind: method.library for method in METHODS if method.library}
 
 
-def library_of(scenario: Scenario) -> str | None:
+def library_name(scenario: Scenario) -> str | None:
     """Return a short name of the library that ships a scenario's method; None for research code.
 
     Only PyTorch, torchft and Flower count. The `algorithm` of a sum is ignored; see `library_algorithms`.
     """
     rule = _RULES.get(scenario.strategy.kind)
-    return None if rule is None else rule(scenario.strategy.parameters, _compression(scenario.codec))
+    return None if rule is None else rule(scenario.strategy.parameters, _codec_category(scenario.codec))
 
 
 def library_algorithms(scenario: Scenario) -> tuple[str, ...]:
     """Return the algorithms available to a shipped method: torchft's for 8 bits, otherwise NCCL's."""
-    if library_of(scenario) is None:
+    if library_name(scenario) is None:
         return ()
-    return ("direct",) if _compression(scenario.codec) == "8 bits" else ("ring", "tree", "pipelined_tree")
+    return ("direct",) if _codec_category(scenario.codec) == "8 bits" else ("ring", "tree", "pipelined_tree")
 
 
-def _compression(codec: PartSpec) -> str:
+def _codec_category(codec: PartSpec) -> str:
     """Return the codec's category, such as `8 bits`; `other` if no library ships the codec."""
     keys = codec.parameters
     if keys.get("stochastic"):

@@ -12,7 +12,7 @@ from statistics import fmean, geometric_mean
 
 from psgdsim.planning.large_models import MAX_PERIOD, MIN_ROUNDS
 from psgdsim.planning.lengths import MAX_TUNED_STEPS, LongRuns
-from psgdsim.planning.libraries import library_of
+from psgdsim.planning.libraries import library_name
 from psgdsim.planning.methods import MethodVariant
 from psgdsim.planning.search import TIE_RATIO, MethodSearch, Objective, StepRatioBand
 from psgdsim.planning.trials import LONG_STEP_WORK, SearchArm, Trial, TrialRunner
@@ -53,9 +53,9 @@ class LargeModelSearch(MethodSearch):
     def score(self, arm: SearchArm, index: int) -> float:
         """Return the cost in the middle of an arm's band; without a band, the cost of the short runs."""
         band, short_score = self.band(arm, index), super().score(arm, index)
-        if band is None or short_score == math.inf or self._baseline(index) is None:
+        if band is None or short_score == math.inf or self._best_baseline_arm(index) is None:
             return short_score
-        return self._cost_at(arm, index, geometric_mean(band.ratios))
+        return self._cost_at_ratio(arm, index, geometric_mean(band.ratios))
 
     def steady_seconds(self, arm: SearchArm, index: int) -> float | None:
         """Return the time of a step in a long run, where a few rounds would distort the time [s]."""
@@ -66,17 +66,17 @@ class LargeModelSearch(MethodSearch):
     def _band_key(self, variant: MethodVariant, index: int) -> tuple[MethodVariant, int]:
         return variant, self.training_index(variant, index)
 
-    def _baseline(self, index: int) -> SearchArm | None:
+    def _best_baseline_arm(self, index: int) -> SearchArm | None:
         arms = [arm for arm in super().arms(index) if arm.variant.method == self.variants[0].method]
         scores = {arm: MethodSearch.score(self, arm, index) for arm in arms}
         return min((arm for arm in arms if scores[arm] < math.inf), key=scores.__getitem__, default=None)
 
     def _baseline_steps(self, index: int) -> float:
         """Return the baseline's steps to the target."""
-        baseline = self._baseline(index)
+        baseline = self._best_baseline_arm(index)
         return fmean(seed.steps for seed in self.seed_results(baseline, index)) if baseline else math.inf
 
-    def _cost_at(self, arm: SearchArm, index: int, ratio: float) -> float:
+    def _cost_at_ratio(self, arm: SearchArm, index: int, ratio: float) -> float:
         """Return an arm's cost at `ratio` times the baseline's steps."""
         return ratio * self._baseline_steps(index) * self.per_step(arm, index)
 
@@ -126,10 +126,10 @@ class LargeModelSearch(MethodSearch):
     def _possible_winners(self) -> Iterator[tuple[float, Trial]]:
         """Yield (cost bound / best cost, trial) for trials that could win, overall or among library methods."""
         for index in self.indices:
-            if self._baseline(index) is None:
+            if self._best_baseline_arm(index) is None:
                 continue
-            arms = self._contenders(index)
-            shipped = [arm for arm in arms if library_of(self.trials.scenario(arm.variant, index))]
+            arms = self._contending_arms(index)
+            shipped = [arm for arm in arms if library_name(self.trials.scenario(arm.variant, index))]
             yield from self._possible_winners_among(dict.fromkeys(arms, 1.0), index)
             yield from self._possible_winners_among({arm: self.library_factor(arm, index) for arm in shipped}, index)
 
@@ -163,7 +163,7 @@ class LargeModelSearch(MethodSearch):
             if (band := self.band(other, index))
         ]
         return min(
-            self._cost_at(arm, index, min(shorter, default=1)), self.cost(known) if known.is_reached else math.inf
+            self._cost_at_ratio(arm, index, min(shorter, default=1)), self.cost(known) if known.is_reached else math.inf
         )
 
     # --- their long runs ----------------------------------------------------------------------------------------
@@ -173,7 +173,7 @@ class LargeModelSearch(MethodSearch):
         return period * max(MIN_ROUNDS, math.ceil(self.trials.steps / period))
 
     def _baseline_trial(self, index: int) -> Trial:
-        arm = self._baseline(index) or self.tuning.initial_arm(self.variants[0])
+        arm = self._best_baseline_arm(index) or self.tuning.initial_arm(self.variants[0])
         return Trial(arm, self.training_index(arm.variant, index))
 
     def _retune(self, trial: Trial) -> Trial:

@@ -10,7 +10,7 @@ from psgdsim.planning.algorithms import may_choose_algorithm, needs_broadcast
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.methods import MethodVariant
 from psgdsim.planning.search import MethodSearch
-from psgdsim.planning.sites import clusters, site_sizes
+from psgdsim.planning.sites import ranks_by_site, site_sizes
 from psgdsim.planning.tcp import tcp_notes
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build_network
@@ -26,7 +26,7 @@ def network_notes(search: MethodSearch, scenario_index: int) -> Iterator[str]:
 
 def site_notes(scenario: Scenario) -> Iterator[str]:
     """Yield the sites of a network, or why the plan cannot use them."""
-    sites = clusters(scenario)
+    sites = ranks_by_site(scenario)
     order = [rank for site in sites for rank in site]
     if order != sorted(order):
         problem = f"the hosts form {len(sites)} clusters, but no groups or islands fit them"

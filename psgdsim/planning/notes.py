@@ -138,7 +138,7 @@ def missing_bands(plan: Plan, search: MethodSearch) -> Iterator[str]:
     yield from (f"warning: no band, because {why}: {'; '.join(group)}" for why, group in names.items())
 
 
-def omissions(plan: Plan, search: MethodSearch, candidates: PlanVariants) -> Iterator[str]:
+def omission_notes(plan: Plan, search: MethodSearch, candidates: PlanVariants) -> Iterator[str]:
     """Yield the methods that have no time, and the reasons."""
     arrived = {method for points in plan.points for method in points}
     ended = dict.fromkeys(method for points in plan.missed for method in points)
@@ -158,10 +158,10 @@ def omissions(plan: Plan, search: MethodSearch, candidates: PlanVariants) -> Ite
         if method not in arrived and method not in ended:
             methods.setdefault(why, []).append(method)
     yield from (f"left out: {', '.join(names)}: {why}" for why, names in methods.items())
-    yield from _failures(plan, search, {*arrived, *ended})
+    yield from _failure_notes(plan, search, {*arrived, *ended})
 
 
-def _failures(plan: Plan, search: MethodSearch, methods: set[str]) -> Iterator[str]:
+def _failure_notes(plan: Plan, search: MethodSearch, methods: set[str]) -> Iterator[str]:
     """Yield a note per axis value at which all runs of one of `methods` failed, with the first error."""
     for index in search.indices:
         errors = {trial.arm.variant.method: why for trial, why in search.trials.errors.items() if trial.place == index}

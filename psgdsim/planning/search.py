@@ -237,7 +237,7 @@ class MethodSearch:
         leads = {}
         for index in self.indices:
             best = [self.score(arm, index) for arm in self.ranking(index)[:1]]
-            for arm in self._contenders(index):
+            for arm in self._contending_arms(index):
                 seeds = self.seed_results(arm, index)
                 # Where other seeds arrive, the mean decides, so one seed may take longer than the winner.
                 limit = max([0.0, *best, *(2 * self.cost(result) for result in seeds if result.is_reached)])
@@ -246,7 +246,7 @@ class MethodSearch:
                         leads[Trial(arm, index, seed)] = limit / max(self.cost(result), 1e-300)
         return leads
 
-    def _contenders(self, index: int) -> list[SearchArm]:
+    def _contending_arms(self, index: int) -> list[SearchArm]:
         """Return the arms that have reached the target with the first seed, and the best of each other variant."""
         trials = self.tuning.best([Trial(arm, index) for arm in self.arms(index)], len(self.trials.progress))
         firsts = {trial.arm.variant: trial for trial in reversed(trials)}
@@ -265,7 +265,7 @@ class MethodSearch:
         for turn in range(MAX_REFINEMENTS):
             refined = {arm for index in self.indices for arm in self.finalists(index)}
             self._refine_finalists()
-            self._confirm(baseline, num_seeds)
+            self._confirm_finalists(baseline, num_seeds)
             if turn and all(arm in refined for index in self.indices for arm in self.ranking(index)[:1]):
                 return
 
@@ -302,7 +302,7 @@ class MethodSearch:
         lengths = {twin: self.trials[trial].length for trial in winners for twin in self._across_axis(trial)}
         self.trials.measure({} if self._check_budget() else lengths)
 
-    def _confirm(self, baseline: str, num_seeds: int) -> None:
+    def _confirm_finalists(self, baseline: str, num_seeds: int) -> None:
         """Measure the finalists and the baseline with more seeds, until every finalist has `num_seeds` seeds."""
         while True:
             self._complete_winners()

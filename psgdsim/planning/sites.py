@@ -31,7 +31,7 @@ def group_sizes_by_level(scenario: Scenario) -> list[tuple[int, ...]]:
     """Return the workers per group at each level of the network, such as hosts and sites; the clearest level first."""
     topology = build_network(scenario)
     lengths = [_route_length(topology, rank, rank + 1) for rank in range(scenario.world_size - 1)]
-    return [sizes for sizes in _levels(lengths) if min(sizes) > 1]
+    return [sizes for sizes in _candidate_splits(lengths) if min(sizes) > 1]
 
 
 def site_sizes(scenario: Scenario) -> tuple[int, ...]:
@@ -44,7 +44,7 @@ def island_size(scenario: Scenario) -> int:
     return math.gcd(*site_sizes(scenario)) or 1
 
 
-def clusters(scenario: Scenario) -> list[list[int]]:
+def ranks_by_site(scenario: Scenario) -> list[list[int]]:
     """Return the ranks of each site, regardless of rank order; empty unless two sites have several hosts."""
     workers = range(scenario.world_size)
     per_host = scenario.hosts.ranks_per_host
@@ -52,7 +52,7 @@ def clusters(scenario: Scenario) -> list[list[int]]:
     if len(firsts) > MAX_HOSTS:
         return []
     order, lengths = _spanning_tree_order(build_network(scenario), firsts)
-    sizes = next((level for level in _levels(lengths) if sum(size > 1 for size in level) > 1), ())
+    sizes = next((level for level in _candidate_splits(lengths) if sum(size > 1 for size in level) > 1), ())
     bounds = itertools.pairwise(itertools.accumulate(sizes, initial=0))
     hosts = [workers[first : first + per_host] for first in order]
     return sorted(sorted(itertools.chain(*hosts[start:end])) for start, end in bounds)
@@ -70,7 +70,7 @@ def _spanning_tree_order(topology: Topology, ranks: Sequence[int]) -> tuple[list
     return order, lengths
 
 
-def _levels(lengths: list[float]) -> Iterator[tuple[int, ...]]:
+def _candidate_splits(lengths: list[float]) -> Iterator[tuple[int, ...]]:
     """Yield the sizes of the pieces of a chain that is cut at the long links, for the widest gap in length first."""
     gaps = sorted(((far / near, far) for near, far in itertools.pairwise(sorted({*lengths}))), reverse=True)
     return (_segment_sizes(lengths, far) for gap, far in gaps if gap >= SITE_GAP_RATIO)

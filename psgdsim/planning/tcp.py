@@ -31,16 +31,18 @@ def tcp_notes(search: MethodSearch) -> Iterator[str]:
         yield "all times include the scenario's network.tcp"
     elif indices := [index for index, scenario in enumerate(scenarios) if lacks_tcp(scenario)]:
         where = trials.axis.at(indices) if len(indices) < len(scenarios) else ""
-        yield _warning(search, indices) or f"{_NO_TCP_NOTE}{where}; see network.tcp"
+        yield _slowdown_warning(search, indices) or f"{_NO_TCP_NOTE}{where}; see network.tcp"
 
 
-def _warning(search: MethodSearch, indices: list[int]) -> str:
+def _slowdown_warning(search: MethodSearch, indices: list[int]) -> str:
     """Return a warning if TCP would slow down the baseline or a winner; else an empty text."""
     if search.objective != "time":
         return ""
     search.meter.start_stage("timing a step with TCP")
     slowdowns = [
-        _slowdown(search.trials, variant, index) for index in indices for variant in _baseline_and_winner(search, index)
+        _measure_slowdown(search.trials, variant, index)
+        for index in indices
+        for variant in _baseline_and_winner(search, index)
     ]
     notable = [slowdown for slowdown in slowdowns if 1 + MIN_ADDED_SHARE < slowdown.factor < math.inf]
     if not notable:
@@ -56,7 +58,7 @@ def _baseline_and_winner(search: MethodSearch, index: int) -> list[MethodVariant
     return [search.variants[0], *(arm.variant for arm in search.ranking(index)[:1])]
 
 
-def _slowdown(trials: TrialRunner, variant: MethodVariant, index: int) -> _TcpSlowdown:
+def _measure_slowdown(trials: TrialRunner, variant: MethodVariant, index: int) -> _TcpSlowdown:
     keys = trials.exchange(variant, index).setting
     without, with_tcp = trials.step_times(variant, [(index, keys), (index, {**keys, "network.tcp": "linux"})])
     return _TcpSlowdown(with_tcp / without if without else 1.0, variant.method, index)

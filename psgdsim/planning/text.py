@@ -61,9 +61,9 @@ def _detail_blocks(plan: PlanStandings) -> Iterator[DisplayBlock]:
     yield from _library_lines(plan)
     yield from _close_calls(plan)
     if plan.is_timed and (cells := factors.table(plan)):
-        yield from ("", factors.caption(plan))
+        yield from ("", factors.table_caption(plan))
         yield TextTable(cells[0], cells[1:])
-        yield from ("", *factors.sentences(plan))
+        yield from ("", *factors.break_even_notes(plan))
     yield from plan.notes
 
 
@@ -87,15 +87,17 @@ def _is_decided(plan: PlanStandings, index: int) -> bool:
 
 
 def _winner_cell(plan: PlanStandings, index: int) -> str:
-    return StyledText(long_name(_winner(plan, index)), "good" if _is_decided(plan, index) else None)
+    return StyledText(long_name(_winner_text(plan, index)), "good" if _is_decided(plan, index) else None)
 
 
-def winners(plan: PlanStandings) -> list[str]:
+def winner_lines(plan: PlanStandings) -> list[str]:
     """Return each range with its winner."""
-    return [": ".join(filter(None, [where, _winner(plan, span[0])])) for span, where in _winner_spans(plan).items()]
+    return [
+        ": ".join(filter(None, [where, _winner_text(plan, span[0])])) for span, where in _winner_spans(plan).items()
+    ]
 
 
-def _winner(plan: PlanStandings, index: int) -> str:
+def _winner_text(plan: PlanStandings, index: int) -> str:
     if not plan.points[index]:
         return "no method reaches the target"
     method, point = next(iter(plan.points[index].items()))
@@ -109,7 +111,7 @@ def _winner(plan: PlanStandings, index: int) -> str:
 def _winner_spans(plan: PlanStandings) -> dict[range, str]:
     """Return the indices of each range with one winning candidate, and the range's ends in words."""
     axis, indices = plan.axis, range(len(plan.points))
-    groups = ([*same] for _, same in itertools.groupby(indices, lambda index: _winner(plan, index)))
+    groups = ([*same] for _, same in itertools.groupby(indices, lambda index: _winner_text(plan, index)))
     spans = [range(same[0], same[-1] + 1) for same in groups]
     if not axis.numbers:
         return {span: ", ".join(axis.values[i] for i in span) for span in spans}
@@ -184,4 +186,9 @@ def rows(plan: PlanStandings) -> Iterator[dict[str, Any]]:
             runs = zip(point.times, point.nbytes, point.steps, point.folders, strict=True)
             for seed, (time, nbytes, steps, folder) in enumerate(runs, start=1):
                 result = {"run": seed, "time_s": time, "nbytes": round(nbytes), "steps": steps, "folder": folder.name}
-                yield common | result | (factors.columns(plan, method, index) if plan.is_timed else {}) | details
+                yield (
+                    common
+                    | result
+                    | (factors.extra_csv_columns(plan, method, index) if plan.is_timed else {})
+                    | details
+                )

@@ -75,7 +75,7 @@ class VariantTuner:
         groups = self.probe_rates(pairs, first_steps)
         groups = [self.best(group, 1 if self._is_late() else 2) for group in groups]
         open_groups = (group for group in groups if not self.trials[group[0]].is_reached)
-        self._probe([trial for group in open_groups for trial in group], 2 * first_steps)
+        self._probe_trials([trial for group in open_groups for trial in group], 2 * first_steps)
         groups = [self.best(group) for group in groups]
         for knob in KNOBS:
             tuned = [group for group in groups if knob in dict(group[0].arm.knobs)]
@@ -99,7 +99,7 @@ class VariantTuner:
                 else (neighbour_rate(arm.rate, -1), arm.rate, neighbour_rate(arm.rate, 1))
             )
             groups.append([Trial(arm._replace(rate=rate), place) for rate in rates])
-        self._probe([trial for group in groups for trial in group], steps)
+        self._probe_trials([trial for group in groups for trial in group], steps)
         self._hill_climb(groups, self._rate_neighbours, steps)
         return groups
 
@@ -133,7 +133,7 @@ class VariantTuner:
             if not any(new) or self._is_late():
                 return
             leaders = [self.best(group)[0] for group in groups]
-            self._probe([*leaders, *(trial for added in new for trial in added)], steps, rounds)
+            self._probe_trials([*leaders, *(trial for added in new for trial in added)], steps, rounds)
             for group, added in zip(groups, new, strict=True):
                 group.extend(added)
 
@@ -149,7 +149,7 @@ class VariantTuner:
         changed = (tuple((values | {knob: value}).items()) for value in knob.neighbours(values[knob]))
         return [trial._replace(arm=trial.arm._replace(knobs=knobs)) for knobs in changed]
 
-    def _probe(self, trials: Iterable[Trial], steps: int, rounds: int = 0) -> None:
+    def _probe_trials(self, trials: Iterable[Trial], steps: int, rounds: int = 0) -> None:
         lengths = {}
         for trial in trials:
             variant = trial.arm.variant

@@ -12,7 +12,7 @@ from psgdsim.planning.methods import merge_settings
 from psgdsim.planning.trials import Trial, TrialRunner
 from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.building.timed_as import width_of
+from psgdsim.scenario.building.timed_as import model_width
 from psgdsim.scenario.codec_facts import has_rank, scale_ranks
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.reading.diagnostics import override_label
@@ -41,7 +41,7 @@ def widen_trial(trial: Trial, narrow: TrialRunner, wide: TrialRunner) -> Trial:
     if not (original.timed_as and original.timed_as.scale_rank and has_rank(original.codec)):
         return trial
     other = scenario.read(wide.source, as_assignments(wide.changes(variant, trial.place)))
-    first, second = (width_of(build(resolved, is_timed=False).task) for resolved in (original, other))
+    first, second = (model_width(build(resolved, is_timed=False).task) for resolved in (original, other))
     codec = as_yaml(scale_ranks(original.codec, second / first).document())
     scaled = replace(variant, setting=merge_settings(variant.setting, {"codec": codec}))
     return trial._replace(arm=trial.arm._replace(variant=scaled))

@@ -18,10 +18,10 @@ MATRIX_SIZE: Final = 96
 @functools.cache
 def is_on_host() -> bool:
     """Return whether jax's arrays are in host memory, accessible to numpy."""
-    return backend() == "cpu"
+    return jax_backend() == "cpu"
 
 
-def backend() -> str:
+def jax_backend() -> str:
     """Return jax's backend; an accelerator may sum in a different order on each call."""
     return str(jax.default_backend())
 
@@ -31,7 +31,7 @@ def device() -> str:
     return device_name(jax.local_devices()[0])
 
 
-def fingerprint() -> str:
+def rounding_fingerprint() -> str:
     """Return a string that is equal on machines that round sums, products and functions alike.
 
     Compilers sum in a different order, and round less often, on a CPU with wider or fused instructions.
@@ -45,7 +45,7 @@ def fingerprint() -> str:
     numbers = np.arange(MATRIX_SIZE * MATRIX_SIZE) * 7919 % 10007
     results = jax.jit(compute)((numbers / 10007).astype(np.float32).reshape(MATRIX_SIZE, MATRIX_SIZE))
     # Two models of GPU may agree on this sample and still have other kernels for other shapes.
-    return f"{backend()} {trees.digest(results)[:16]} {jax.local_devices()[0].device_kind}"
+    return f"{jax_backend()} {trees.digest(results)[:16]} {jax.local_devices()[0].device_kind}"
 
 
 def can_resync_replicas(experiment: Experiment) -> bool:

@@ -37,7 +37,7 @@ def is_donated(array: Array) -> bool:
     return type(array) is np.ndarray and id(array.base) in _DONATED_BUFFERS and array.flags.writeable
 
 
-def _to_sum(tree: PyTree) -> list[Array]:
+def _to_donated_vectors(tree: PyTree) -> list[Array]:
     vectors = trees.to_vectors(trees.to_host(tree), host_arrays.join)
     if len(vectors) == 1:  # those of several dtypes may share a buffer
         _DONATED_BUFFERS[id(vectors[0].base)] = vectors[0].base
@@ -57,8 +57,8 @@ def _join(parts: Sequence[Array]) -> Array:
         return NotImplemented
     buffer = parts[inside[0]].base
     offsets = list(itertools.accumulate((part.nbytes for part in parts), initial=0))
-    start = _offset(parts[inside[0]], buffer) - offsets[inside[0]]
-    are_in_place = all(parts[i].base is buffer and _offset(parts[i], buffer) == start + offsets[i] for i in inside)
+    start = _byte_offset(parts[inside[0]], buffer) - offsets[inside[0]]
+    are_in_place = all(parts[i].base is buffer and _byte_offset(parts[i], buffer) == start + offsets[i] for i in inside)
     if not (are_in_place and 0 <= start <= len(buffer) - offsets[-1]):
         return NotImplemented
     for i, part in enumerate(parts):
@@ -75,7 +75,7 @@ def _from_vectors(totals: Sequence[Array], like: PyTree) -> PyTree:
     buffer = _DONATED_BUFFERS.pop(id(total.base))
     leaves, structure = jax.tree.flatten(trees.from_vectors(totals, like))
     sizes = (-(-leaf.nbytes // ALIGNMENT) * ALIGNMENT for leaf in leaves)
-    *starts, end = itertools.accumulate(sizes, initial=_offset(total, buffer))
+    *starts, end = itertools.accumulate(sizes, initial=_byte_offset(total, buffer))
     if end > len(buffer):
         return NotImplemented
     pairs = list(zip(starts, leaves, strict=True))
@@ -85,12 +85,12 @@ def _from_vectors(totals: Sequence[Array], like: PyTree) -> PyTree:
     return jax.tree.unflatten(structure, moved)
 
 
-def _offset(array: Any, buffer: Any) -> int:
+def _byte_offset(array: Any, buffer: Any) -> int:
     return int(array.ctypes.data - buffer.ctypes.data)
 
 
 _IN_PLACE_KERNELS: Final[dict[int, Callable[..., Any]]] = {
-    id(TO_SUM): _to_sum,
+    id(TO_SUM): _to_donated_vectors,
     id(ADD): _add,
     id(JOIN): _join,
     id(FROM_VECTORS): _from_vectors,

@@ -14,8 +14,8 @@ from psgdsim.scenario.fields import Script
 from psgdsim.scenario.file_digests import DIGEST_LENGTH, FilesByName, file_digests
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, data_files, input_files, plugin_files
-from psgdsim.scenario.reading.objects import objects_of
-from psgdsim.scenario.script import script_of
+from psgdsim.scenario.reading.objects import scenario_objects
+from psgdsim.scenario.script import script_section
 
 DATA_LAYOUT: Final = "the list of the data's columns and classes"
 """The name of a digest that must agree even if samples may differ: the layout gives parameters meaning."""
@@ -43,7 +43,7 @@ def _exempt_inputs(scenario: Scenario) -> set[str]:
     names = scenario.real.may_differ
     if not names:
         return set()
-    data = objects_of(scenario).get("data")
+    data = scenario_objects(scenario).get("data")
     known = [*map(_normalize_name, input_files(scenario)), *([data.kind] if data else [])]
     for name in names:
         if _normalize_name(name) not in known:
@@ -66,13 +66,13 @@ def _strip_prefix(name: str) -> str:
 def expected_script_digests(scenario: Scenario) -> InputDigests:
     """Return the digests of the script's inputs that must be the same everywhere."""
     exempt = _exempt_inputs(scenario)
-    inputs = script_files.files_of(script_of(scenario))
+    inputs = script_files.script_input_files(script_section(scenario))
     return file_digests({name: files for name, files in inputs.items() if _normalize_name(name) not in exempt})
 
 
 def script_digests(script: Script, names: Collection[str]) -> dict[str, dict[str, str]]:
     """Return the digests of the named script inputs on this machine."""
-    inputs = script_files.files_of(script)
+    inputs = script_files.script_input_files(script)
     return file_digests({name: inputs.get(name, {}) for name in names})
 
 
@@ -89,7 +89,7 @@ def _dataset_digests(scenario: Scenario, dataset: Dataset) -> dict[str, dict[str
     columns = () if dataset.input_scale is None else dataset.input_scale.names
     digests = {DATA_LAYOUT: hashlib.sha256(repr((columns, dataset.class_names)).encode()).hexdigest()}
     digests[DATA_SIZE] = str(dataset.epoch_samples)
-    if (data := objects_of(scenario).get("data")) is not None:
+    if (data := scenario_objects(scenario).get("data")) is not None:
         digests[data.kind] = data.digest
     return {name: {"": digest[:DIGEST_LENGTH]} for name, digest in digests.items()}
 
@@ -127,7 +127,7 @@ class InputMismatch(NamedTuple):
 
     def message(self, place: str) -> str:
         """Return the description with a place and advice."""
-        return f"{place}: {self.description}; {_advice(self.name)}"
+        return f"{place}: {self.description}; {_mismatch_advice(self.name)}"
 
 
 def find_mismatches(expected: InputDigests, reported: InputDigests) -> Iterator[InputMismatch]:
@@ -143,7 +143,7 @@ def find_mismatches(expected: InputDigests, reported: InputDigests) -> Iterator[
             yield InputMismatch(name, [] if "" in files else sorted(files))
 
 
-def _advice(name: str) -> str:
+def _mismatch_advice(name: str) -> str:
     if name == DATA_LAYOUT:
         return "the parameters then mean other things there, so give all files the same ones, in the same order"
     if name == DATA_SIZE:

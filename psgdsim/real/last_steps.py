@@ -18,7 +18,7 @@ from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_file import Row, RowLink
 from psgdsim.base.io.row_series import LINK_KEY, RowSeries, series_state
 from psgdsim.base.output.log import logger, warn
-from psgdsim.base.state.serialiser import from_outline, outline
+from psgdsim.base.state.serialiser import from_outline, to_outline
 from psgdsim.base.system import lifetime
 from psgdsim.base.system.locks import folder_lock
 from psgdsim.base.types import PersonalParams
@@ -69,7 +69,7 @@ class RecentStates:
 
     def hold(self, step: int, state: Any, personal: PersonalParams | None = None) -> None:
         """Keep the rank's state and copies of local parameters after a step, and drop the oldest state."""
-        structure, leaves = outline(state)  # the program may change its containers
+        structure, leaves = to_outline(state)  # the program may change its containers
         if not self._states:
             self._states = deque(maxlen=self._num_steps(max(1, total_nbytes(leaves))))
         self._rows = self._log.stored, self._log.rows

@@ -94,7 +94,7 @@ def read(path: Path) -> Iterator[RecordEntry]:
         offset += _CHUNK_HEADER.size + length
 
 
-def files(folder: Path) -> dict[tuple[int, int], Path]:
+def record_files(folder: Path) -> dict[tuple[int, int], Path]:
     """Return the files of a run's record by rank and incarnation, ascending."""
     names = {path: _FILE_NAME.fullmatch(path.name) for path in (folder / FOLDER).glob("rank-*")}
     return dict(sorted(((int(name[1]), int(name[2])), path) for path, name in names.items() if name))

@@ -49,7 +49,7 @@ def rows_per_second(result: StoredRun, *, all_models: bool = True) -> float:
     steps, time = result.summary["steps"], result.summary["time_s"]
     if not steps or not time:
         raise PsgdsimError(f"{result.folder}: {steps} steps in {time} s: expected at least one step that takes time")
-    samples = progress.samples_of(result)
+    samples = progress.trained_samples(result)
     if samples is None:
         raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to get its throughput")
     return float(samples / time / (1 if all_models else progress.num_models(result)))
@@ -193,7 +193,7 @@ def metric_over(result: StoredRun, metric: str, x: Quantity) -> tuple[np.ndarray
     if x == "time" or not len(steps):
         return times, values
     if x == "epsilon":
-        return _over_epsilon(result, steps, values)
+        return _metric_vs_epsilon(result, steps, values)
     if x == "samples":
         return _samples_until(result, steps, times), values
     rows = result.steps
@@ -203,7 +203,7 @@ def metric_over(result: StoredRun, metric: str, x: Quantity) -> tuple[np.ndarray
     return progress.cumulative_bytes(result, steps, times) / 1e6, values
 
 
-def _over_epsilon(result: StoredRun, steps: np.ndarray, values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def _metric_vs_epsilon(result: StoredRun, steps: np.ndarray, values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the epsilon and the metric's value at each step that was evaluated with a finite epsilon."""
     evaluated, _, epsilons = _evaluation_series(result, EPSILON_COLUMN)
     has_number = np.isfinite(epsilons)
@@ -222,7 +222,7 @@ def require_epsilon(results: Mapping[str, Sequence[StoredRun]]) -> None:
 
 def _samples_until(result: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
     """Return one model's cumulative samples at each step, without redundant or dropped samples."""
-    total, rows = progress.samples_of(result), result.steps
+    total, rows = progress.trained_samples(result), result.steps
     if total is None:
         raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to plot over them")
     share: np.ndarray = steps / max(1, result.summary["steps"])

@@ -50,7 +50,7 @@ class RunResult(results.StoredRun, DisplayableResult):
         """Find the run's bottlenecks, as `psgdsim.explain` does."""
         return explain(self)
 
-    def _blocks(self) -> Iterable[DisplayBlock]:
+    def _display_blocks(self) -> Iterable[DisplayBlock]:
         return views.run_blocks(self)
 
 
@@ -76,13 +76,13 @@ class SweepResult(sweeps.StoredSweep, DisplayableResult):
     @cached_property
     def runs(self) -> list[RunResult]:
         """The runs that completed, in the order of the table."""
-        return [_as_public(RunResult, stored_run) for stored_run in super().runs]
+        return [_to_public_result(RunResult, stored_run) for stored_run in super().runs]
 
     def plot(self, kind: str | None = None, **options: Any) -> Axes:
         """Draw the runs, such as with `plot("speedup")`; see `psgdsim.plot` for the options."""
         return plot(self, kind=kind, **options)
 
-    def _blocks(self) -> Iterable[DisplayBlock]:
+    def _display_blocks(self) -> Iterable[DisplayBlock]:
         return views.sweep_blocks(self)
 
 
@@ -113,11 +113,11 @@ class Comparison(table.RankedTable, DisplayableResult):
         """Draw the runs, by default the time to the comparison's target; see `psgdsim.plot` for the options."""
         return plot(self, kind=kind, **options)
 
-    def _blocks(self) -> Iterable[DisplayBlock]:
+    def _display_blocks(self) -> Iterable[DisplayBlock]:
         return formats.as_blocks(self)
 
 
-def _as_public(result_class: type[_Result], plain: _PlainResult) -> _Result:
+def _to_public_result(result_class: type[_Result], plain: _PlainResult) -> _Result:
     """Return a plain result as an instance of its public subclass."""
     if isinstance(plain, result_class):
         return plain
@@ -133,7 +133,7 @@ def _with_public_result(
 
     @wraps(function)
     def public(*arguments: _Arguments.args, **keywords: _Arguments.kwargs) -> _Result:
-        return _as_public(result_class, function(*arguments, **keywords))
+        return _to_public_result(result_class, function(*arguments, **keywords))
 
     public.__module__ = __name__  # a process pool finds a function by its module and name
     public.__annotations__ = function.__annotations__ | {"return": result_class}

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from psgdsim.scenario.vocabulary import titles_of
+from psgdsim.scenario.vocabulary import preset_titles
 from psgdsim.scenario.yaml.writer import as_yaml
 from psgdsim.strategies.base import strategies
 from psgdsim.strategies.catalogue.methods import METHODS
@@ -38,7 +38,7 @@ def method_name(strategy: Spec, codec: Spec) -> str:
         'ssgd, codec ef21 of top_k (ratio: 0.01)'
     """
     coding = "no codec" if codec["kind"] == "identity" else f"codec {_part_name(codec)}"
-    titles = " and ".join(titles_of(strategies, strategy))
+    titles = " and ".join(preset_titles(strategies, strategy))
     prefix = f"{titles}: " if titles else ""
     return f"{prefix}{_part_name(strategy)}, {coding}"
 

@@ -118,7 +118,7 @@ def activity_shares(run: StoredRun) -> tuple[list[int], dict[Activity, np.ndarra
     return ranks.tolist(), {name: 100 * seconds / total for name, seconds in sums.items()}
 
 
-def breakdown(settings: Collection[Sequence[StoredRun]]) -> dict[Activity, list[float]]:
+def time_breakdown(settings: Collection[Sequence[StoredRun]]) -> dict[Activity, list[float]]:
     """Return each activity's share of a worker's time [%] in each setting, averaged over the setting's runs."""
 
     def share(run: StoredRun, activity: Activity) -> float:

@@ -99,7 +99,7 @@ def _counter_events(report: RankReport) -> Iterator[dict[str, Any]]:
     for step in report.rows[::stride]:
         for column, (name, unit) in _COUNTERS.items():
             if (value := step.get(column)) is not None and math.isfinite(value):
-                time = _microseconds(round(step["time"] * 1e9))
+                time = _to_microseconds(round(step["time"] * 1e9))
                 yield {"ph": "C", "pid": report.rank, "tid": 0, "name": name, "ts": time, "args": {unit: value}}
 
 
@@ -149,14 +149,14 @@ def _process_events(
             "tid": track,
             "cat": event.kind,
             "name": _strip_numbers(event.name) if event.kind in ("send", "receive") else event.name,
-            "ts": _microseconds(start),
-            "dur": _microseconds(end - start),
+            "ts": _to_microseconds(start),
+            "dur": _to_microseconds(end - start),
             "args": _event_args(event),
             **arrows.flow_fields(pid, event),
         }
 
 
-def _microseconds(nanoseconds: int) -> float:
+def _to_microseconds(nanoseconds: int) -> float:
     """Convert to microseconds such that converting back is exact, whether rounded or truncated (as in Perfetto)."""
     time = nanoseconds / 1000
     return time if int(time * 1000) == nanoseconds else math.nextafter(time, math.inf)

@@ -16,9 +16,9 @@ from psgdsim.base.output.log import log_progress, logger, messages_to
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, ProgressCallback, StatusWatcher
 from psgdsim.runs.folder import RunStart, create_run_folder, discard_run_folder, record_device, write_results
-from psgdsim.runs.preflight import refuse_if_ended, workload_of
+from psgdsim.runs.preflight import make_workload, refuse_if_ended
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.results.identity import RunIdentity, identify, settings_of
+from psgdsim.runs.results.identity import RunIdentity, compute_identity, non_default_settings
 from psgdsim.runs.results.provenance import is_older_version
 from psgdsim.runs.results.traffic import COUNTS_LINKS_SINCE
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
@@ -59,12 +59,12 @@ def prepare(
     stage: Callable[[str], None] | None = None,
 ) -> Iterator[PreparedRun]:
     """Read a scenario's inputs and build the experiment; call `execute` within the block."""
-    workload = workload_of(resolved, mode)
+    workload = make_workload(resolved, mode)
     if stage is not None:
         stage(workload.loading_stage)
     started = time.perf_counter()
     with workload.set_up_process(machines):
-        identity = start.identity or identify(resolved, mode)  # hash first, so later edits do not count as read
+        identity = start.identity or compute_identity(resolved, mode)  # hash first, so later edits do not count as read
         experiment = workload.build(start)
         identity = replace(identity, derived={**identity.derived, **_derived_settings(resolved, experiment.scenario)})
         yield PreparedRun(workload, experiment, identity, machines, stage, started)
@@ -181,5 +181,5 @@ def _reuse_entries(start: RunStart, outcome: Outcome) -> dict[str, str]:
 
 def _derived_settings(resolved: Scenario, built: Scenario) -> dict[str, Any]:
     """Return the settings that building the experiment has replaced."""
-    before, after = settings_of(resolved), settings_of(built)
+    before, after = non_default_settings(resolved), non_default_settings(built)
     return {key: after.get(key) for key in before | after if after.get(key) != before.get(key)}

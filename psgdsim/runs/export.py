@@ -19,7 +19,7 @@ from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.models.base import Model
 from psgdsim.runs.results import StoredRun, load_run, personal
-from psgdsim.runs.results.read import objects_for
+from psgdsim.runs.results.read import merge_user_objects
 from psgdsim.runs.results.trained import rebuild_task, scaled_outputs_note, with_running_stats
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE_FILE
@@ -116,7 +116,7 @@ def save_model(
         raise ScenarioError("expected either the best model or a client's; a run keeps only the last personal models")
     with messages_to(announce):
         params = _shared_params(run, best=best) if client is None else run.params
-    task = rebuild_task(run.folder, objects_for(folder, model, data), needs_data=to != "safetensors")
+    task = rebuild_task(run.folder, merge_user_objects(folder, model, data), needs_data=to != "safetensors")
     if client is not None:
         with messages_to(announce):
             params = _personal_params(run, task, str(client))

@@ -120,7 +120,7 @@ def record_device(identity: RunIdentity, outcome: Outcome, live: LiveResultsWrit
 
 def write_results(live: LiveResultsWriter, summary: dict[str, Any], outcome: Outcome) -> None:
     """Write the final files of a run; mark the outcome as failed if any file cannot be written."""
-    folder, lines = live.run_folder, chain(live.lines, _eval_lines(outcome), _traceback(outcome.error))
+    folder, lines = live.run_folder, chain(live.lines, _eval_lines(outcome), _traceback_lines(outcome.error))
     missing = results.write_outcome(folder, summary, outcome, lines, live.release, live.meaning)
     if not missing:
         return
@@ -132,7 +132,7 @@ def write_results(live: LiveResultsWriter, summary: dict[str, Any], outcome: Out
         outcome.error.add_note(str(error))
 
 
-def _traceback(error: Exception | None) -> list[str]:
+def _traceback_lines(error: Exception | None) -> list[str]:
     """Return the traceback of an unexpected error."""
     if error is None or error.__cause__ is None:
         return []

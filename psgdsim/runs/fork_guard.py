@@ -45,10 +45,10 @@ def simulate(
     Raises:
         PsgdsimError: nothing was simulated.
     """
-    from psgdsim.real.launchers.devices import environments, kernel_flags
+    from psgdsim.real.launchers.devices import device_environments, kernel_flags
 
     listeners: dict[str, Callable[..., None] | None] = {"progress": progress, "message": logger.info, "stage": stage}
-    variables = environments(None, 1, kernel_flags(resolved, is_real=False))[0]
+    variables = device_environments(None, 1, kernel_flags(resolved, is_real=False))[0]
     reply = RunReply("the process that was to simulate has died")
     modules = unlisted_modules(resolved)
     warnings = [(warning.label, str(warning)) for warning in start.warnings]

@@ -20,7 +20,7 @@ from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.real.launchers.devices import visible_gpus
 from psgdsim.runs.importing import why_not_importable
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.scenario.reading.objects import objects_of
+from psgdsim.scenario.reading.objects import scenario_objects
 from psgdsim.scenario.reading.user_parts import with_all_plugins
 from psgdsim.sim.values.fork_pool import requested_processes
 from psgdsim.sim.values.fork_worker import serve
@@ -40,7 +40,7 @@ def enable_gpu_processes(experiment: Experiment) -> None:
     if need:
         warn("device-choice", f"model: {PROCESSES_VARIABLE} works only{need}; one GPU computes")
         return
-    if (reason := why_not_importable(objects_of(experiment.scenario), [experiment.scenario])) is not None:
+    if (reason := why_not_importable(scenario_objects(experiment.scenario), [experiment.scenario])) is not None:
         warn("device-choice", f"model: {PROCESSES_VARIABLE} needs other processes, but {reason}; one GPU computes")
         return
     logger.info(f"model: up to {requested} processes compute, on the GPUs {', '.join(gpus[:requested])}")

@@ -16,7 +16,7 @@ from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.system.streams import reserve_stdout
 from psgdsim.base.user_code.sources import is_users, module_path, source_files, top_level_name
-from psgdsim.real.launchers.devices import environments
+from psgdsim.real.launchers.devices import device_environments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_installed_plugins, import_plugin
 from psgdsim.scenario.parts.local_code import code_digest, is_local
@@ -118,7 +118,7 @@ def _describe_part(part: RegisteredPart) -> str:
 
 def _digests_in_subprocess(**question: object) -> list[str | None] | str:
     """Call `_import_and_hash` in a new process; return the result or an error message."""
-    with start_module(__name__, variables=environments(None, 1)[0], stderr=subprocess.DEVNULL) as process:
+    with start_module(__name__, variables=device_environments(None, 1)[0], stderr=subprocess.DEVNULL) as process:
         output = process.communicate(json.dumps(question))[0]
     return json.loads(output) if output else "the process died"
 

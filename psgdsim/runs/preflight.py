@@ -23,7 +23,7 @@ from psgdsim.scenario.experiment import Experiment, limit_key
 from psgdsim.scenario.stored import resume_obstacle
 
 
-def workload_of(resolved: Scenario, mode: Mode) -> Workload:
+def make_workload(resolved: Scenario, mode: Mode) -> Workload:
     """Return the workload of a scenario: a strategy or a script."""
     if resolved.script is None:
         return StrategyWorkload(resolved, mode)
@@ -39,7 +39,7 @@ def check(
     is_for_slurm: bool = False,
 ) -> tuple[Path, HostsFile | None]:
     """Validate a new run; return the run folder and the machines. See `psgdsim.run` for the arguments."""
-    workload_of(resolved, mode).check(has_hosts=hosts is not None, is_for_slurm=is_for_slurm)
+    make_workload(resolved, mode).check(has_hosts=hosts is not None, is_for_slurm=is_for_slurm)
     machines = read_hosts(hosts, mode, resolved)
     return _choose_folder(resolved.name, mode, out), machines
 

@@ -66,7 +66,7 @@ class RestartLoop:
         restarts = RestartTracker(self._experiment, lambda: bool(run_checkpoints.saved_steps(folder)))
         restarts.history = self._earlier_history()
         restarts.downtimes = self._downtimes
-        self._live.extra_status = partial(self._status, restarts)
+        self._live.extra_status = partial(self._status_entry, restarts)
         outcome = self._add_earlier_totals(attempt(self._experiment, restarts))
         while restarts.is_due:
             self._roll_back(outcome, restarts)
@@ -101,7 +101,7 @@ class RestartLoop:
             return None
         return ViewHistory.resumed(experiment.world_size, saved.step, self._views, sorted(saved.ranks))
 
-    def _status(self, restarts: RestartTracker) -> dict[str, Any]:
+    def _status_entry(self, restarts: RestartTracker) -> dict[str, Any]:
         views = () if restarts.history is None else restarts.history.changes
         totals = RunTotals(
             control_nbytes=self._control_nbytes, restarts=self._restarts, views=views, downtimes=list(self._downtimes)

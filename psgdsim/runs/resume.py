@@ -43,10 +43,17 @@ from psgdsim.runs.restarts import (
     write_interruptions,
 )
 from psgdsim.runs.results import StoredRun, backup, recovery
-from psgdsim.runs.results.identity import AS_WRITTEN, CODE_PREFIXES, RunIdentity, identify, read_identity, settings_of
+from psgdsim.runs.results.identity import (
+    AS_WRITTEN,
+    CODE_PREFIXES,
+    RunIdentity,
+    compute_identity,
+    non_default_settings,
+    read_identity,
+)
 from psgdsim.runs.results.progress import step_times
-from psgdsim.runs.results.provenance import is_outdated, versions_of
-from psgdsim.runs.results.read import objects_for
+from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
+from psgdsim.runs.results.read import merge_user_objects
 from psgdsim.runs.results.totals import RunTotals
 from psgdsim.runs.run import raise_if_failed
 from psgdsim.runs.strategy_workload import check_collectives
@@ -55,8 +62,8 @@ from psgdsim.scenario.building.privacy import noise_depends_on_rounds
 from psgdsim.scenario.file_digests import has_changed
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.inputs import input_files
-from psgdsim.scenario.reading.objects import Data, SourceWithObjects, UserObjects, is_object_kind, objects_of
-from psgdsim.scenario.reading.overrides import Overrides, assignments_of
+from psgdsim.scenario.reading.objects import Data, SourceWithObjects, UserObjects, is_object_kind, scenario_objects
+from psgdsim.scenario.reading.overrides import Overrides, to_assignments
 from psgdsim.scenario.schema import CHANGEABLE_ON_RESUME, STOP_RULES
 from psgdsim.scenario.stored import legacy_override_notes, resume_obstacle, scenario_data
 from psgdsim.scenario.yaml.reader import parse
@@ -105,9 +112,9 @@ def resume(
         PsgdsimError: the run has completed and is not extended, or has no checkpoint to extend; the run is still
             active; the scenario or data has changed; or the run failed again.
     """
-    objects = objects_for(folder, model, data)
+    objects = merge_user_objects(folder, model, data)
     with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as callbacks, ExitStack() as stack:
-        result = _resume(Path(folder), objects, assignments_of(overrides), hosts, callbacks, stack, reuse=reuse)
+        result = _resume(Path(folder), objects, to_assignments(overrides), hosts, callbacks, stack, reuse=reuse)
     return raise_if_failed(result, check=check)
 
 
@@ -123,12 +130,12 @@ def _resume(
 ) -> StoredRun:
     if obstacle := resume_obstacle(path):
         raise PsgdsimError(f"{path}: {obstacle}")
-    before = recovery.reopen(path)
+    before = recovery.reopen_run(path)
     state, reached, damaged = _last_state(before)
     stored, resolved, start = _plan_resume(before, state, objects, overrides)
     if reuse and overrides and resolved == stored and _is_completed_as(before, start.identity):
         logger.info(f"{path}: reusing its run, which has already completed with these overrides")
-        return replace(before, _objects=objects_of(resolved))
+        return replace(before, _objects=scenario_objects(resolved))
     if state is not None and (before.summary["status"] == "completed" or resolved.max_time != stored.max_time):
         _check_max_time(before, state, resolved)
     mode = before.summary["mode"]
@@ -138,7 +145,7 @@ def _resume(
     occupy_standard_streams()
     if mode == "real":
         check_collectives(resolved)
-        require_importable(objects_of(resolved), [resolved], "real mode")
+        require_importable(scenario_objects(resolved), [resolved], "real mode")
     prepared = stack.enter_context(prepare(resolved, mode, start, machines, callbacks.stage))
     # Reading the data may take minutes.
     if recovery.load_partial_run(path).summary.get("wall_s") != before.summary.get("wall_s"):
@@ -158,7 +165,9 @@ def _resume(
 
     def attempt(first: RunState | None) -> StoredRun:
         begin = start._replace(state=first, protected_steps=spared)
-        return replace(_execute_with_backup(prepared, path, begin, callbacks.progress), _objects=objects_of(resolved))
+        return replace(
+            _execute_with_backup(prepared, path, begin, callbacks.progress), _objects=scenario_objects(resolved)
+        )
 
     return _resume_or_start_over(attempt, state, before)
 
@@ -323,7 +332,7 @@ def _plan_resume(
             f"{run.folder}: strategy.privacy.epsilon has set the noise for the run's length: expected the same "
             "max_steps and epochs; a run with strategy.privacy.noise can be extended"
         )
-    identity = identify(now, run.summary["mode"])
+    identity = compute_identity(now, run.summary["mode"])
     warnings = [
         *with_code("changed-schedule", _schedule_warnings(before, now)),
         *with_code("outdated-run", resume_warnings(old)),
@@ -353,7 +362,7 @@ def _with_stored_kinds(folder: Path, objects: UserObjects) -> UserObjects:
 
 def _refuse_edits(folder: Path, original: RunIdentity, stored: Scenario) -> None:
     """Refuse a `scenario.yaml` that was edited after the run began."""
-    old, new = {**original.settings, **original.derived}, settings_of(stored)
+    old, new = {**original.settings, **original.derived}, non_default_settings(stored)
     for key in sorted({*old, *new} - CHANGEABLE_ON_RESUME):
         if old.get(key) != new.get(key):
             was, got = (as_yaml(settings[key]) if key in settings else "its default" for settings in (old, new))
@@ -388,8 +397,8 @@ def _correction_warnings(run: StoredRun) -> Iterator[str]:
     """Yield a warning if the run began before the last release that corrected results."""
     if is_outdated(run):
         yield (
-            f"the run began with psgdsim {versions_of(run)[0]}, and results were corrected up to {LAST_CORRECTION} "
-            "(see the changelog); it continues under the corrected rules"
+            f"the run began with psgdsim {psgdsim_versions(run)[0]}, and results were corrected up to "
+            f"{LAST_CORRECTION} (see the changelog); it continues under the corrected rules"
         )
 
 
@@ -425,7 +434,7 @@ def _has_new_stop_rules(before: Scenario, now: Scenario) -> bool:
 def _updated_scenario_text(folder: Path, original: RunIdentity | None, now: Scenario) -> str:
     """Return the user's original scenario text, updated with the new stop rules."""
     file = folder / AS_WRITTEN
-    new = settings_of(now)
+    new = non_default_settings(now)
     if original is None or not file.exists():
         return write({"name": now.name, **new})
     text = file.read_text(encoding="utf-8")

@@ -8,8 +8,8 @@ from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, format_list
 from psgdsim.base.output.log import logger, warn
 from psgdsim.runs.results import StoredRun, backup, load_run
-from psgdsim.runs.results.identity import RunIdentity, identify, read_identity
-from psgdsim.runs.results.provenance import is_outdated, versions_of
+from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity
+from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
 from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.sweeps.reuse import matches_local_device
 from psgdsim.scenario import Scenario
@@ -27,7 +27,7 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     run = load_run(folder)
     if run.summary["status"] != "completed":
         return None
-    if differences := _differences(run, stored, identify(resolved, "sim")):
+    if differences := _differing_keys(run, stored, compute_identity(resolved, "sim")):
         raise PsgdsimError(
             f"{folder}: its run differs in {format_list(differences, 5)}; a run never overwrites: choose another out=, "
             "leave that out for a new folder, or remove this one"
@@ -36,7 +36,7 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     if is_outdated(run):
         warn(
             "outdated-run",
-            f"it is of psgdsim {versions_of(run)[0]}, and results were corrected up to {LAST_CORRECTION} (see "
+            f"it is of psgdsim {psgdsim_versions(run)[0]}, and results were corrected up to {LAST_CORRECTION} (see "
             "CHANGELOG.md); another out= recomputes it",
         )
     for warning in read_remarks(run.summary):
@@ -44,7 +44,7 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     return run
 
 
-def _differences(run: StoredRun, stored: RunIdentity, wanted: RunIdentity) -> list[str]:
+def _differing_keys(run: StoredRun, stored: RunIdentity, wanted: RunIdentity) -> list[str]:
     """Return the keys of the scenario and the names of the inputs that differ."""
     if stored.key == wanted.key:
         return [] if matches_local_device(run.folder, stored) else ["its device"]

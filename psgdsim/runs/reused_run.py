@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from psgdsim.core.trace import Outcome, RunJournal
-from psgdsim.runs.results.identity import CODE_PREFIXES, RunIdentity, settings_of
+from psgdsim.runs.results.identity import CODE_PREFIXES, RunIdentity, non_default_settings
 from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.calibration import Clock
-from psgdsim.scenario.experiment import Experiment, with_clock
+from psgdsim.scenario.experiment import Experiment, retime_experiment
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.schema import TIME_KEYS
 
@@ -73,7 +73,7 @@ class TaskCache:
             and cached.source == source
             and untimed_settings(cached.experiment.scenario) == untimed_settings(scenario)
         ):
-            return with_clock(cached.experiment, scenario, clock)
+            return retime_experiment(cached.experiment, scenario, clock)
         self._cached = None
         return None
 
@@ -98,7 +98,7 @@ class _CachedTask(NamedTuple):
 
 def untimed_settings(scenario: Scenario) -> dict[str, Any]:
     """Return a scenario's non-default settings, except `TIME_KEYS`."""
-    return {name: value for name, value in settings_of(scenario).items() if name not in TIME_KEYS}
+    return {name: value for name, value in non_default_settings(scenario).items() if name not in TIME_KEYS}
 
 
 def values_key(untimed: Mapping[str, Any], identity: RunIdentity) -> str:

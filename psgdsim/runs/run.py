@@ -27,8 +27,8 @@ from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.parts.local_code import pins_digests
-from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, objects_of, wrap_objects
-from psgdsim.scenario.reading.overrides import Overrides, assignments_of
+from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, scenario_objects, wrap_objects
+from psgdsim.scenario.reading.overrides import Overrides, to_assignments
 
 
 @pins_digests
@@ -91,7 +91,7 @@ def run(
     """
     if mode not in ("sim", "real"):
         raise PsgdsimError(f"mode: expected 'sim' or 'real'; got {mode!r}")
-    changes = [*assignments_of(overrides), *([] if seed is None else [f"seed={seed}"])]
+    changes = [*to_assignments(overrides), *([] if seed is None else [f"seed={seed}"])]
     with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as callbacks:
         full_source = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
         resolved, written = scenario.read_as_written(full_source, changes)
@@ -100,7 +100,7 @@ def run(
         if may_reuse and out is not None and (finished := finished_run(resolved, Path(out))):
             if track:
                 logger.info("a reused run is not sent to trackers; with another out=, it runs again and is tracked")
-            return raise_if_failed(replace(finished, _objects=objects_of(resolved)), check=check)
+            return raise_if_failed(replace(finished, _objects=scenario_objects(resolved)), check=check)
         folder, machines = preflight.check(resolved, mode, out, hosts)
         trackers = check_trackers(track)
         _prepare_for_children(resolved, mode)
@@ -111,16 +111,16 @@ def run(
             else:
                 with prepare(resolved, mode, start, machines, callbacks.stage) as prepared:
                     result = execute(prepared, folder, start, callbacks.progress, is_named=out is not None)
-    return raise_if_failed(replace(result, _objects=objects_of(resolved)), check=check)
+    return raise_if_failed(replace(result, _objects=scenario_objects(resolved)), check=check)
 
 
 def _prepare_for_children(resolved: Scenario, mode: Mode) -> None:
     """Ensure that child processes get valid standard streams, and can import the scenario's objects."""
     occupy_standard_streams()
     if mode == "real":
-        require_importable(objects_of(resolved), [resolved], "real mode")
+        require_importable(scenario_objects(resolved), [resolved], "real mode")
     elif fork_guard.is_needed():
-        require_importable(objects_of(resolved), [resolved], "a run in a fork that has used jax")
+        require_importable(scenario_objects(resolved), [resolved], "a run in a fork that has used jax")
 
 
 def raise_if_failed(result: StoredRun, *, check: bool) -> StoredRun:

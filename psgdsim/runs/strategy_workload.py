@@ -76,7 +76,7 @@ class StrategyWorkload(Workload):
     def set_up_process(self, machines: HostsFile | None, /) -> Iterator[None]:
         """Limit the threads of this process and of local ranks, and configure jax."""
         with within_limits(self.scenario, self.mode, machines):
-            if _computes_here(self.scenario, self.mode) and devices.gpus():
+            if _computes_here(self.scenario, self.mode) and devices.usable_gpus():
                 devices.prepare(self.scenario, is_real=False)
             use_cache_on_disk()
             self._compiled_before = compile_clock().seconds

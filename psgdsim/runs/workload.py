@@ -40,7 +40,7 @@ class ActiveRun:
 
 
 class Workload(ABC):
-    """The steps of a run that differ between strategies and scripts; `preflight.workload_of` chooses the subclass."""
+    """The steps of a run that differ between strategies and scripts; `preflight.make_workload` chooses the subclass."""
 
     loading_stage: str
     """The name of the stage in which the inputs are read."""

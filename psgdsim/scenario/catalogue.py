@@ -82,7 +82,7 @@ class PartRow:
     parameters: tuple[ParameterRow, ...]
 
 
-def catalogue(names: Iterable[str] = (), *, may_be_empty: bool = False) -> list[PartRow]:
+def catalogue_rows(names: Iterable[str] = (), *, may_be_empty: bool = False) -> list[PartRow]:
     """Return the rows of the named families and parts, or of all parts.
 
     Args:
@@ -134,7 +134,7 @@ def rows_of_key(name: str) -> list[ParameterRow]:
     if rows := [row for row in key_rows() if f"{row.name}.".startswith(f"{key}.")]:
         return rows
     section, _, inner = key.partition(".")
-    parts = catalogue([section]) if inner and section in FAMILY_OF_KEY else []
+    parts = catalogue_rows([section]) if inner and section in FAMILY_OF_KEY else []
     row_by_kind = {part.kind: row for part in parts for row in part.parameters if row.name == inner}
     if not row_by_kind:
         return []

@@ -139,7 +139,7 @@ def _named_metrics(scenario: ScenarioFields) -> list[tuple[str, Metric]]:
     return [(metric.name or kind, metric) for kind, metric in built]
 
 
-def measures_of(scenario: ScenarioFields, model: Model) -> MetricSet:
+def build_metric_set(scenario: ScenarioFields, model: Model) -> MetricSet:
     """Return the measures that a scenario asks for, without the workers' test samples."""
     metrics, strategy = dict(_named_metrics(scenario)), scenario.strategy.build()
     loss_goals = {} if model.own_loss is None else model.own_loss.goals
@@ -157,9 +157,9 @@ def measures_of(scenario: ScenarioFields, model: Model) -> MetricSet:
     return MetricSet(metrics, of_workers, needs_replicas=needs_replicas, of_loss=of_loss, is_private=is_private)
 
 
-def goals_of(scenario: ScenarioFields, model: Model) -> dict[str, Goal]:
+def metric_goals(scenario: ScenarioFields, model: Model) -> dict[str, Goal]:
     """Return the goal of each metric in a scenario's evaluations."""
-    return {**STANDARD_GOALS, **measures_of(scenario, model).goals}
+    return {**STANDARD_GOALS, **build_metric_set(scenario, model).goals}
 
 
 def _metric_conflicts(scenario: ScenarioFields, model: Model) -> Iterator[tuple[KeyPath, str]]:
@@ -171,7 +171,7 @@ def _metric_conflicts(scenario: ScenarioFields, model: Model) -> Iterator[tuple[
         asked |= {("target",): scenario.target, ("max_steps",): scenario.max_steps == 0}
         yield from ((path, f"model {kind!r} has no values to evaluate") for path, value in asked.items() if value)
         return
-    measures = measures_of(scenario, model)
+    measures = build_metric_set(scenario, model)
     taken = {
         *RESERVED_NAMES,
         *measures.of_loss,
@@ -198,10 +198,10 @@ def _criterion_conflicts(scenario: ScenarioFields, model: Model) -> Iterator[tup
     """Yield the keys that name a metric which the evaluations do not have."""
     target = None if scenario.target is None else scenario.target.metric
     for path, name in ((("target", "metric"), target), (("evaluate", "keep_best"), scenario.evaluate.keep_best)):
-        if name is not None and name not in goals_of(scenario, model):
-            hint = name_hint(name, goals_of(scenario, model))
+        if name is not None and name not in metric_goals(scenario, model):
+            hint = name_hint(name, metric_goals(scenario, model))
             yield path, f"expected a column of evals.csv, which evaluate.metrics can add; got {name!r}; {hint}"
-        elif name == EPSILON_COLUMN and path[0] == "evaluate" and measures_of(scenario, model).is_private:
+        elif name == EPSILON_COLUMN and path[0] == "evaluate" and build_metric_set(scenario, model).is_private:
             yield path, "expected a metric of the model, such as test_loss; got epsilon, which only grows"
         elif name == "test_accuracy" and not model.has_accuracy:
             yield path, f"test_accuracy needs a model that classifies; got model {scenario.model.kind!r}"

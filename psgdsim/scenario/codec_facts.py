@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim.codecs.base import Codec, CodecFacts, codecs
-from psgdsim.scenario.spec import PartSpec, specs_in
+from psgdsim.scenario.spec import PartSpec, iter_specs
 
 
 def declared_facts(spec: PartSpec) -> CodecFacts:
@@ -15,31 +15,31 @@ def declared_facts(spec: PartSpec) -> CodecFacts:
     if spec.part.family != codecs.name:
         return CodecFacts()
     # A wrapper that uses `dataclasses.replace` inherits the facts of its inner codec, so that codec must have none.
-    parameters = {name: _without_facts(value) for name, value in spec.parameters.items()}
+    parameters = {name: _build_without_facts(value) for name, value in spec.parameters.items()}
     built: Codec = spec.part.build(**parameters)
     return built.facts
 
 
-def _without_facts(value: Any) -> Any:
+def _build_without_facts(value: Any) -> Any:
     """Build the specs in the value of a parameter, with the facts of all codecs cleared."""
     if isinstance(value, PartSpec):
         built = value.build()
         return replace(built, facts=CodecFacts()) if isinstance(built, Codec) else built
     if isinstance(value, list | tuple):
-        return type(value)(map(_without_facts, value))
+        return type(value)(map(_build_without_facts, value))
     if isinstance(value, Mapping):
-        return {key: _without_facts(item) for key, item in value.items()}
+        return {key: _build_without_facts(item) for key, item in value.items()}
     return value
 
 
 def kinds_for_matrices(spec: PartSpec) -> Iterator[str]:
     """Yield the kind of each codec in a spec that declares `needs_matrices`."""
-    return (nested.kind for nested in specs_in(spec) if declared_facts(nested).needs_matrices)
+    return (nested.kind for nested in iter_specs(spec) if declared_facts(nested).needs_matrices)
 
 
 def has_rank(codec: PartSpec) -> bool:
     """Whether a codec's compression depends on the model's width through a rank."""
-    return any(map(_rank_key, specs_in(codec)))
+    return any(map(_rank_key, iter_specs(codec)))
 
 
 def scale_ranks(codec: PartSpec, factor: float) -> PartSpec:

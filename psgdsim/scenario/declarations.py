@@ -48,10 +48,10 @@ def key(affects: KeyEffect, description: str, default: Any = PydanticUndefined, 
 
 def keys_where(model: type[BaseModel], predicate: Callable[[KeyDeclaration], bool]) -> frozenset[str]:
     """Return the keys whose declaration meets a condition."""
-    return frozenset(name for name, declaration in declarations_of(model).items() if predicate(declaration))
+    return frozenset(name for name, declaration in key_declarations(model).items() if predicate(declaration))
 
 
-def declarations_of(model: type[BaseModel]) -> dict[str, KeyDeclaration]:
+def key_declarations(model: type[BaseModel]) -> dict[str, KeyDeclaration]:
     """Return the declaration of each key.
 
     Raises:

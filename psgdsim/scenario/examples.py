@@ -70,7 +70,7 @@ def read_question(file: Path) -> str:
     return file.read_text(encoding="utf-8").partition("\n")[0].removeprefix("# Question: ")
 
 
-def _with_preset(text: str, preset: str) -> str:
+def _with_tcp_preset(text: str, preset: str) -> str:
     """Add a library's TCP preset to a scenario's text, and the library's chunk sizes for a plain ring on a star."""
     lines = [line for line in text.splitlines() if not line.startswith("network:")]
     text = "\n".join([*lines, f"network: {{tcp: {preset}}}\n"])
@@ -113,7 +113,7 @@ def copy_example(name: str, preset: str | None = None) -> Path:
     text = _PATH.sub(lambda path: Path(path[0]).name if Path(path[0]).name in needed else path[0], text)
     contents = {Path(file_name): (source.parent / file_name).read_bytes() for file_name in needed}
     contents = {file: content for file, content in contents.items() if not _has_content(file, content)}
-    contents[Path(source.name)] = (text if preset is None else _with_preset(text, preset)).encode()
+    contents[Path(source.name)] = (text if preset is None else _with_tcp_preset(text, preset)).encode()
     for file in filter(os.path.lexists, contents):  # before anything is written
         raise ScenarioError(f"{file}: cannot be written: {os.strerror(errno.EEXIST)}")
     for file, content in contents.items():

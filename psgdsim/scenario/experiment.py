@@ -29,15 +29,15 @@ from psgdsim.models.base import Model
 from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
-from psgdsim.scenario.building.custom_training import custom_training_lines, optimizer_of
+from psgdsim.scenario.building.custom_training import build_optimizer, custom_training_lines
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
 from psgdsim.scenario.building.flops import compute_by_size
 from psgdsim.scenario.building.initial_metadata import align_dataset, task_metadata
 from psgdsim.scenario.building.memory import check_memory
-from psgdsim.scenario.building.model import build_model, inherited_metadata, load_data, partition_of
+from psgdsim.scenario.building.model import build_model, build_partition, inherited_metadata, load_data
 from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
 from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large_model
-from psgdsim.scenario.checks import goals_of, measures_of
+from psgdsim.scenario.checks import build_metric_set, metric_goals
 from psgdsim.scenario.disturbances.changes import NetworkChange
 from psgdsim.scenario.disturbances.faults import Fault, with_faults
 from psgdsim.scenario.fields import Interval
@@ -250,7 +250,7 @@ class Experiment:
     def personal_models(self, models: Sequence[Params], personal: PersonalParams) -> dict[int, list[Params]]:
         """Return each worker's models: the server's, with the worker's local parameters, if any."""
         return {
-            rank: [trees.with_leaves(model, personal[rank]) if rank in personal else model for model in models]
+            rank: [trees.replace_leaves(model, personal[rank]) if rank in personal else model for model in models]
             for rank in range(self.world_size)
         }
 
@@ -376,7 +376,7 @@ def build(
     dataset = align_dataset(trained or inherited, dataset)
     rows = dataset.epoch_samples
     strategy: Strategy = scenario.strategy.build()
-    partition = partition_of(scenario, dataset)
+    partition = build_partition(scenario, dataset)
     if scenario.global_rows > rows and not strategy.steps.has_epochs:
         more = "raise data.num_samples, or " if "num_samples" in scenario.data.parameters else ""
         raise ScenarioError(
@@ -393,7 +393,7 @@ def build(
         model=model,
         dataset=dataset,
         partition=partition,
-        optimizer=optimizer_of(scenario, model, dataset),
+        optimizer=build_optimizer(scenario, model, dataset),
         codec=scenario.codec.build(),
         seed=scenario.seed,
         global_rows=scenario.global_rows,
@@ -406,7 +406,7 @@ def build(
     _check_shapes(scenario, task)
     with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: "):
         task.blocks(strategy.steps.num_blocks(scenario.world_size))
-    task = with_accountant(scenario, strategy.updates.privacy, _with_measures(scenario, strategy, task))
+    task = with_accountant(scenario, strategy.updates.privacy, _with_metrics(scenario, strategy, task))
     _check_task(scenario, strategy, task)
     if (large := large_model(scenario, task)) is not None:
         _check_shapes(scenario, large.task(task))
@@ -416,7 +416,7 @@ def build(
     return experiment
 
 
-def with_clock(experiment: Experiment, scenario: Scenario, clock: Clock | None = None) -> Experiment:
+def retime_experiment(experiment: Experiment, scenario: Scenario, clock: Clock | None = None) -> Experiment:
     """Return an experiment with the same task, for a scenario that differs only in network and compute times."""
     return _assemble_experiment(scenario, experiment.task, scenario.strategy.build(), clock, is_timed=True)
 
@@ -494,9 +494,9 @@ def placed_topology(scenario: Scenario) -> TopologyPart:
         return scenario.hosts.place(scenario.topology.build(), scenario.num_servers)
 
 
-def _with_measures(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
+def _with_metrics(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
     """Return the task with the scenario's metrics; raise `ScenarioError` if the data or the outputs do not fit."""
-    measures, schedule = measures_of(scenario, task.model), task.schedule
+    measures, schedule = build_metric_set(scenario, task.model), task.schedule
     criteria = [schedule.keep_best, schedule.target and schedule.target.criterion]
     of_test = ("test_loss", "test_accuracy", *(name for name in measures.of_loss if name.startswith("test_")))
     on_test = [criterion.metric for criterion in criteria if criterion and criterion.metric in of_test]
@@ -556,7 +556,7 @@ def _build_schedule(scenario: Scenario, model: Model, steps_per_epoch: int) -> S
         math.inf if scenario.max_steps is None else scenario.max_steps,
     ]
     saved = None if scenario.checkpoint is None else scenario.checkpoint.every
-    goals = goals_of(scenario, model)
+    goals = metric_goals(scenario, model)
     target = scenario.target
     best = scenario.evaluate.keep_best
     aim = None
@@ -569,7 +569,7 @@ def _build_schedule(scenario: Scenario, model: Model, steps_per_epoch: int) -> S
         evaluate_seconds=scenario.evaluate.seconds,
         target_accuracy=scenario.target_accuracy,
         max_time=scenario.max_time,
-        checkpoint_every=_in_steps(saved, steps_per_epoch) if isinstance(saved, Interval) else None,
+        checkpoint_every=_interval_steps(saved, steps_per_epoch) if isinstance(saved, Interval) else None,
         checkpoint_seconds=saved if isinstance(saved, float) else None,
         target=aim,
         evaluates_start=scenario.evaluate.at_start or scenario.max_steps == 0,
@@ -583,7 +583,7 @@ def _steps_between_evaluations(scenario: Scenario, steps_per_epoch: int) -> int 
     if every is None:
         return None
     if isinstance(every, Interval):
-        return _in_steps(every, steps_per_epoch)
+        return _interval_steps(every, steps_per_epoch)
     # Real ranks in lock step meet to read the clock, which must not make their local steps wait for each other.
     strategy = scenario.strategy.build()
     return int(strategy.steps.period) if strategy.is_lock_step else 1
@@ -596,5 +596,5 @@ def limit_key(scenario: Scenario, schedule: Schedule) -> str:
     return "epochs" if schedule.last_step == (scenario.epochs or 0) * schedule.steps_per_epoch else "target"
 
 
-def _in_steps(every: Interval, steps_per_epoch: int) -> int:
+def _interval_steps(every: Interval, steps_per_epoch: int) -> int:
     return every.count * (steps_per_epoch if every.unit == "epoch" else 1)

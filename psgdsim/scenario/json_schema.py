@@ -12,7 +12,7 @@ from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import STAND_INS
 from psgdsim.scenario.spec import FAMILY_KEY, PartSpec, parameters_model
-from psgdsim.scenario.vocabulary import PresetRow, presets_of
+from psgdsim.scenario.vocabulary import PresetRow, preset_rows
 
 DIALECT = "https://json-schema.org/draft/2020-12/schema"
 
@@ -35,7 +35,7 @@ def json_schema() -> dict[str, Any]:
     for family in FAMILIES.values():
         definitions[_definition_key(family.name)] = {
             "description": f"a {family.name}",
-            "oneOf": [*map(_part_schema, family), *(_preset_schema(family, row) for row in presets_of(family))],
+            "oneOf": [*map(_part_schema, family), *(_preset_schema(family, row) for row in preset_rows(family))],
         }
     head = {"$schema": DIALECT, "title": "psgdsim scenario"}
     result: dict[str, Any] = _link_families({**schema, **head, "$defs": definitions})

@@ -24,7 +24,7 @@ from psgdsim.scenario.parts.families import import_installed_plugins, import_plu
 from psgdsim.scenario.parts.reloading import drop_edited, import_dropped, prefer_plugins
 from psgdsim.scenario.reading.diagnostics import ScenarioProblem, convert_errors, scenario_error
 from psgdsim.scenario.reading.objects import SourceWithObjects, anonymous_objects, object_modules, registering_objects
-from psgdsim.scenario.reading.overrides import apply_overrides, section_of
+from psgdsim.scenario.reading.overrides import apply_overrides, top_level_key
 from psgdsim.scenario.reading.script_text import read_script_as_written
 from psgdsim.scenario.reading.spelling import resolve_names, respell, respell_top
 from psgdsim.scenario.reading.user_parts import is_code_current
@@ -32,7 +32,7 @@ from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import script_key_conflicts
 from psgdsim.scenario.yaml.document import YamlDocument
 from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse
-from psgdsim.scenario.yaml.writer import without_numpy, write
+from psgdsim.scenario.yaml.writer import to_builtin_types, write
 
 MAX_SUGGESTED_FILES: Final = 20
 """The maximum number of similar file names suggested for a missing file."""
@@ -103,7 +103,7 @@ def from_dict(mapping: Mapping[str, Any], overrides: Iterable[str] = ()) -> Scen
     """
     if not isinstance(mapping, Mapping):
         raise ScenarioError(f"expected a scenario as a mapping; got {type(mapping).__name__}")
-    return _load_document(_document_of(mapping), overrides)
+    return _load_document(_mapping_to_document(mapping), overrides)
 
 
 def read(source: Source | SourceWithObjects, overrides: Sequence[str] = ()) -> Scenario:
@@ -134,7 +134,7 @@ def read_as_written(source: Source | SourceWithObjects, overrides: Sequence[str]
         scenario = _reload_scenario(source, overrides, wrapped)
         return scenario, dump(scenario)
     if isinstance(source, Mapping):
-        document, folder = _document_of(source), None
+        document, folder = _mapping_to_document(source), None
     else:
         path = _example_path(Path(source)) or Path(source)
         document, folder = parse(read_text(path), str(path)), path.parent
@@ -162,8 +162,8 @@ def _raw_yaml(data: Mapping[str, Any], scenario: Scenario) -> str:
     return write(plain)
 
 
-def _document_of(mapping: Mapping[str, Any]) -> YamlDocument:
-    return YamlDocument(data=without_numpy(copy.deepcopy(dict(mapping))))
+def _mapping_to_document(mapping: Mapping[str, Any]) -> YamlDocument:
+    return YamlDocument(data=to_builtin_types(copy.deepcopy(dict(mapping))))
 
 
 def dump(scenario: Scenario) -> str:
@@ -228,7 +228,7 @@ def _load_document(
         apply_overrides(document, [change])
         _expand_includes(document, Path())
     # Overrides of `plugins` come first, because the other overrides may name the plugins' parts.
-    plugin_changes = [change for change in changes if section_of(change) == "plugins"]
+    plugin_changes = [change for change in changes if top_level_key(change) == "plugins"]
     apply_overrides(document, plugin_changes)
     respell_top(document)
     wrapped = wrapped or SourceWithObjects(None, {})

@@ -34,14 +34,14 @@ def _steps_of_rounds(entry: AliasInput) -> dict[str, Any]:
     if entry.siblings.get("epochs") is not None and not entry.is_override:
         why = "rounds and epochs both end the run, so remove one. If you mean the epochs of a round in fedavg,"
         raise AliasError(RejectedAlias(why, f"local_epochs: {entry.siblings['epochs']}", is_exact=True))
-    steps = {"max_steps": _strategy_settings(entry).get("post_local", 0) + rounds * _period(entry)}
+    steps = {"max_steps": _strategy_settings(entry).get("post_local", 0) + rounds * _steps_per_round(entry)}
     return steps if entry.siblings.get("epochs") is None else {**steps, "epochs": None}
 
 
 def every_in_rounds(entry: AliasInput) -> dict[str, Any]:
     """Read `5 rounds` as their steps."""
     rounds = _parse_rounds(entry)
-    return {"every": entry.value if rounds is None else f"{rounds * _period(entry)} steps"}
+    return {"every": entry.value if rounds is None else f"{rounds * _steps_per_round(entry)} steps"}
 
 
 def _parse_rounds(entry: AliasInput) -> int | None:
@@ -58,7 +58,7 @@ def _strategy_settings(entry: AliasInput) -> Mapping[str, Any]:
     return {**spec.parameters, "kind": spec.kind}
 
 
-def _period(entry: AliasInput) -> int:
+def _steps_per_round(entry: AliasInput) -> int:
     if entry.scenario.get("script") is not None:
         raise AliasError(RejectedAlias("the rounds of a script are unknown; count its steps"))
     period = _strategy_settings(entry).get("period")

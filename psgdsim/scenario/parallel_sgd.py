@@ -88,7 +88,7 @@ class MethodOptions:
     @property
     def name(self) -> str:
         """A name for the run, such as `ssgd-plain`."""
-        psgd = self.psgd or self._method()[1].psgd or "ssgd"
+        psgd = self.psgd or self._chosen_method()[1].psgd or "ssgd"
         return "-".join(filter(None, (psgd, self.codec, self.server_codec)))
 
     def specs(self) -> dict[str, Spec]:
@@ -97,46 +97,46 @@ class MethodOptions:
         Raises:
             ScenarioError: a name is unknown, or the options do not fit together.
         """
-        chooser, method = self._method()
+        chooser, method = self._chosen_method()
         for option in self._changed_options():
             if option not in method.takes:
-                raise self._conflict(option, chooser)
+                raise self._conflict_error(option, chooser)
         strategy = dict(method.strategy)
         if "redundancy" in method.takes:
             strategy["redundancy"] = self.redundancy
         # The default must not cause a warning about an idle key.
         if "block_assignment" in method.takes and (self.redundancy != 1 or self.block_assignment != "iid"):
             strategy["assignment"] = self._standard_value("block_assignment")
-        if downlink := self._compressor("server_codec"):
+        if downlink := self._codec_kind("server_codec"):
             strategy["downlink"] = {"kind": downlink}
-        return {"strategy": strategy, "codec": {"kind": self._compressor("codec") or "identity"}}
+        return {"strategy": strategy, "codec": {"kind": self._codec_kind("codec") or "identity"}}
 
-    def _method(self) -> tuple[str, _StrategyChoice]:
+    def _chosen_method(self) -> tuple[str, _StrategyChoice]:
         """Return the option that chooses the method, and the method."""
         chooser, name = "psgd", self._standard_value("psgd")
         for option in _CODEC_OPTIONS:
             if (variant := self._standard_value(option)) in _METHODS:
                 if name not in ("", variant, _METHODS[variant].psgd):
-                    raise self._conflict(option, chooser)
+                    raise self._conflict_error(option, chooser)
                 chooser, name = option, variant
         method, is_ps = _METHODS[name or "ssgd"], self._standard_value("codec") == _PS
         if name in ("", "ssgd") and (is_ps or self.server_codec is not None):
             return "codec" if is_ps else "server_codec", _SERVER_SSGD
         if is_ps and "server_codec" not in method.takes:
-            raise self._conflict("codec", chooser)
+            raise self._conflict_error("codec", chooser)
         return chooser, method
 
     def _changed_options(self) -> list[str]:
         """Return the options that ask for more than the method itself."""
         is_changed = {
-            "codec": self._compressor("codec") not in ("", "identity"),
+            "codec": self._codec_kind("codec") not in ("", "identity"),
             "server_codec": self.server_codec is not None,
             "redundancy": self.redundancy != 1,
             "block_assignment": self._standard_value("block_assignment") != "subsets",
         }
         return [option for option in is_changed if is_changed[option]]
 
-    def _compressor(self, option: str) -> str:
+    def _codec_kind(self, option: str) -> str:
         """Return the kind of codec that an option names; empty if there is none."""
         meaning = self._standard_value(option)
         return "" if meaning in (_PS, *_METHODS) else meaning
@@ -156,7 +156,7 @@ class MethodOptions:
         advice = name_hint(str(value), known) if owner is None else f"that is a value of {self.label(owner)}"
         raise ScenarioError(f"{self.label(option)}: nothing is called {format_value(value)}; {advice}")
 
-    def _conflict(self, option: str, chooser: str) -> ScenarioError:
+    def _conflict_error(self, option: str, chooser: str) -> ScenarioError:
         other = f"{self.label(chooser)} {getattr(self, chooser)}"
         return ScenarioError(
             f"{self.label(option)}: {getattr(self, option)} does not go with {other}; {self._requirement_hint(option)}"
@@ -205,7 +205,7 @@ def advice_on_method(scenario: Mapping[str, Any]) -> RejectedAlias:
     return RejectedAlias(why, top_level=f"strategy: {as_yaml(strategy)}", is_exact=True)
 
 
-def _translation(parameter: str = "") -> Translation:
+def _rejecting_alias(parameter: str = "") -> Translation:
     """Return the translation for an option of the method; some strategies have the option as `parameter`."""
 
     def translate(entry: AliasInput) -> dict[str, Any]:
@@ -239,8 +239,8 @@ PARALLEL_SGD_ALIASES: Final[dict[str, AliasTarget]] = {
         "Parallel-SGD divides batch_size among its nodes, which is global_batch_size here; for the nodes,",
         "world_size: $value",
     ),
-    "psgd server_codec": _translation(),
-    "redundancy": _translation("redundancy"),
-    "block_assignment": _translation("assignment"),
+    "psgd server_codec": _rejecting_alias(),
+    "redundancy": _rejecting_alias("redundancy"),
+    "block_assignment": _rejecting_alias("assignment"),
 }
 """The names of the flags, at the top of a scenario."""

@@ -11,12 +11,12 @@ from pydantic import SerializerFunctionWrapHandler, model_serializer, model_vali
 from pydantic_core import InitErrorDetails, ValidationError
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.output.display import as_code
+from psgdsim.base.output.display import as_html_pre
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.data.synthetic import NUM_IDS
 from psgdsim.models.base import Facts
 from psgdsim.scenario.checks import field_conflicts, part_conflicts
-from psgdsim.scenario.declarations import declarations_of, keys_where
+from psgdsim.scenario.declarations import key_declarations, keys_where
 from psgdsim.scenario.disturbances.changes import NetworkChange
 from psgdsim.scenario.disturbances.faults import Fault
 from psgdsim.scenario.fields import ScenarioFields
@@ -70,7 +70,7 @@ class Scenario(ScenarioFields):
         return write(self.model_dump(mode="json"))
 
     def _repr_html_(self) -> str:
-        return as_code(str(self))
+        return as_html_pre(str(self))
 
     def _repr_pretty_(self, printer: Any, _is_cycle: bool) -> None:  # noqa: FBT001 - IPython calls it so
         printer.text(str(self))
@@ -164,6 +164,6 @@ STOP_RULES: Final = keys_where(Scenario, lambda key: key.on_resume == "stop rule
 BATCH_TIME_KEYS: Final = keys_where(Scenario, lambda key: key.sets_batch_time)
 PLANNED_KEYS: Final = keys_where(Scenario, lambda key: key.is_planned)
 NULL_IN_REAL_MODE: Final = {
-    name: key.in_real_mode for name, key in declarations_of(Scenario).items() if key.in_real_mode
+    name: key.in_real_mode for name, key in key_declarations(Scenario).items() if key.in_real_mode
 }
 """The keys that real mode sets to null, each with a description of the behaviour there."""

@@ -13,7 +13,7 @@ from psgdsim.base.errors import ScenarioError, StrategyError
 from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.scenario.declarations import declarations_of
+from psgdsim.scenario.declarations import key_declarations
 from psgdsim.scenario.fields import Backend, ScenarioFields, Script
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.yaml.document import KeyPath
@@ -29,22 +29,22 @@ def execution_settings(data: Mapping[str, Any]) -> dict[str, Any]:
     return {"world_size": data["world_size"], "seed": data["seed"], **settings}
 
 
-def script_of(scenario: ScenarioFields) -> Script:
+def script_section(scenario: ScenarioFields) -> Script:
     """Return the section `script` of a scenario that is known to have one."""
     assert scenario.script is not None
     return scenario.script
 
 
-def backend_of(scenario: ScenarioFields) -> Backend:
+def script_backend(scenario: ScenarioFields) -> Backend:
     """Return the library whose algorithms and streams the simulation of a script has."""
-    return script_of(scenario).backend or ("gloo" if scenario.compute.build().is_measured else "nccl")
+    return script_section(scenario).backend or ("gloo" if scenario.compute.build().is_measured else "nccl")
 
 
 async def _never_run(_node: Node, _task: Task) -> None:
     raise StrategyError("script: expected a scenario with a strategy here; that of a script can only be run or swept")
 
 
-def _script() -> Strategy:
+def _placeholder_strategy() -> Strategy:
     """Stand for the program that a script's record becomes."""
     return Strategy(_never_run)
 
@@ -53,7 +53,7 @@ STAND_INS: Final[Mapping[str, Any]] = {
     "model": {"kind": "sized", "parameters": 1},
     "data": {"kind": "none"},
     "optimizer": {"kind": "sgd", "learning_rate": 1.0},
-    "strategy": PartSpec(RegisteredPart("strategy", "script", _script, Strategy, origin=__spec__), {}),
+    "strategy": PartSpec(RegisteredPart("strategy", "script", _placeholder_strategy, Strategy, origin=__spec__), {}),
 }
 
 
@@ -97,7 +97,7 @@ def script_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
 
 def _unsupported_keys(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
     fields = type(scenario).model_fields
-    for name, declared in declarations_of(type(scenario)).items():
+    for name, declared in key_declarations(type(scenario)).items():
         if declared.with_script and getattr(scenario, name) != fields[name].default:
             yield (name,), f"expected none with a script: {declared.with_script}"
     for name in ("max_rows", "metrics", "per_worker", "at_start", "keep_best"):
@@ -109,7 +109,7 @@ def _unsupported_keys(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]
 
 
 def _section_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
-    script = script_of(scenario)
+    script = script_section(scenario)
     if script.path is not None and script.module is not None:
         yield ("script", "module"), "expected either path or module; got both"
     if script.path is None and script.module is None and script.record is None:
@@ -117,7 +117,7 @@ def _section_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]
     if scenario.world_size % (script.nproc_per_node or 1):
         expected = f"expected a divisor of world_size ({scenario.world_size})"
         yield ("script", "nproc_per_node"), f"{expected}; got {script.nproc_per_node}"
-    if script.chunk is not None and (scenario.network.has_queues or backend_of(scenario) != "nccl"):
+    if script.chunk is not None and (scenario.network.has_queues or script_backend(scenario) != "nccl"):
         queues = "network.model: fifo, burst, send_buffer or CPU time per message"
         yield ("script", "chunk"), f"expected none with the back end gloo, {queues}"
     if script.values:

@@ -84,11 +84,11 @@ class PartSpec:
             ValueError: the factory rejects the combination of parameters.
         """
         if not _is_cacheable(self):
-            with self._seeded(seed):
+            with self._seed_scope(seed):
                 return self.build_anew()
-        return _build_cached(_SpecCacheKey(repr(self), tuple(spec.part for spec in specs_in(self)), self))
+        return _build_cached(_SpecCacheKey(repr(self), tuple(spec.part for spec in iter_specs(self)), self))
 
-    def _seeded(self, seed: int) -> AbstractContextManager[None]:
+    def _seed_scope(self, seed: int) -> AbstractContextManager[None]:
         is_users = self.part.family in SEEDED_FAMILIES and not _is_built_in(self.part)
         return seeded_if_imported(seed, self.part.family) if is_users else nullcontext()
 
@@ -124,7 +124,7 @@ class DataSpec(PartSpec):
             as_batches: whether to prefer `DatasetPart.load_batches`.
             demand: for a loader that has a parameter of this name.
         """
-        with self._seeded(seed):
+        with self._seed_scope(seed):
             part: DatasetPart = self.build_anew()
             if part.load_batches is None or not (as_batches or part.load is part.load_batches):
                 load: Callable[..., Dataset] = part.load
@@ -153,14 +153,14 @@ def _build_cached(recipe: _SpecCacheKey) -> Any:
     return built
 
 
-def specs_in(value: Any) -> Iterator[PartSpec]:
+def iter_specs(value: Any) -> Iterator[PartSpec]:
     """Yield the specs in a value, including nested ones."""
     if isinstance(value, PartSpec):
         yield value
         value = [*value.parameters.values(), value.partition if isinstance(value, DataSpec) else None]
     if isinstance(value, list | tuple | Mapping):
         for item in value.values() if isinstance(value, Mapping) else value:
-            yield from specs_in(item)
+            yield from iter_specs(item)
 
 
 def is_outdated(part: RegisteredPart) -> bool:
@@ -211,7 +211,7 @@ def read_spec(family: PartRegistry, value: object) -> PartSpec:
         PydanticCustomError: the value is not a spec at all.
     """
     if isinstance(value, PartSpec):
-        is_current = not any(is_outdated(spec.part) for spec in specs_in(value))
+        is_current = not any(is_outdated(spec.part) for spec in iter_specs(value))
         return value if is_current else read_spec(family, value.document())
     kind, parameters = _split_spec(family, value)
     if kind not in family:

@@ -33,7 +33,7 @@ def count_settings(sweep: Sweep) -> int:
     return sum(1 for _ in combinations(sweep, {}))
 
 
-def labels_of(sweep: Sweep) -> set[str]:
+def label_keys(sweep: Sweep) -> set[str]:
     """Return the labels of a sweep: the keys that hold the names of the settings."""
     if isinstance(sweep.settings, dict):
         return set(sweep.settings)
@@ -42,7 +42,7 @@ def labels_of(sweep: Sweep) -> set[str]:
 
 def as_overrides(sweep: Sweep, setting: Setting) -> list[str]:
     """Return a setting as overrides, without the labels."""
-    labels = labels_of(sweep)
+    labels = label_keys(sweep)
     return [f"{key}={value}" for key, value in setting.items() if key not in labels]
 
 

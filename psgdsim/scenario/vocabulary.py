@@ -30,7 +30,7 @@ class PresetRow(NamedTuple):
         return as_yaml(spec)
 
 
-def presets_of(family: PartRegistry) -> list[PresetRow]:
+def preset_rows(family: PartRegistry) -> list[PresetRow]:
     """Return the presets of a family, except presets whose name a user's part has taken."""
     rows = (
         PresetRow(names.split(), entry) for names, entry in family.names.kinds.items() if isinstance(entry, PartPreset)
@@ -38,7 +38,7 @@ def presets_of(family: PartRegistry) -> list[PresetRow]:
     return [row for row in rows if family.resolve_kind(row.names[0]) is row.preset]
 
 
-def titles_of(family: PartRegistry, spec: Mapping[str, Any]) -> list[str]:
+def preset_titles(family: PartRegistry, spec: Mapping[str, Any]) -> list[str]:
     """Return the names that papers have for a spec in the standard spelling, such as FedProx."""
     presets = (entry for entry in family.names.kinds.values() if isinstance(entry, PartPreset) and entry.title)
     return [preset.title for preset in presets if _matches_preset(spec, preset)]
@@ -61,13 +61,13 @@ def kind_aliases(part: RegisteredPart) -> list[str]:
 def key_aliases(family: PartRegistry | None = None, part: RegisteredPart | None = None) -> dict[str, list[str]]:
     """Return the aliases of each parameter of a part, or else of each scenario key; nested keys are dotted."""
     if family is None or part is None:
-        pairs = _renamings(keys_of_section(Scenario), [aliases_of(Scenario).keys])
+        pairs = _key_alias_pairs(keys_of_section(Scenario), [aliases_of(Scenario).keys])
     else:
-        pairs = _renamings(keys_of_part(family, part), [family.names.keys, aliases_of(part.factory).keys])
+        pairs = _key_alias_pairs(keys_of_part(family, part), [family.names.keys, aliases_of(part.factory).keys])
     return group_pairs(dict.fromkeys(pairs))
 
 
-def _renamings(
+def _key_alias_pairs(
     keys: MappingSchema, tables: list[Mapping[str, AliasTarget]], prefix: str = ""
 ) -> Iterator[tuple[str, str]]:
     """Yield each standard key with each alias that is a plain renaming, also within sections."""
@@ -76,4 +76,6 @@ def _renamings(
             yield prefix + key, name
     for name, slot in keys.slots.items():
         if slot.section is not None and aliases_of(slot.section).keys:
-            yield from _renamings(keys_of_section(slot.section), [aliases_of(slot.section).keys], f"{prefix}{name}.")
+            yield from _key_alias_pairs(
+                keys_of_section(slot.section), [aliases_of(slot.section).keys], f"{prefix}{name}."
+            )

@@ -56,14 +56,14 @@ def peer_index(call: Call, record: RankRecord, ranks: Sequence[int], rank: int) 
     return (call.peer + shift) % len(ranks)
 
 
-def calls_of(record: RankRecord) -> list[Call]:
+def recorded_calls(record: RankRecord) -> list[Call]:
     """Return the calls in the different steps of a rank."""
     return [entry for pattern in record.patterns for entry in flatten_entries(pattern) if isinstance(entry, Call)]
 
 
-def peers_of(record: RankRecord) -> set[int]:
+def p2p_peers(record: RankRecord) -> set[int]:
     """Return the ranks that a rank sends to or receives from, outside collectives."""
-    return {record.groups[call.group].ranks[call.peer] for call in calls_of(record) if call.op in POINT_TO_POINT}
+    return {record.groups[call.group].ranks[call.peer] for call in recorded_calls(record) if call.op in POINT_TO_POINT}
 
 
 def is_copy(other: RankRecord, record: RankRecord) -> bool:
@@ -103,9 +103,9 @@ def ranks_to_execute(executed: Sequence[RankRecord], world_size: int) -> set[int
     known = {record.rank for record in executed}
     distinct = _reachable_ranks(executed, with_copies=False)
     if _assign_copies(distinct, executed, world_size) is not None:
-        return _peers(distinct) - known
+        return _all_p2p_peers(distinct) - known
     stages = _reachable_ranks(executed, with_copies=True)
-    if missing := _peers(stages) - known:
+    if missing := _all_p2p_peers(stages) - known:
         return (missing | _likely_stages(stages[0])) - known
     return set() if _assign_copies(stages, executed, world_size) is not None else set(range(world_size)) - known
 
@@ -124,12 +124,12 @@ def unequal_work_warnings(executed: Sequence[RankRecord], chosen: Representative
     for record in executed:
         original = chosen.ranks[chosen.copies[record.rank]]
         num_steps = min(len(record.steps), len(original.steps))
-        if not math.isclose(_flops(record, num_steps), _flops(original, num_steps), rel_tol=0.01):
+        if not math.isclose(_total_flops(record, num_steps), _total_flops(original, num_steps), rel_tol=0.01):
             warnings.append(f"rank {record.rank} has other FLOPs than rank {original.rank}, but is timed as its copy")
     return warnings
 
 
-def _flops(record: RankRecord, num_steps: int) -> int:
+def _total_flops(record: RankRecord, num_steps: int) -> int:
     flops = [
         sum(entry.flops for entry in flatten_entries(entries) if isinstance(entry, Compute))
         for entries in record.patterns
@@ -137,8 +137,8 @@ def _flops(record: RankRecord, num_steps: int) -> int:
     return sum(flops[step.pattern] for step in record.steps[:num_steps])
 
 
-def _peers(records: Sequence[RankRecord]) -> set[int]:
-    return {peer for record in records for peer in peers_of(record)}
+def _all_p2p_peers(records: Sequence[RankRecord]) -> set[int]:
+    return {peer for record in records for peer in p2p_peers(record)}
 
 
 def _reachable_ranks(executed: Sequence[RankRecord], *, with_copies: bool) -> list[RankRecord]:
@@ -149,7 +149,7 @@ def _reachable_ranks(executed: Sequence[RankRecord], *, with_copies: bool) -> li
     by_rank = {record.rank: record for record in executed}
     reached = [by_rank.pop(0)]
     for record in reached:  # grows meanwhile
-        for peer in map(by_rank.pop, sorted(peers_of(record) & by_rank.keys())):
+        for peer in map(by_rank.pop, sorted(p2p_peers(record) & by_rank.keys())):
             if with_copies or not any(is_copy(peer, other) for other in reached):
                 reached.append(peer)
     return sorted(reached, key=lambda record: record.rank)
@@ -157,8 +157,8 @@ def _reachable_ranks(executed: Sequence[RankRecord], *, with_copies: bool) -> li
 
 def _likely_stages(first: RankRecord) -> set[int]:
     """Guess the pipeline stages from the distance to rank 0's nearest peer; stepwise discovery is slow."""
-    groups = [first.groups[call.group] for call in calls_of(first) if call.op in POINT_TO_POINT]
-    distance = min(peers_of(first) - {0}, default=1)
+    groups = [first.groups[call.group] for call in recorded_calls(first) if call.op in POINT_TO_POINT]
+    distance = min(p2p_peers(first) - {0}, default=1)
     line = {rank for group in groups for rank in group.ranks if rank % distance == 0}
     return line if len(line) <= MAX_GUESSED_STAGES else set()
 
@@ -177,7 +177,9 @@ def _assign_copies(
 
 def _are_groups_complete(stages: Sequence[RankRecord], indices: Sequence[int]) -> bool:
     """Return whether each group that a copy would use is also used by all its members."""
-    used = [{as_range(record.groups[i].ranks) for i in {call.group for call in calls_of(record)}} for record in stages]
+    used = [
+        {as_range(record.groups[i].ranks) for i in {call.group for call in recorded_calls(record)}} for record in stages
+    ]
     users = Counter[range]()
     for rank, index in enumerate(indices):
         if None in used[index]:

@@ -259,7 +259,7 @@ def flatten_entries(entries: Iterable[Entry]) -> Iterator[Entry]:
             yield from flatten_entries(entry.entries)
 
 
-def as_number(value: float) -> JsonNumber:
+def to_json_number(value: float) -> JsonNumber:
     """Return a value in the record's representation; `float` is the inverse."""
     if value != value:  # noqa: PLR0124 - NaN
         return "nan"

@@ -91,19 +91,19 @@ class ScriptRecorder:
         Raises:
             PsgdsimError: the script has failed, was refused or interrupted, or has made no step.
         """
-        with route_interrupts(self._interrupt):
+        with route_interrupts(self._on_signal):
             try:
-                self._attempt()
+                self._record_once()
             except (RankFailed, NoStep, ScenarioError) as error:
                 if not self._may_need_gpu():
                     raise
                 self._attempt_with_gpu(error)
 
-    def _attempt(self) -> None:
+    def _record_once(self) -> None:
         if self._job.engine == "fake":
             self.record = self._record_without_values()
         else:
-            self._execute(range(self._world_size), self._update_record)
+            self._run_ranks(range(self._world_size), self._update_record)
 
     def _may_need_gpu(self) -> bool:
         """Return whether the script found no GPU and then ended before the first step."""
@@ -116,17 +116,17 @@ class ScriptRecorder:
         self._job = replace(self._job, pretends_gpu=True)
         self._started = set()
         try:
-            self._attempt()
+            self._record_once()
         except PsgdsimError as error:
             first = str(first_error).splitlines()[0]
             if self.record is None and first not in str(error):  # the first cause may be the true one
                 error.add_note(f"without a GPU: {first}")
             raise
 
-    def _interrupt(self, signum: int) -> None:
+    def _on_signal(self, signum: int) -> None:
         self._signum = signum
 
-    def _execute(
+    def _run_ranks(
         self,
         ranks: Sequence[int],
         on_progress: Callable[[list[RankRecord]], bool],
@@ -215,10 +215,10 @@ class ScriptRecorder:
         def senders() -> list[int]:
             return self._admit_ranks(box.requested_ranks())
 
-        executed = self._execute(self._admit_ranks({0, self._world_size - 1}), self._update_if_copies, senders)
+        executed = self._run_ranks(self._admit_ranks({0, self._world_size - 1}), self._update_if_copies, senders)
         self._job = replace(self._job, max_steps=len(executed[0].steps))  # they may have been stopped
         while wanted := copies.ranks_to_execute(executed, self._world_size):
-            executed += self._execute(self._admit_ranks(wanted), lambda _: False, senders)
+            executed += self._run_ranks(self._admit_ranks(wanted), lambda _: False, senders)
         return sorted(executed, key=lambda record: record.rank)
 
     def _admit_ranks(self, ranks: set[int]) -> list[int]:

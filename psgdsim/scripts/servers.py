@@ -16,7 +16,7 @@ from psgdsim.scripts.record import (
     StepPattern,
     flatten_entries,
 )
-from psgdsim.scripts.timing.matching import CallChannel, channel_of
+from psgdsim.scripts.timing.matching import CallChannel, call_channel
 
 _StepsOfCalls = dict[tuple[CallChannel, int], int]
 """For the n-th call of each channel, the last step in which a worker makes that call; 0 is the set-up."""
@@ -33,7 +33,7 @@ def align_with_workers(records: Sequence[RankRecord]) -> None:
         _align_server(server, call_steps, times)
 
 
-def _calls(entries: Iterable[Entry]) -> list[Call]:
+def _call_entries(entries: Iterable[Entry]) -> list[Call]:
     return [entry for entry in flatten_entries(entries) if isinstance(entry, Call)]
 
 
@@ -42,7 +42,7 @@ def _steps_of_calls(workers: Sequence[RankRecord]) -> _StepsOfCalls:
     for worker in workers:
         counts = Counter[CallChannel]()
         for number, entries in enumerate([worker.setup, *(worker.patterns[step.pattern] for step in worker.steps)]):
-            for channel in (channel_of(call, worker) for call in _calls(entries)):
+            for channel in (call_channel(call, worker) for call in _call_entries(entries)):
                 counts[channel] += 1
                 key = channel, counts[channel]
                 steps[key] = max(number, steps.get(key, 0))
@@ -61,7 +61,7 @@ def _align_server(server: RankRecord, call_steps: _StepsOfCalls, times: list[flo
     seconds = itertools.chain([0.0] * _num_computes(server.setup), *(step.seconds for step in own_steps))
     server.setup = parts[0]
     _set_steps(server, [tuple(parts[i + 1]) for i in range(len(times))], seconds, times)
-    after_calls = dict(enumerate([0, *(number for number in sorted(parts) for _ in _calls(parts[number]))]))
+    after_calls = dict(enumerate([0, *(number for number in sorted(parts) for _ in _call_entries(parts[number]))]))
     server.logged = [LoggedMetrics(after_calls.get(entry.calls, len(times)), entry.values) for entry in server.logged]
     server.notes.append(f"rank {server.rank} computes no gradient, so its calls count for the steps of its peers")
 
@@ -76,7 +76,7 @@ def _steps_of_entries(entries: list[Entry], server: RankRecord, call_steps: _Ste
     counts = Counter[CallChannel]()
     current = 0
     for index, entry in enumerate(entries):
-        channels = [channel_of(call, server) for call in _calls([entry])]
+        channels = [call_channel(call, server) for call in _call_entries([entry])]
         counts.update(channels)
         if known := [
             call_steps[channel, counts[channel]] for channel in channels if (channel, counts[channel]) in call_steps
@@ -102,5 +102,5 @@ def _set_steps(server: RankRecord, patterns: list[StepPattern], seconds: Iterato
     seconds = itertools.islice(seconds, _num_computes(server.setup), None)
     for pattern, (start, end) in zip(patterns, itertools.pairwise([0.0, *times]), strict=True):
         durations = list(itertools.islice(seconds, _num_computes(pattern)))
-        blocked = {call.line: round(max(0.0, end - start - sum(durations)), 7) for call in _calls(pattern)[:1]}
+        blocked = {call.line: round(max(0.0, end - start - sum(durations)), 7) for call in _call_entries(pattern)[:1]}
         server.steps.append(RecordedStep(indices[pattern], end, durations, blocked=blocked))

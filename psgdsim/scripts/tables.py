@@ -20,19 +20,19 @@ _RESERVED_NAMES: Final = RESERVED_NAMES - {*STANDARD_GOALS, "test_perplexity"}
 _SMALLER_IS_BETTER: Final = re.compile(r"loss|error|perplexity|ppl", re.IGNORECASE)
 
 
-def goal_of(name: str) -> Goal:
+def guess_goal(name: str) -> Goal:
     """Return whether a logged metric should rise or fall, judged by its name.
 
     Example:
-        >>> goal_of("val_loss"), goal_of("bleu")
+        >>> guess_goal("val_loss"), guess_goal("bleu")
         ('min', 'max')
     """
     return "min" if _SMALLER_IS_BETTER.search(name) else "max"
 
 
-def goals_of(record: ScriptRecord) -> dict[str, Goal]:
+def logged_goals(record: ScriptRecord) -> dict[str, Goal]:
     """Return the logged metrics other than the three that every run has."""
-    return {column_of(name): goal_of(name) for name in logged_names(record) if name not in STANDARD_GOALS}
+    return {metric_column(name): guess_goal(name) for name in logged_names(record) if name not in STANDARD_GOALS}
 
 
 def logged_names(record: ScriptRecord) -> list[str]:
@@ -40,7 +40,7 @@ def logged_names(record: ScriptRecord) -> list[str]:
     return list(dict.fromkeys(name for rank in record.ranks for logged in rank.logged for name in logged.values))
 
 
-def column_of(name: str) -> str:
+def metric_column(name: str) -> str:
     """Return the column of a logged metric, prefixed if a table uses the name for something else."""
     return RECORDED_PREFIX + name if name in _RESERVED_NAMES else name
 
@@ -69,13 +69,13 @@ def _logged_means(record: ScriptRecord, num_steps: int) -> dict[int, dict[str, f
     for rank in record.ranks:
         for logged in (call for call in rank.logged if call.step <= num_steps):
             for name, value in logged.values.items():
-                values[logged.step][column_of(name)][rank.rank] = float(value)
+                values[logged.step][metric_column(name)][rank.rank] = float(value)
     return {
         step: {name: _mean([*by_rank.values()]) for name, by_rank in names.items()} for step, names in values.items()
     }
 
 
-def evaluations(record: ScriptRecord, num_steps: int, every: int | None) -> list[dict[str, Any]]:
+def eval_rows(record: ScriptRecord, num_steps: int, every: int | None) -> list[dict[str, Any]]:
     """Return the rows of `evals.csv` for a record's first steps, without times.
 
     Steps with logged values, the last step, and multiples of `every` get a row. If never logged,
@@ -83,7 +83,7 @@ def evaluations(record: ScriptRecord, num_steps: int, every: int | None) -> list
     """
     logged = _logged_means(record, num_steps)
     every = every or (num_steps if logged else math.ceil(num_steps / MAX_ROWS))
-    empty = dict.fromkeys([*STANDARD_GOALS, *goals_of(record)])
+    empty = dict.fromkeys([*STANDARD_GOALS, *logged_goals(record)])
     has_own_loss = "train_loss" in logged_names(record)
     rows, before = [], 0
     for step in sorted({*logged, *range(every, num_steps, every), num_steps}) if record.has_values else ():

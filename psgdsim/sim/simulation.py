@@ -35,7 +35,7 @@ from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.recovery.restarts import RestartManager
 from psgdsim.sim.recovery.resuming import ResumeManager
 from psgdsim.sim.recovery.saving import SimCheckpointer
-from psgdsim.sim.skipping import StepSkipper, with_skips
+from psgdsim.sim.skipping import StepSkipper, omit_skipped_steps
 from psgdsim.sim.timed_as import create_coupling
 from psgdsim.sim.timed_as.coupling import ModelCoupling
 from psgdsim.sim.unsupported import check_sim_support
@@ -169,7 +169,7 @@ class Simulation:
             return self._pairs.run(program, node, first_step)
         task = experiment.clock_task.from_step(first_step)
         if self.skipping is not None:
-            task = with_skips(task, node)
+            task = omit_skipped_steps(task, node)
         return program(node, task)
 
     # --- running ----------------------------------------------------------------------------------------------
@@ -200,7 +200,7 @@ class Simulation:
 
     def _finish(self, *, keeps_series: bool) -> Outcome:
         self._stop()
-        return self._outcome(keeps_series=keeps_series)
+        return self._build_outcome(keeps_series=keeps_series)
 
     def begin(self) -> None:
         """Start everything; changes and faults at time 0 take effect before any time passes."""
@@ -246,7 +246,7 @@ class Simulation:
             error.add_note("real.heartbeat_timeout says for how long links may carry nothing; a longer one waits")
         self.cluster.event_log.end_all()
 
-    def _outcome(self, *, keeps_series: bool) -> Outcome:
+    def _build_outcome(self, *, keeps_series: bool) -> Outcome:
         try:
             self.late_checks.finish()
             outcome = collect_outcome(self, can_compute=self.has_values)

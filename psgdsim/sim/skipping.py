@@ -38,7 +38,7 @@ class _SkipContext(SimContext, Protocol):
     saving: SimCheckpointer
 
 
-def with_skips(task: Task, node: RankProcess) -> Task:
+def omit_skipped_steps(task: Task, node: RankProcess) -> Task:
     """Return a task whose `steps` omit the steps that a rank has skipped."""
     return task.derived(schedule=replace(task.schedule, last_ended=lambda: node.step))
 
@@ -123,7 +123,7 @@ class StepSkipper:
         else:
             await self._skip_local_steps(node, round_end)
 
-    def _limits(self, step: int) -> tuple[float, float]:
+    def _skip_limits(self, step: int) -> tuple[float, float]:
         """Return the next step that must be simulated, and the time before which a skip must end [s]."""
         run = self._run
         next_step = min(self._schedule.last_step, run.saving.next_step(step))
@@ -152,7 +152,7 @@ class StepSkipper:
         run = self._run
         if not run.members.is_elastic and run.faults.next_step(run.members.workers) <= round_end + 1:
             return  # another rank's crash, at a time that is not known yet, may stop this one
-        next_step, deadline = self._limits(node.step)
+        next_step, deadline = self._skip_limits(node.step)
         stop = min(round_end, next_step, run.faults.next_step((node.rank,)) - 1)
         ends = _draw_step_ends(node, stop - node.step - 1, deadline)
         if not ends:
@@ -206,7 +206,7 @@ class StepSkipper:
             return 0
         if self._is_retimed and steady.spread > ROUND_TOLERANCE * steady.seconds:  # evaluations align the ranks
             return 0
-        next_step, deadline = self._limits(node.step)
+        next_step, deadline = self._skip_limits(node.step)
         join_step, join_time = run.members.next_change()
         next_step = min(next_step, stop, run.faults.next_step(run.members.workers) - 1, join_step)
         by_steps = (next_step - 1 - node.step) / self._period

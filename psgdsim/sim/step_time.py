@@ -14,7 +14,7 @@ from psgdsim.core.evaluation import MetricSet
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
 from psgdsim.core.trace import Outcome
-from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, Experiment, build, with_clock
+from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, Experiment, build, retime_experiment
 from psgdsim.scenario.schema import NO_EFFECT_KEYS, TIME_KEYS, Scenario
 from psgdsim.sim import fast_paths
 from psgdsim.sim.gc_tuning import reduced_gc
@@ -86,7 +86,7 @@ class StepTimer:
         Raises:
             PsgdsimError: the scenario cannot be built, or its run fails.
         """
-        experiment, cached = self._build(scenario)
+        experiment, cached = self._build_experiment(scenario)
         # A user's strategy may wrap one with turns, and have no key for its period.
         turns = experiment.strategy.steps.turns if scenario.strategy.part.is_built_in else None
         if turns is not None and _has_regular_steps(experiment) and not slow_start_rounds(experiment):
@@ -97,11 +97,11 @@ class StepTimer:
             window = _timing_window(experiment, SETTLING_ROUNDS)
             outcome = self._run(experiment, cached, window)
         seconds = _mean_step_seconds(experiment, outcome, window)
-        return SteadyStep(seconds, utilisation(experiment, outcome, seconds), _is_estimated(outcome))
+        return SteadyStep(seconds, worker_utilisation(experiment, outcome, seconds), _is_estimated(outcome))
 
     def experiment(self, scenario: Scenario) -> Experiment:
         """Return the timed experiment, for its memory and assumptions, without a second build."""
-        return self._build(scenario)[0]
+        return self._build_experiment(scenario)[0]
 
     def _time_with_turns(self, experiment: Experiment, cached: _CachedBuild, turns: StaggeredExchanges) -> SteadyStep:
         """Simulate the shortest period, and add the remaining local steps of the real period."""
@@ -114,7 +114,7 @@ class StepTimer:
         outcome = self._run(experiment, cached, window)
         local = _mean_step_seconds(experiment, outcome, window._replace(first=0, last=1))
         seconds = local + (_mean_step_seconds(experiment, outcome, window) - local) * turns.shortest / period
-        return SteadyStep(seconds, utilisation(experiment, outcome, seconds), _is_estimated(outcome))
+        return SteadyStep(seconds, worker_utilisation(experiment, outcome, seconds), _is_estimated(outcome))
 
     def _run(self, experiment: Experiment, cached: _CachedBuild, window: _TimingWindow) -> Outcome:
         time_only = replace(experiment, task=cached.task, large=None)
@@ -135,11 +135,11 @@ class StepTimer:
         simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
         return simulation.run()
 
-    def _build(self, original: Scenario) -> tuple[Experiment, _CachedBuild]:
+    def _build_experiment(self, original: Scenario) -> tuple[Experiment, _CachedBuild]:
         scenario = original.model_copy(update=_UNDISTURBED)
         for cached in self._builds:
             if all(getattr(scenario, key) == getattr(cached.experiment.scenario, key) for key in _TASK_KEYS):
-                return with_clock(cached.experiment, scenario, time.perf_counter), cached
+                return retime_experiment(cached.experiment, scenario, time.perf_counter), cached
         experiment = build(scenario, time.perf_counter)
         # Metrics take no time, but a program that computes some would need values. Tasks share only the kernels of
         # their origin, so this one becomes an origin, and needs the data to deal its own blocks.
@@ -205,7 +205,7 @@ def _mean_step_seconds(experiment: Experiment, outcome: Outcome, window: _Timing
     return float(end - start) / (window.last - window.first)
 
 
-def utilisation(experiment: Experiment, outcome: Outcome, seconds: float) -> float:
+def worker_utilisation(experiment: Experiment, outcome: Outcome, seconds: float) -> float:
     """Return the share of the time in which the workers of a run compute, if each step takes `seconds`."""
     computing = experiment.mean_seconds(outcome, range(experiment.world_size))["compute"]
     total = seconds * experiment.num_steps(outcome.rows) if experiment.strategy.is_lock_step else outcome.time

@@ -57,18 +57,18 @@ def _guard_program(program: Program) -> Program:
         try:
             coroutine = function(node, task, *args)
         except Exception as error:
-            return _fail(error)
+            return _raise_async(error)
         if isinstance(coroutine, Coroutine):
             return coroutine
         name = getattr(program, "__qualname__", format_value(program))
-        return _fail(
+        return _raise_async(
             StrategyError(f"a strategy's program must be an `async def`; {name} returned {format_value(coroutine)}")
         )
 
     return start
 
 
-async def _fail(error: Exception) -> None:
+async def _raise_async(error: Exception) -> None:
     raise error
 
 

@@ -128,13 +128,13 @@ def _same_bits(a: Any, b: Any) -> bool:
     return all(x.dtype == y.dtype and x.shape == y.shape and x.tobytes() == y.tobytes() for x, y in pairs)
 
 
-def _shapes(tree: Any) -> Any:
+def _shapes_and_dtypes(tree: Any) -> Any:
     return jax.tree.map(lambda leaf: (np.shape(leaf), str(getattr(leaf, "dtype", type(leaf).__name__))), tree)
 
 
 def _assert_law(holds: bool, law: str, update: Any) -> None:  # noqa: FBT001 - reads as a sentence at the call
     if not holds:
-        raise AssertionError(f"codec breaks the law that {law}, for an update of shapes {_shapes(update)}")
+        raise AssertionError(f"codec breaks the law that {law}, for an update of shapes {_shapes_and_dtypes(update)}")
 
 
 def _check_steps(jitted: _JittedCodec) -> None:
@@ -145,9 +145,13 @@ def _check_steps(jitted: _JittedCodec) -> None:
         payload, encoder = jitted.encode(state=encoder, seed=seed)
         decoded, decoder = jitted.decode(payload, decoder)
         if not jitted.codec.is_on_host:
-            _assert_law(_shapes(encoder) == _shapes(start), "the encoder's state keeps its shapes", update)
-            _assert_law(_shapes(decoder) == _shapes(start), "the decoder's state keeps its shapes", update)
-        is_like = _shapes(decoded) == _shapes(update)
+            _assert_law(
+                _shapes_and_dtypes(encoder) == _shapes_and_dtypes(start), "the encoder's state keeps its shapes", update
+            )
+            _assert_law(
+                _shapes_and_dtypes(decoder) == _shapes_and_dtypes(start), "the decoder's state keeps its shapes", update
+            )
+        is_like = _shapes_and_dtypes(decoded) == _shapes_and_dtypes(update)
         _assert_law(is_like, "what is decoded has the tree, shapes and dtypes of the update", update)
     first, again = (jitted.encode()[0] for _ in range(2))
     _assert_law(_same_bits(first, again), "the same update, state and key give the same payload", update)

@@ -105,7 +105,7 @@ def _build_torus(
     for host in range(len(hosts)):
         for size, stride in zip(sizes, strides, strict=True):
             if size > 1:
-                wiring.add_cable(hosts[host], hosts[_neighbour(host, size, stride, 1)], rate, latency)
+                wiring.add_cable(hosts[host], hosts[_neighbour_host(host, size, stride, 1)], rate, latency)
 
     def path(src: int, dst: int) -> NodePath:
         names, host = [hosts[src]], src
@@ -113,14 +113,14 @@ def _build_torus(
             ahead = (dst // stride - src // stride) % size
             is_backward = 2 * ahead > size or (2 * ahead == size and pick_ecmp_route(2, src, dst, axis) == 1)
             for _ in range(size - ahead if is_backward else ahead):
-                host = _neighbour(host, size, stride, -1 if is_backward else 1)
+                host = _neighbour_host(host, size, stride, -1 if is_backward else 1)
                 names.append(hosts[host])
         return names
 
     return wiring.build(hosts, (), path, multicast, lambda host: path(host, 0), grid)
 
 
-def _neighbour(host: int, size: int, stride: int, step: int) -> int:
+def _neighbour_host(host: int, size: int, stride: int, step: int) -> int:
     """Return the host one step away along the dimension of this size and stride."""
     coordinate = host // stride % size
     return host + ((coordinate + step) % size - coordinate) * stride

@@ -67,25 +67,29 @@ class _GraphmlScanner:
         self.parser.StartElementHandler = self._start_element
         self.parser.EndElementHandler = self._end_element
 
-    def _error(self, message: str) -> ValueError:
+    def _located_error(self, message: str) -> ValueError:
         return ValueError(f"{self._source}:{self.parser.CurrentLineNumber}: {message}")
 
     def _check_encoding(self, _version: str, encoding: str | None, _is_standalone: int) -> None:
         if encoding is not None and encoding.lower() not in _ENCODINGS:
-            raise self._error(f"encoding: expected one of {', '.join(_ENCODINGS)}; got {format_value(encoding)}")
+            raise self._located_error(
+                f"encoding: expected one of {', '.join(_ENCODINGS)}; got {format_value(encoding)}"
+            )
 
     def _refuse_doctype(self, name: str, *_: object) -> None:
-        raise self._error(f"expected no document type, which could declare entities; got <!DOCTYPE {name[:40]}>")
+        raise self._located_error(
+            f"expected no document type, which could declare entities; got <!DOCTYPE {name[:40]}>"
+        )
 
     def _start_element(self, name: str, attributes: Mapping[str, str]) -> None:
         namespace, _, element = name.rpartition(" ")
         self._depth += 1
         if self._depth > MAX_DEPTH:
-            raise self._error(f"expected at most {MAX_DEPTH} levels of elements; got more")
+            raise self._located_error(f"expected at most {MAX_DEPTH} levels of elements; got more")
         if self._depth == 1:
             self._namespace = namespace
             if element != "graphml":
-                raise self._error(f"expected the element graphml; got {format_value(element)}")
+                raise self._located_error(f"expected the element graphml; got {format_value(element)}")
         if namespace != self._namespace:  # extensions of drawing tools
             return
         if element == "graph":
@@ -99,7 +103,7 @@ class _GraphmlScanner:
 
     def _enter_graph(self, attributes: Mapping[str, str]) -> None:
         if self.has_graph or self._depth != _GRAPH_DEPTH:
-            raise self._error("expected one graph, directly inside graphml; got another one")
+            raise self._located_error("expected one graph, directly inside graphml; got another one")
         self._is_directed = attributes.get("edgedefault") == "directed"
         self.has_graph = self._is_in_graph = True
 
@@ -111,11 +115,13 @@ class _GraphmlScanner:
         src, dst = (self._require_attribute("edge", key, attributes) for key in ("source", "target"))
         default = "true" if self._is_directed else "false"
         if (declared := attributes.get("directed", default)) != default:
-            raise self._error(f'edge: expected directed="{default}", as the graph says; got {format_value(declared)}')
+            raise self._located_error(
+                f'edge: expected directed="{default}", as the graph says; got {format_value(declared)}'
+            )
         self.edges.append(GraphmlEdge(self.parser.CurrentLineNumber, src, dst, self._is_directed))
         check_count(len(self.edges), self._source, "links")
 
     def _require_attribute(self, element: str, key: str, attributes: Mapping[str, str]) -> str:
         if key not in attributes:
-            raise self._error(f"{element}: {key}: required")
+            raise self._located_error(f"{element}: {key}: required")
         return attributes[key]

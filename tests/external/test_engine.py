@@ -25,7 +25,7 @@ from psgdsim.base.errors import ProgramError, PsgdsimError, ScenarioError
 from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.real import fingerprint
 from psgdsim.real.engine.backends import ProcessGroupBackend, RendezvousStore
-from psgdsim.real.engine.operations import PayloadDescription, operation_for
+from psgdsim.real.engine.operations import PayloadDescription, make_collective
 from psgdsim.report.compare.groups import read_runs
 from psgdsim.report.explain.critical_path import CriticalPath
 from psgdsim.report.explain.timeline import read_timeline
@@ -50,7 +50,7 @@ def perform():
         def perform(pattern, values):
             pairs = zip(RANKS, values, strict=True)
             operations = {
-                rank: operation_for(CollectiveSpec(pattern, RANKS), rank, value, "cpu") for rank, value in pairs
+                rank: make_collective(CollectiveSpec(pattern, RANKS), rank, value, "cpu") for rank, value in pairs
             }
             described = [PayloadDescription.decode(operations[rank].description) for rank in sorted(RANKS)]
             return list(pool.map(lambda rank, group: operations[rank].run(group, described), RANKS, groups))

@@ -15,7 +15,7 @@ ENGINE = "gloo"
 
 
 def test_all_trials_equal_the_simulation():
-    trials = checks.trials_on("cpu", ENGINE)
+    trials = checks.device_trials("cpu", ENGINE)
     *verdicts, of_collectives = checks.check_trials(trials, num_gpus=0)
     assert [each[1:3] for each in verdicts] == [("works", "on cpu, within 0 of the CPU")] * 6
     assert of_collectives[:3] == ("all collectives on gloo", "works", "on cpu, exact at odd lengths")

@@ -14,7 +14,7 @@ from isolation import isolated
 
 import psgdsim
 from psgdsim.report.compare.groups import SeedGroup
-from psgdsim.report.explain.advice import findings
+from psgdsim.report.explain.advice import collect_findings
 from psgdsim.report.html import report
 from psgdsim.report.units import bytes_text
 from psgdsim.runs.results import StoredRun
@@ -121,7 +121,7 @@ def test_bottleneck_is_estimated_without_a_timeline():
         return SeedGroup({"name": name}, (result,))
 
     def said(*groups):
-        return [what for what, _ in findings(groups)]
+        return [what for what, _ in collect_findings(groups)]
 
     full = run("full", [0.8, 0.8], load=0.97, compute=1, transfer=3, wait=1)
     assert said(full) == ["The run waits 80 % of its time for link host8.down."]

@@ -28,7 +28,7 @@ from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models import from_torch, hub, in_precision
 from psgdsim.models.base import ModelContext
 from psgdsim.runs.export import save_model
-from psgdsim.runs.results.identity import identify
+from psgdsim.runs.results.identity import compute_identity
 from psgdsim.scenario import from_dict, load
 from psgdsim.scenario.experiment import build
 
@@ -421,9 +421,9 @@ def test_neither_a_pickle_nor_code_of_a_checkpoint_is_read(peft, language, gpt, 
     (tmp_path / "model.safetensors").write_bytes(Path(gpt, "model.safetensors").read_bytes())
     with pytest.raises(ScenarioError, match="needs code of its own, which psgdsim never runs"):
         task_of(language, name=str(tmp_path))
-    keys = [identify(from_dict(changed(language, name=str(tmp_path))), "sim").inputs[str(tmp_path)]]
+    keys = [compute_identity(from_dict(changed(language, name=str(tmp_path))), "sim").inputs[str(tmp_path)]]
     (tmp_path / "model.safetensors").write_bytes(b"other")
-    assert identify(from_dict(changed(language, name=str(tmp_path))), "sim").inputs[str(tmp_path)] not in keys
+    assert compute_identity(from_dict(changed(language, name=str(tmp_path))), "sim").inputs[str(tmp_path)] not in keys
 
 
 def test_distilgpt2_has_the_loss_of_transformers_in_both_models(torch, transformers, peft):

@@ -11,7 +11,7 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError
-from psgdsim.real.launchers.ray_cluster import hosts_of
+from psgdsim.real.launchers.ray_cluster import hosts_from_nodes
 
 CLUSTER = """
 import sys
@@ -36,10 +36,12 @@ def node(name, number, *, is_alive=True, **resources):
 
 def test_a_node_has_a_rank_for_each_gpu_or_else_for_each_core():
     nodes = [node("b", 1, CPU=2.0), node("a", 2, CPU=4.0), node("a", 3, CPU=1.0), node("c", 4, is_alive=False, CPU=8)]
-    assert [(host.name, host.ranks) for host in hosts_of(nodes).hosts] == [("a", 4), ("a-2", 1), ("b", 2)]
-    assert [(host.name, host.ranks) for host in hosts_of([*nodes, node("d", 5, CPU=8, GPU=2)]).hosts] == [("d", 2)]
+    assert [(host.name, host.ranks) for host in hosts_from_nodes(nodes).hosts] == [("a", 4), ("a-2", 1), ("b", 2)]
+    assert [(host.name, host.ranks) for host in hosts_from_nodes([*nodes, node("d", 5, CPU=8, GPU=2)]).hosts] == [
+        ("d", 2)
+    ]
     with pytest.raises(ScenarioError, match="expected a node with a core or a GPU"):
-        hosts_of([node("head", 1)])
+        hosts_from_nodes([node("head", 1)])
 
 
 @pytest.mark.real

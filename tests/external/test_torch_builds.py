@@ -93,5 +93,5 @@ def test_a_dispatch_mode_outlives_its_place_on_pytorchs_stack():
 
 @pytest.mark.parametrize(("accelerator", "chosen"), [("mps", "cpu"), ("cuda", "cuda")])
 def test_a_module_takes_any_accelerator_but_mps_unasked(accelerator, chosen, monkeypatch):
-    monkeypatch.setattr(devices, "accelerator", lambda: torch.device(accelerator))
+    monkeypatch.setattr(devices, "usable_accelerator", lambda: torch.device(accelerator))
     assert devices.choose_device(None, torch.nn.Linear(1, 1)).type == chosen

@@ -204,7 +204,7 @@ def test_the_module_and_its_batch_go_to_the_best_device(monkeypatch):
         seen.append(batch)
         return net(batch["x"][0].rows).sum()
 
-    monkeypatch.setattr(devices, "accelerator", lambda: torch.device("meta"))
+    monkeypatch.setattr(devices, "usable_accelerator", lambda: torch.device("meta"))
     problem = ModelContext(
         np.arange(2), np.arange(2), 0, reader=psgdsim.base.types.TorchSampleReader(lambda ids: batch)
     )

@@ -21,7 +21,7 @@ from psgdsim import data, models
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.models.pytorch import devices, user_optimizer, worker_state
-from psgdsim.models.pytorch.worker_state import packed, unpacked
+from psgdsim.models.pytorch.worker_state import pack_state, unpack_state
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.candidates import PlanVariants
 from psgdsim.runs.dry_run import dry_run
@@ -218,7 +218,7 @@ def test_flags_gradients_and_modes_do_not_reach_the_next_worker(run):
 def test_a_state_comes_back_with_its_types():
     tensors = [torch.ones(2, 3, dtype=torch.bfloat16).T, torch.tensor(True), torch.ones(0), nn.Parameter(torch.ones(1))]
     state = {1: tensors, "arrays": (np.arange(3), np.float32(2)), "plain": [None, "text", 2**40, float("inf")]}
-    found = unpacked(packed(state))
+    found = unpack_state(pack_state(state))
     torch.testing.assert_close(found[1], tensors)
     assert [each.requires_grad for each in found[1]] == [False, False, False, True]
     assert repr(found["arrays"]) == repr(state["arrays"])
@@ -228,8 +228,8 @@ def test_a_state_comes_back_with_its_types():
 def test_a_state_has_the_bytes_of_earlier_releases():
     saved = np.fromfile(Path(__file__).parents[1] / "integration/compat/saved_state/worker_state.bin", np.uint8)
     state = {"layer": nn.BatchNorm1d(2).bfloat16().state_dict(), 1: (np.arange(3.0), np.float32(2), [None, np.inf])}
-    np.testing.assert_array_equal(packed(state), saved)
-    np.testing.assert_array_equal(packed(unpacked(saved)), saved)
+    np.testing.assert_array_equal(pack_state(state), saved)
+    np.testing.assert_array_equal(pack_state(unpack_state(saved)), saved)
 
 
 def test_a_state_keeps_its_containers():
@@ -238,7 +238,7 @@ def test_a_state_keeps_its_containers():
         seed: int
 
     best = Best(torch.Size([2, 3]), 2**100)
-    state = unpacked(packed({"containers": containers_after(2), "best": best}))
+    state = unpack_state(pack_state({"containers": containers_after(2), "best": best}))
     assert_continues(state["containers"], 3)
     assert repr(state["best"]) == repr(best)
 
@@ -246,7 +246,7 @@ def test_a_state_keeps_its_containers():
 @pytest.mark.parametrize("holding", [lambda key: {key: 1.0}, lambda key: {key}, lambda key: {("step", key): 1.0}])
 def test_a_tensor_is_refused_as_a_key_of_the_state(holding):
     with pytest.raises(ValueError, match=r"worker.state\['momentum'\]: expected keys such as the names"):
-        packed({"momentum": holding(nn.Parameter(torch.ones(2)))})
+        pack_state({"momentum": holding(nn.Parameter(torch.ones(2)))})
 
 
 def test_a_counter_in_the_state_adds_up_over_rounds(run):
@@ -490,7 +490,7 @@ def test_an_optimizer_continues_from_saved_state_dicts(run, monkeypatch):
     keys = {"strategy": {"kind": "local_sgd", "period": 2}, "max_steps": 6}
     usual = run(own.with_optimizer, **keys)
     monkeypatch.setattr(user_optimizer, "_OptimizerAttributes", state_dicts)
-    monkeypatch.setattr(worker_state, "packed", lambda state: packed(state["attributes"]))
+    monkeypatch.setattr(worker_state, "pack_state", lambda state: pack_state(state["attributes"]))
     assert run(own.with_optimizer, **keys).summary["params_sha256"] == usual.summary["params_sha256"]
 
 

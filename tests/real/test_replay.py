@@ -62,7 +62,7 @@ def test_replay_command_prints_the_hash_and_rank_states(crashed):
 
 
 def test_a_divergence_names_update_rank_and_array(copy):
-    path = record_format.files(copy)[2, 1]
+    path = record_format.record_files(copy)[2, 1]
     entries = list(record_format.read(path))
     _, *updates = [entry for entry in entries if entry.call == "compute" and len(entry.answer) == 4]
     updates[6].answer[1] ^= 1
@@ -72,7 +72,7 @@ def test_a_divergence_names_update_rank_and_array(copy):
 
 
 def test_divergence_without_kernel_hashes_names_the_message(copy):
-    for path in record_format.files(copy).values():
+    for path in record_format.record_files(copy).values():
         entries = list(record_format.read(path))
         for entry in entries:
             entry.answer = None if entry.call == "compute" else entry.answer
@@ -84,7 +84,7 @@ def test_divergence_without_kernel_hashes_names_the_message(copy):
 
 def test_replay_detects_a_changed_strategy(copy):
     change(copy, "strategy={kind: lag}")
-    path = record_format.files(copy)[2, 1]
+    path = record_format.record_files(copy)[2, 1]
     path.write_bytes(
         record_format.encode_chunk([next(record_format.read(path))])
     )  # or the server might be first to differ
@@ -106,7 +106,7 @@ def test_replay_detects_a_changed_strategy(copy):
     ],
 )
 def test_a_damaged_record_is_refused(copy, rank, damage, message):
-    path = record_format.files(copy)[rank, 1]
+    path = record_format.record_files(copy)[rank, 1]
     path.write_bytes(damage(path.read_bytes()))
     with pytest.raises(PsgdsimError, match=message):
         psgdsim.replay(copy)

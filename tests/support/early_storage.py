@@ -13,4 +13,4 @@ def store_early(monkeypatch: pytest.MonkeyPatch, block_rows: int = 3, interval: 
     monkeypatch.setattr(row_archive, "NUM_RECENT_ROWS", 2)
     monkeypatch.setattr(losses, "MAX_INLINE_UPDATES", 5 * interval)
     for module in (row_archive, arrivals_first):
-        monkeypatch.setattr(module, "INTERVAL", interval)
+        monkeypatch.setattr(module, "ARCHIVE_INTERVAL", interval)

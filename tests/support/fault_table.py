@@ -153,9 +153,10 @@ class Stop:
         replaced = {
             "start": (Launcher, start_and_stop),
             "send_all": (Membership, send_and_stop),
-            "check": (Supervisor, check_and_stop),
+            "handle_event": (Supervisor, check_and_stop),
         }
         for name, (owner, function) in replaced.items():
+            assert hasattr(owner, name), name
             setattr(owner, name, function)
 
     def _reach(self, stage: str) -> None:

@@ -14,7 +14,7 @@ from psgdsim.strategies import Strategy, register_strategy
 GPU = threading.Lock()
 
 
-def call_alone(group, call, original=ThreadedProcessGroup._call):
+def call_alone(group, call, original=ThreadedProcessGroup._call_backend):
     assert GPU.acquire(blocking=False), "two groups use the GPU at once"
     try:
         return original(group, call)
@@ -25,7 +25,7 @@ def call_alone(group, call, original=ThreadedProcessGroup._call):
 if "PSGDSIM_RANK" in os.environ:
     ProcessGroupBackend.needs_common_order = True
     ProcessGroupBackend.exclusive_device = lambda _: f"GPU {int(os.environ['PSGDSIM_RANK']) % 3}"
-    ThreadedProcessGroup._call = call_alone
+    ThreadedProcessGroup._call_backend = call_alone
 
 
 @register_strategy("overlapping_groups")

@@ -17,7 +17,7 @@ from pydantic import BaseModel
 
 import psgdsim
 from psgdsim.cli.app import app
-from psgdsim.scenario.catalogue import ParameterRow, catalogue, key_rows
+from psgdsim.scenario.catalogue import ParameterRow, catalogue_rows, key_rows
 
 SUBMODULES = (
     *psgdsim._MODULES,
@@ -98,7 +98,7 @@ def interface_lines() -> Iterator[str]:
     yield from command_lines("psgdsim", typer.main.get_command(app))
     for row in key_rows():
         yield f"key {format_key(row)}"
-    for part in catalogue():
+    for part in catalogue_rows():
         yield f"part {part.family} {part.kind}({', '.join(map(format_key, part.parameters))})"
 
 

@@ -20,4 +20,4 @@ if "PSGDSIM_RANK" in os.environ:
         return result._replace(params=jax.tree.map(lambda leaf: np.asarray(leaf) + node.rank * ERROR, result.params))
 
     RealNode.compute = compute_otherwise
-    fingerprint.backend = lambda: f"kind {os.environ['PSGDSIM_RANK']}"
+    fingerprint.jax_backend = lambda: f"kind {os.environ['PSGDSIM_RANK']}"

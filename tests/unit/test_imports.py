@@ -81,8 +81,8 @@ def test_help_needs_nothing_of_what_it_describes(module: str) -> None:
 def test_validating_and_listing_are_light() -> None:
     code = """
 from psgdsim.scenario import json_schema, load
-from psgdsim.scenario.catalogue import catalogue
-load("scenarios/ring_8nodes.yaml"), json_schema(), catalogue([])
+from psgdsim.scenario.catalogue import catalogue_rows
+load("scenarios/ring_8nodes.yaml"), json_schema(), catalogue_rows([])
 """
     ended = _python(f"{code}\nimport sys; print(*sorted(set({HEAVY!r}) & set(sys.modules)))")
     assert ended.returncode == 0, ended.stderr

@@ -29,7 +29,7 @@ def named_leaves(tree: Any) -> list[tuple[str, Any]]:
     return [("/".join(_path_entry_name(entry) for entry in path) or "value", leaf) for path, leaf in pairs]
 
 
-def with_leaves(tree: Any, named: Mapping[str, Any]) -> Any:
+def replace_leaves(tree: Any, named: Mapping[str, Any]) -> Any:
     """Return a tree with the named leaves replaced; the names come from `named_leaves`."""
     return map_named(named.get, tree)
 

@@ -67,7 +67,7 @@ def decode(data: bytes) -> str:
     Raises:
         ValueError: the data is in neither encoding; the message begins with line and column, `LINE:COLUMN: `.
     """
-    encoding = encoding_of(data)
+    encoding = detect_encoding(data)
     try:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
@@ -78,16 +78,16 @@ def decode(data: bytes) -> str:
 
 def decode_error_message(byte: int, head: bytes) -> str:
     """Return the message for an undecodable byte, given the file's first bytes."""
-    advice = "it is compressed: unpack it, or save it as text" if compression_of(head) else "save the file as UTF-8"
+    advice = "it is compressed: unpack it, or save it as text" if detect_compression(head) else "save the file as UTF-8"
     return f"expected text in UTF-8; got the byte 0x{byte:02x}: {advice}"
 
 
-def compression_of(head: bytes) -> str | None:
+def detect_compression(head: bytes) -> str | None:
     """Detect the compression, if any, from a file's first bytes."""
     return match.lastgroup if (match := _COMPRESSION_MAGIC.match(head)) else None
 
 
-def encoding_of(head: bytes) -> str:
+def detect_encoding(head: bytes) -> str:
     """Detect the encoding from a text's first bytes; see `decode`."""
     return next((name for mark, name in _BYTE_ORDER_MARKS if head.startswith(mark)), None) or _guess_encoding(head)
 

@@ -100,7 +100,7 @@ class RowSeries(LazyRows):
         """The link to the rows that are in the file."""
         if not self._index:
             return RowLink()
-        last = self._block(self._num_blocks - 1)
+        last = self._index_entry(self._num_blocks - 1)
         return RowLink(last.offset, last.checksum, self._num_stored)
 
     def extend(self, rows: Iterable[Row]) -> None:
@@ -145,7 +145,7 @@ class RowSeries(LazyRows):
 
     def max_step_rows(self) -> Iterable[Row]:
         """Return a few rows that include the one with the highest step."""
-        blocks = map(self._block, range(self._num_blocks))
+        blocks = map(self._index_entry, range(self._num_blocks))
         top = max(blocks, key=lambda block: block.max_step, default=None)
         if top is None:
             return self._unwritten
@@ -157,9 +157,9 @@ class RowSeries(LazyRows):
         number = self._block_number(start)
         while start < min(stop, self._num_stored):
             assert self.file is not None
-            block = self._block(number)
+            block = self._index_entry(number)
             number += 1
-            end = self._block(number).start if number < self._num_blocks else self._num_stored
+            end = self._index_entry(number).start if number < self._num_blocks else self._num_stored
             if block.max_step // every * every >= block.min_step:
                 yield self.file.rows(block)[start - block.start : min(end, stop) - block.start]
             start = end
@@ -170,12 +170,12 @@ class RowSeries(LazyRows):
     def _num_blocks(self) -> int:
         return len(self._index) // _INDEX_ENTRY.size
 
-    def _block(self, number: int) -> RowBlock:
+    def _index_entry(self, number: int) -> RowBlock:
         return RowBlock._make(_INDEX_ENTRY.unpack_from(self._index, number * _INDEX_ENTRY.size))
 
     def _block_number(self, position: int) -> int:
         """Return the number of the last block that begins at or before a row's index; -1 if there is none."""
-        return bisect_right(range(self._num_blocks), position, key=lambda number: self._block(number).start) - 1
+        return bisect_right(range(self._num_blocks), position, key=lambda number: self._index_entry(number).start) - 1
 
 
 def series_state(link: RowLink, rows: list[Row]) -> dict[str, Any]:

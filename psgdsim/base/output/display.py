@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from psgdsim.base.output.diagnostics import Diagnostic
-from psgdsim.base.output.terminal import FILE_LAYOUT, TextLayout, TextStyle, layout_for
+from psgdsim.base.output.terminal import FILE_LAYOUT, TextLayout, TextStyle, stream_layout
 from psgdsim.base.output.text_tables import StyledText, TextTable, VerbatimText, style_of
 from psgdsim.base.output.wrapping import COMMAND_PATTERN, wrap
 
@@ -16,8 +16,8 @@ __all__ = [
     "DisplayBlock",
     "DisplayableResult",
     "TextTable",
-    "as_code",
     "as_html",
+    "as_html_pre",
     "as_lines",
     "as_text",
     "layout_for_str",
@@ -46,12 +46,12 @@ def as_lines(blocks: Iterable[DisplayBlock], page: TextLayout = FILE_LAYOUT) -> 
         ['two runs', 'name  time', 'ring  1 s', 'a     2 s']
     """
     lines: list[str] = []
-    for block in _visible(blocks):
+    for block in _visible_blocks(blocks):
         lines += block.lines(page) if isinstance(block, TextTable) else _prose_lines(block, page)
     return lines
 
 
-def _visible(blocks: Iterable[DisplayBlock]) -> Iterator[DisplayBlock]:
+def _visible_blocks(blocks: Iterable[DisplayBlock]) -> Iterator[DisplayBlock]:
     """Drop the silenced diagnostics, and show each warning with its code."""
     for block in blocks:
         if not isinstance(block, Diagnostic):
@@ -67,7 +67,7 @@ def as_text(blocks: Iterable[DisplayBlock], page: TextLayout = FILE_LAYOUT) -> s
 
 def layout_for_str() -> TextLayout:
     """Return the layout of `str(result)`: no colour, as the text is usually printed but may go anywhere."""
-    return layout_for(sys.stdout)._replace(has_colour=False)
+    return stream_layout(sys.stdout)._replace(has_colour=False)
 
 
 def _prose_lines(text: str, page: TextLayout) -> list[str]:
@@ -94,7 +94,7 @@ def _colour_paragraph(lines: Sequence[str], style: TextStyle | None, page: TextL
 
 def as_html(blocks: Iterable[DisplayBlock]) -> str:
     """Return blocks as HTML with all text literal, and without colours so as to suit any theme."""
-    visible = filter(None, _visible(blocks))
+    visible = filter(None, _visible_blocks(blocks))
     parts = [
         _html_table(block) if isinstance(block, TextTable) else _html_element("p", block, _LINE_CSS)
         for block in visible
@@ -102,7 +102,7 @@ def as_html(blocks: Iterable[DisplayBlock]) -> str:
     return f'<div class="{_NO_MATHJAX}">{"".join(parts)}</div>'
 
 
-def as_code(text: str) -> str:
+def as_html_pre(text: str) -> str:
     """Return HTML that shows a text verbatim, in a fixed-width font."""
     return f'<pre class="{_NO_MATHJAX}">{html.escape(text)}</pre>'
 
@@ -128,12 +128,12 @@ def _html_rows(table: TextTable) -> Iterator[str]:
 class DisplayableResult:
     """A result that prints as text, and that a notebook shows as HTML."""
 
-    def _blocks(self) -> Iterable[DisplayBlock]:
+    def _display_blocks(self) -> Iterable[DisplayBlock]:
         raise NotImplementedError
 
     def text(self, page: TextLayout) -> str:
         """Return the result as text for a terminal or a file."""
-        return as_text(self._blocks(), page)
+        return as_text(self._display_blocks(), page)
 
     def __str__(self) -> str:
         return self.text(layout_for_str())
@@ -142,4 +142,4 @@ class DisplayableResult:
         return str(self)
 
     def _repr_html_(self) -> str:
-        return as_html(self._blocks())
+        return as_html(self._display_blocks())

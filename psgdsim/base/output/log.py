@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.display import as_lines
-from psgdsim.base.output.terminal import layout_for
+from psgdsim.base.output.terminal import stream_layout
 from psgdsim.base.output.text_tables import StyledText
 
 Listener = Callable[[str], None]
@@ -37,7 +37,7 @@ class _Subscription(NamedTuple):
                 return
             self.delivered.add(record.msg)
         listener = self.on_progress if hasattr(record, "is_progress") else self.on_message
-        listener(_printable(record) if listener in (print_message, print_note) else record.getMessage())
+        listener(_terminal_text(record) if listener in (print_message, print_note) else record.getMessage())
 
 
 # Per context, so that runs in different threads do not get each other's messages.
@@ -65,10 +65,10 @@ class _Logger(logging.Logger):
         if _public.handlers:
             _public.handle(record)
         elif not subscriptions and level >= logging.WARNING:
-            print_message(_printable(record))
+            print_message(_terminal_text(record))
 
 
-def _printable(record: logging.LogRecord) -> str:
+def _terminal_text(record: logging.LogRecord) -> str:
     """Return a message for the terminal. Other listeners get plain text to store or send."""
     if isinstance(record.msg, Diagnostic):
         return record.msg
@@ -96,7 +96,7 @@ def print_note(line: str) -> None:
 def print_message(line: str) -> None:
     """Print a message to standard error, which keeps standard output for results."""
     if sys.stderr is not None:
-        sys.stderr.write("".join(f"{text}\n" for text in as_lines([line], layout_for(sys.stderr))))
+        sys.stderr.write("".join(f"{text}\n" for text in as_lines([line], stream_layout(sys.stderr))))
         sys.stderr.flush()
 
 

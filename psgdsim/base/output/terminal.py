@@ -35,7 +35,7 @@ class TextLayout(NamedTuple):
 FILE_LAYOUT: Final = TextLayout()
 
 
-def layout_for(stream: TextIO | None) -> TextLayout:
+def stream_layout(stream: TextIO | None) -> TextLayout:
     """Return the layout for a stream. Colour needs a terminal, and follows https://no-color.org."""
     stream = getattr(stream, "rich_proxied_file", stream)  # rich replaces the stream while it shows progress
     try:

@@ -184,7 +184,7 @@ def aliased_key(target: AliasTarget | None) -> str | None:
     return target if isinstance(target, str) else None
 
 
-def as_list(key: str) -> Translation:
+def int_to_list_alias(key: str) -> Translation:
     """Return a translation that accepts one integer for a list: `hidden: 32` is `hidden: [32]`."""
 
     def translate(entry: AliasInput) -> dict[str, Any]:

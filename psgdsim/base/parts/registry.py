@@ -114,16 +114,16 @@ class RegisteredPart:
     @cached_property
     def parameters(self) -> tuple[PartParameter, ...]:
         """The factory's parameters in order, followed by the family's common parameters."""
-        return (*self._parameters_of(self.factory), *self._common_parameters)
+        return (*self._read_parameters(self.factory), *self._common_parameters)
 
     @cached_property
     def _common_parameters(self) -> tuple[PartParameter, ...]:
         """The parameters of `finish` after the first (the product) that the factory does not define."""
-        common = () if self.finish is None else self._parameters_of(self.finish)[1:]
-        factory_names = {parameter.name for parameter in self._parameters_of(self.factory)}
+        common = () if self.finish is None else self._read_parameters(self.finish)[1:]
+        factory_names = {parameter.name for parameter in self._read_parameters(self.factory)}
         return tuple(parameter for parameter in common if parameter.name not in factory_names)
 
-    def _parameters_of(self, function: Callable[..., Any]) -> tuple[PartParameter, ...]:
+    def _read_parameters(self, function: Callable[..., Any]) -> tuple[PartParameter, ...]:
         helps = _argument_help(inspect.getdoc(function) or "")
         try:
             signature = inspect.signature(function, eval_str=True)
@@ -159,15 +159,15 @@ class RegisteredPart:
             raise
         except Exception as error:
             raise PsgdsimError(
-                f"{self._title} cannot be built: {type(error).__name__}: {error}{error_location(error)}"
+                f"{self._qualified_name} cannot be built: {type(error).__name__}: {error}{error_location(error)}"
             ) from error
         if not isinstance(built, self.product):
             got = "nothing" if built is None else format_value(built)
-            raise PsgdsimError(f"{self._title} returns {got}; expected a {self.product.__name__}")
+            raise PsgdsimError(f"{self._qualified_name} returns {got}; expected a {self.product.__name__}")
         return built if self.finish is None else self.finish(built, **common)
 
     @property
-    def _title(self) -> str:
+    def _qualified_name(self) -> str:
         return f"{self.family} {self.name!r} ({self.module}.{self.factory.__qualname__})"
 
 
@@ -194,7 +194,7 @@ def _registering_module(frame: FrameType | None) -> ModuleSpec | None:
         return None
     name = frame.f_globals.get("__name__", "")
     is_imported = getattr(sys.modules.get(name), "__dict__", None) is frame.f_globals
-    return edits.spec_of(name) if is_imported and name != "__main__" else None
+    return edits.imported_spec(name) if is_imported and name != "__main__" else None
 
 
 def _check_replacement(old: RegisteredPart, new: RegisteredPart) -> None:
@@ -266,7 +266,7 @@ class PartRegistry:
                 _check_replacement(old, part)
                 if is_of_main:
                     part = replace(part, hidden=old.hidden if old.is_of_main else old)
-            edits.watch(top_level_name(part.home), uses=top_level_name(part.module))
+            edits.watch_module(top_level_name(part.home), uses=top_level_name(part.module))
             self._parts[name] = part
             self._replaceable = self._replaceable | {name} if gives_way else self._replaceable - {name}
             return factory

@@ -36,25 +36,25 @@ class StateWriter(ABC):
     def write(self, value: Any, path: str) -> Any:
         """Return the outline of a value, or raise `UnsavableValueError`."""
 
-    def _container(self, kind: type, container: Any, path: str, *, is_attributes: bool = False) -> list[Any]:
+    def _write_container(self, kind: type, container: Any, path: str, *, is_attributes: bool = False) -> list[Any]:
         if kind in MAPPINGS:
-            factory = self._factory(container.default_factory, path) if kind is defaultdict else None
+            factory = self._write_factory(container.default_factory, path) if kind is defaultdict else None
             pairs = []
             for key, child in container.items():
                 child_path = f"{path}.{key}" if is_attributes else _path_of_item(path, key)
-                pairs.append([self._key(key, path), self.write(child, child_path)])
+                pairs.append([self._write_key(key, path), self.write(child, child_path)])
             return [kind.__name__, factory, pairs]
         if kind in (set, frozenset):  # their order differs between processes
-            return [kind.__name__, sorted((self._key(member, path) for member in container), key=repr)]
+            return [kind.__name__, sorted((self._write_key(member, path) for member in container), key=repr)]
         items = [self.write(child, f"{path}[{index}]") for index, child in enumerate(container)]
         if kind is tuple:
             return ["tuple", items]
         return [kind.__name__, container.maxlen if kind is deque else None, items]
 
-    def _key(self, key: Any, path: str) -> Any:
+    def _write_key(self, key: Any, path: str) -> Any:
         return self.write(key, path)
 
-    def _factory(self, factory: Any, _path: str, /) -> Any:
+    def _write_factory(self, factory: Any, _path: str, /) -> Any:
         if factory is None:
             return None
         return ["factory", factory.__name__ if factory in KNOWN_CLASSES.values() else None]
@@ -78,9 +78,9 @@ class TreeWriter(StateWriter):
             return value
         kind = container_base(value)
         if kind in (dict, list, tuple):
-            return {kind.__name__: self._container(kind, value, path)[-1]}
+            return {kind.__name__: self._write_container(kind, value, path)[-1]}
         if kind is not None:
-            return self._container(kind, value, path)
+            return self._write_container(kind, value, path)
         if not self._is_array(value):
             raise UnsavableValueError(
                 f"{path}: expected tensors, arrays, numbers and texts, also in dicts, lists, tuples, sets, deques and "
@@ -89,7 +89,7 @@ class TreeWriter(StateWriter):
         self.arrays.append(value)
         return {"array": len(self.arrays) - 1}
 
-    def _key(self, key: Any, path: str) -> Any:
+    def _write_key(self, key: Any, path: str) -> Any:
         num_arrays = len(self.arrays)
         node = self.write(key, path)
         if not all(isinstance(array, np.generic) for array in self.arrays[num_arrays:]):
@@ -115,12 +115,12 @@ def _describe_refused(value: Any) -> str:
 class _CheckpointWriter(TreeWriter):
     """Writes numpy scalars in keys as Python scalars, because a checkpoint would return unhashable arrays."""
 
-    def _key(self, key: Any, path: str) -> Any:
+    def _write_key(self, key: Any, path: str) -> Any:
         if isinstance(key, tuple):
-            return {"tuple": [self._key(part, path) for part in key]}
+            return {"tuple": [self._write_key(part, path) for part in key]}
         if type(key) not in _ATOMS and isinstance(key, np.generic):
             key = key.item()
-        return super()._key(key, path)
+        return super()._write_key(key, path)
 
 
 class StateReader:
@@ -133,15 +133,15 @@ class StateReader:
         """Return the value of an outline."""
         if isinstance(node, dict):
             [(kind, content)] = node.items()
-            return self._arrays[content] if kind == "array" else self._value([kind, content])
-        return self._value(node) if isinstance(node, list) else node
+            return self._arrays[content] if kind == "array" else self._read_value([kind, content])
+        return self._read_value(node) if isinstance(node, list) else node
 
-    def _value(self, node: list[Any]) -> Any:
-        value = self._create(node)
-        self._fill(value, node)
+    def _read_value(self, node: list[Any]) -> Any:
+        value = self._create_value(node)
+        self._fill_children(value, node)
         return value
 
-    def _create(self, node: list[Any]) -> Any:  # noqa: PLR0911 - one per kind
+    def _create_value(self, node: list[Any]) -> Any:  # noqa: PLR0911 - one per kind
         """Create a value, leaving out the children that may refer back to the value."""
         match node:
             case [kind, items] if KNOWN_CLASSES.get(kind) in COLLECTIONS:
@@ -162,7 +162,7 @@ class StateReader:
                 return defaultdict(self.read(factory))
         return KNOWN_CLASSES[node[0]]()
 
-    def _fill(self, value: Any, node: list[Any]) -> None:
+    def _fill_children(self, value: Any, node: list[Any]) -> None:
         kind = KNOWN_CLASSES.get(node[0])
         if kind in SEQUENCES:
             value.extend(map(self.read, node[-1]))
@@ -181,7 +181,7 @@ def _named_tuple_class(name: str, *fields: str) -> Any:
     return namedtuple(name, fields, rename=True)
 
 
-def outline(tree: Any) -> tuple[Any, list[Any]]:
+def to_outline(tree: Any) -> tuple[Any, list[Any]]:
     """Return a tree's outline and arrays.
 
     Args:
@@ -191,7 +191,7 @@ def outline(tree: Any) -> tuple[Any, list[Any]]:
         CheckpointError: the tree contains any other type.
 
     Example:
-        >>> outline({1: (2.5, None)})
+        >>> to_outline({1: (2.5, None)})
         ({'dict': [[1, {'tuple': [2.5, None]}]]}, [])
     """
     writer = _CheckpointWriter()

@@ -91,22 +91,22 @@ class _SnapshotWriter(StateWriter):
         number = len(self._seen)
         self._seen[id(value)] = number, value
         if type(value) in CONTAINERS:
-            return ["new", number, *self._container(type(value), value, path, is_attributes=is_attributes)]
+            return ["new", number, *self._write_container(type(value), value, path, is_attributes=is_attributes)]
         node = (
             self._write_array_node(value, path) or self._write_generator(value, path) or self._write_object(value, path)
         )
         return ["new", number, *node] if node else self._write_constant(value, path)
 
-    def _factory(self, factory: Any, path: str, /) -> Any:
+    def _write_factory(self, factory: Any, path: str, /) -> Any:
         is_constant = self._is_new or id(factory) in self._places
         if not is_constant and factory in KNOWN_CLASSES.values():
-            return super()._factory(factory, path)
+            return super()._write_factory(factory, path)
         return self.write(factory, path)
 
     def _write_immutable(self, value: Any, path: str) -> list[Any] | None:  # noqa: PLR0911 - one per kind
         kind = type(value)
         if kind in COLLECTIONS:
-            return self._container(kind, value, path)
+            return self._write_container(kind, value, path)
         if isinstance(value, tuple) and hasattr(value, "_fields"):
             return ["named", self.write(kind, path), self.write(tuple(value), path)]
         if kind in (slice, range):
@@ -194,15 +194,15 @@ class _SnapshotReader(StateReader):
         self._constants = constants
         self._seen: dict[int, Any] = {}
 
-    def _value(self, node: list[Any]) -> Any:
+    def _read_value(self, node: list[Any]) -> Any:
         match node:
             case ["constant", place]:
                 return self._constants[place]
             case ["again", number]:
                 return self._seen[number]
             case ["new", number, *rest]:
-                value = self._seen[number] = self._create(rest)
-                self._fill(value, rest)
+                value = self._seen[number] = self._create_value(rest)
+                self._fill_children(value, rest)
                 return value
         return self._read_immutable(node)
 
@@ -223,9 +223,9 @@ class _SnapshotReader(StateReader):
                 return torch.device(name)
             case ["torch.dtype", name]:
                 return {str(dtype): dtype for dtype in vars(torch).values() if type(dtype) is torch.dtype}[name]
-        return super()._create(node)
+        return super()._create_value(node)
 
-    def _create(self, node: list[Any]) -> Any:
+    def _create_value(self, node: list[Any]) -> Any:
         match node:
             case ["object", kind, _]:
                 return (cls := self.read(kind)).__new__(cls)
@@ -238,15 +238,15 @@ class _SnapshotReader(StateReader):
                 return sys.modules["torch"].Generator(device).set_state(tensor_copy(_read_array(state)))
             case ["Generator" | "RandomState" | "Random" as kind, state]:
                 return _restore_generator(kind, self.read(state))
-        return super()._create(node)
+        return super()._create_value(node)
 
-    def _fill(self, value: Any, node: list[Any]) -> None:
+    def _fill_children(self, value: Any, node: list[Any]) -> None:
         if node[0] == "object":
             vars(value).update(self.read(node[-1]))
         elif node[0] == "tensor":
             value.grad = self.read(node[-1])
         else:
-            super()._fill(value, node)
+            super()._fill_children(value, node)
 
 
 def _restore_generator(kind: str, state: Any) -> Any:

@@ -81,7 +81,7 @@ class TableReadOptions:
         header: whether the first row is a header; None to guess.
         parts: the arrays or sheets to read, each with a column name; empty for the default.
         indices: the features of LIBSVM data; None for the features of this file alone.
-        guess: called with each guess, in words.
+        on_guess: called with each guess, in words.
         on_drop: called with the reason why rows were left out, and the number of rows.
         is_numeric: whether a column of numbers may come as floats instead of texts. If given, the caller handles
             `bulk.IrregularTable` and pyarrow's errors, by reading again without this option.
@@ -95,7 +95,7 @@ class TableReadOptions:
     header: bool | None = None
     parts: Mapping[str, str] = field(default_factory=dict)
     indices: range | None = None
-    guess: Callable[[str], None] = lambda _guess: None
+    on_guess: Callable[[str], None] = lambda _guess: None
     on_drop: Callable[[str, int], None] = lambda _reason, _num: None
     is_numeric: ColumnFilter | None = None
     quoting: bool | None = None

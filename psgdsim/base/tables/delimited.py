@@ -49,9 +49,11 @@ def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
         mark = detect_decimal_mark(_numbers_with_marks(dialect.head[dialect.start :], are_wanted), dialect.separator)
         is_bulk = bool(mark) and dialect.separator != " " and rules.has_quotes and bulk.can_parse(lines, options)
         mark = mark if is_bulk else detect_decimal_mark(_numbers_with_marks(rows(), are_wanted), dialect.separator)
-        options.guess(f"cells are separated by {dialect.separator!r}{', with decimal commas' if mark == ',' else ''}")
+        options.on_guess(
+            f"cells are separated by {dialect.separator!r}{', with decimal commas' if mark == ',' else ''}"
+        )
         if lines.encoding == "cp1252":
-            options.guess("the encoding is Windows-1252")
+            options.on_guess("the encoding is Windows-1252")
         if is_bulk:
             yield from bulk.parse_delimited(lines, dialect, titles, mark, TOTAL_LABELS, options)
         else:
@@ -72,7 +74,7 @@ def _dialect_rules(lines: TextFileLines, options: TableReadOptions) -> DialectRu
     if options.quoting or not (is_tabbed or detect_separator(lines, rules)[0] == "\t"):
         return rules
     if options.quoting is None and quoting.has_literal_quotes(lines, has_texts=options.text is not None):
-        options.guess("quotes are part of the text (quoting: false)")
+        options.on_guess("quotes are part of the text (quoting: false)")
     elif options.quoting is None:
         if options.text is None:
             return rules
@@ -98,9 +100,9 @@ def _find_first_row(head: list[TextRow], options: TableReadOptions) -> tuple[int
 def column_titles(head: list[TextRow], header: TextRow | None, start: int, options: TableReadOptions) -> list[str]:
     """Return the titles of all columns; see `TableDialect` for the arguments."""
     if options.header is None:
-        options.guess("the first row is a header (header: true)" if header else "there is no header (header: false)")
+        options.on_guess("the first row is a header (header: true)" if header else "there is no header (header: false)")
     if start > bool(header):
-        options.guess(f"{format_value(' '.join(head[0].cells))} is a title above the table")
+        options.on_guess(f"{format_value(' '.join(head[0].cells))} is a title above the table")
     if header is None:
         return [str(i + 1) for i in range(usual_width(len(row.cells) for row in head))]
     if duplicate := next(
@@ -113,7 +115,7 @@ def column_titles(head: list[TextRow], header: TextRow | None, start: int, optio
     if start == len(head):
         raise ValueError(f"{header.line}: expected rows below the header; there are none")
     if not all(header.cells):
-        options.guess("columns without a title are no inputs")
+        options.on_guess("columns without a title are no inputs")
     return header.cells
 
 

@@ -158,10 +158,10 @@ def _record_source(rows: list[_Record]) -> _RecordSource:
 
 
 def _leaf_chunks(users: _Record, options: TableReadOptions) -> Iterator[TableChunk]:
-    options.guess("the format is LEAF's, with its users as groups")
+    options.on_guess("the format is LEAF's, with its users as groups")
     first = next(leaf.records(users, options), {})
     if options.text == "x" and leaf.is_text_list(first.get("x")):
-        options.guess(f"the text is the whole list x; x.1 to x.{len(first['x'])} are its fields")
+        options.on_guess(f"the text is the whole list x; x.1 to x.{len(first['x'])} are its fields")
     nbytes = len(str([first]))
     literal = ("y",) if type(first.get("x")) is str and leaf.has_character_targets(users) else ()
     for chunk in _records_to_chunks(lambda: ((row, nbytes) for row in leaf.records(users, options)), options):
@@ -179,14 +179,14 @@ def _document_records(document: Any, options: TableReadOptions) -> list[_Record]
         return _zip_with_titles(document["columns"], document["data"])
     tables = [key for key, value in document.items() if value and _is_list_of(value, dict)]
     if len(tables) == 1:
-        options.guess(f"the rows are those under the key {format_value(tables[0])}")
+        options.on_guess(f"the rows are those under the key {format_value(tables[0])}")
         return list(document[tables[0]])
     values = list(document.values())
     if not tables and _is_list_of(values, list) and len({*map(len, values)}) == 1:
         return _zip_with_titles(list(document), list(zip(*values, strict=True)))
     if _is_list_of(values, dict) and len({frozenset(item) for item in values}) == 1:
         is_by_row = all(map(str.isdigit, document)) and not all(map(str.isdigit, values[0]))
-        options.guess(f"each key of the JSON object is a {'row' if is_by_row else 'column'}")
+        options.on_guess(f"each key of the JSON object is a {'row' if is_by_row else 'column'}")
         return values if is_by_row else [{name: item[row] for name, item in document.items()} for row in values[0]]
     keys = format_value(", ".join(document))
     raise ValueError(f" expected one table: a JSON array of rows, or an object of columns; got the keys {keys}")
@@ -200,7 +200,7 @@ def _records_from_lists(rows: list[list[Any]], options: TableReadOptions) -> lis
     has_header = options.header
     if has_header is None:
         has_header = _is_list_of(rows[0], str) and not all(_is_list_of(row, str) for row in rows[1:])
-        options.guess(
+        options.on_guess(
             "the first row is a header (header: true)" if has_header else "there is no header (header: false)"
         )
     return (

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import format_value
-from psgdsim.base.io.files import encoding_of
+from psgdsim.base.io.files import detect_encoding
 from psgdsim.base.tables.cells import TableReadOptions
 from psgdsim.base.tables.lines import decompressed_head
 
@@ -24,7 +24,7 @@ def is_leaf(file: Path) -> bool:
     with contextlib.suppress(ValueError):
         if ".json" in file.suffixes and not file.name.startswith("."):
             head = decompressed_head(file)
-            return bool(_LEAF_START.match(head.decode(encoding_of(head), errors="replace")))
+            return bool(_LEAF_START.match(head.decode(detect_encoding(head), errors="replace")))
     return False
 
 

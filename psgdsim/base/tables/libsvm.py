@@ -64,7 +64,7 @@ def feature_indices(paths: Iterable[Path]) -> range:
 def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
     """Yield the columns `label`, perhaps `qid`, and one for each index; an absent value is 0."""
     indices = options.indices or feature_indices([path])
-    options.guess(f"the format is LIBSVM, with indices from {indices.start}")
+    options.on_guess(f"the format is LIBSVM, with indices from {indices.start}")
     samples, has_qid = _read_samples(path), None
     while chunk := list(itertools.islice(samples, max(_MIN_ROWS, cells.CHUNK_NBYTES // (8 * len(indices) + 8)))):
         matrix = np.zeros((len(chunk), indices.stop))

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, Final, TypeVar
 
-from psgdsim.base.io.files import compression_of, decode_error_message, encoding_of
+from psgdsim.base.io.files import decode_error_message, detect_compression, detect_encoding
 from psgdsim.base.system.files import read_error_reason
 from psgdsim.base.tables import cells
 
@@ -49,7 +49,7 @@ def decompressed_head(path: Path) -> bytes:
 
 
 def _decompressor_name(path: Path) -> str:
-    compression = compression_of(first_bytes(path))
+    compression = detect_compression(first_bytes(path))
     return compression if compression in _DECOMPRESSORS else "io"
 
 
@@ -76,10 +76,10 @@ class TextFileLines:
 
     def __init__(self, path: Path, *, is_unicode: bool = False) -> None:
         self._path, self._decompressor = path, _decompressor_name(path)
-        head = next(self._blocks())
-        self.encoding = encoding_of(head)
+        head = next(self._read_blocks())
+        self.encoding = detect_encoding(head)
         if (problem := self._find_decode_error(self.encoding, head)) is not None:
-            is_other = is_unicode or self.encoding != "utf-8" or b"\0" in head or compression_of(head)
+            is_other = is_unicode or self.encoding != "utf-8" or b"\0" in head or detect_compression(head)
             if is_other or self._find_decode_error("cp1252", head):
                 raise ValueError(problem)
             self.encoding = "cp1252"
@@ -118,7 +118,7 @@ class TextFileLines:
         """Open the content, uncompressed; any error in the block becomes a `ValueError`."""
         return _open_decompressed(self._path, self._decompressor)
 
-    def _blocks(self) -> Iterator[bytes]:
+    def _read_blocks(self) -> Iterator[bytes]:
         """Yield the content; the last block is empty."""
         with _open_decompressed(self._path, self._decompressor) as file:
             while block := file.read(_BLOCK_NBYTES):
@@ -127,10 +127,10 @@ class TextFileLines:
 
     def _find_decode_error(self, encoding: str, head: bytes) -> str | None:
         """Return a message on the first undecodable byte, or None; even the last line may decide the encoding."""
-        if encoding.startswith("utf-8") and all(block.isascii() for block in self._blocks()):
+        if encoding.startswith("utf-8") and all(block.isascii() for block in self._read_blocks()):
             return None
         decoder, line, column = codecs.getincrementaldecoder(encoding)(), 1, 1
-        for block in self._blocks():
+        for block in self._read_blocks():
             bad_byte = None
             try:
                 text = decoder.decode(block, final=not block)

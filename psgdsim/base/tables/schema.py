@@ -238,11 +238,11 @@ def _is_data(row: TextRow, columns: Sequence[ColumnSpec]) -> bool:
 def _restore_literal_hash(row: TextRow, columns: Sequence[ColumnSpec], layout: ColumnPositions) -> TextRow:
     """Return a row in which a `#` within a name is text, as in `run #1`: spreadsheets do not quote such names."""
     uncut = list(row.uncut)
-    index = next(i for i, cell in enumerate(uncut) if cell != _cell(row, i))
+    index = next(i for i, cell in enumerate(uncut) if cell != _cell_text(row, i))
     while len(uncut) > index + 1 and (match := re.search(r"(^|\s)#\s", uncut[-1])):  # a comment after the name
         uncut[-1:] = filter(None, [uncut[-1][: match.start()].strip()])
     column = next((column for column, i in zip(columns, layout.indices, strict=True) if i == index), None)
-    before, is_last = _cell(row, index), len(uncut) == index + 1
+    before, is_last = _cell_text(row, index), len(uncut) == index + 1
     if len(uncut) > layout.width or (column and column.has_numbers and not before[:1].isalpha()):
         return row
     if re.match(r"\s*#(\s|$)", uncut[index][len(before) :]):
@@ -311,7 +311,7 @@ def _parse_row(row: TextRow, columns: Sequence[ColumnSpec], layout: ColumnPositi
         expected = "values as the header has" if layout.line else ",".join(column.name for column in columns)
         raise ValueError(f"expected at most {layout.width} {expected}; got {format_value(','.join(row.cells))}")
     for column, index, unit in zip(columns, layout.indices, layout.units, strict=True):
-        text = _cell(row, index)
+        text = _cell_text(row, index)
         if not text and not column.is_required:
             yield column.default
             continue
@@ -325,7 +325,7 @@ def _parse_row(row: TextRow, columns: Sequence[ColumnSpec], layout: ColumnPositi
             raise ValueError(f"{column.name}: {error}") from None
 
 
-def _cell(row: TextRow, index: int | None) -> str:
+def _cell_text(row: TextRow, index: int | None) -> str:
     return "" if index is None or index >= len(row.cells) else row.cells[index]
 
 
@@ -333,5 +333,5 @@ def _decimal_mark(
     table: Sequence[TextRow], columns: Sequence[ColumnSpec], layout: ColumnPositions, separator: str
 ) -> str:
     pairs = [(index, column) for index, column in zip(layout.indices, columns, strict=True) if column.has_numbers]
-    cells = ((_cell(row, index), column) for row in table for index, column in pairs)
+    cells = ((_cell_text(row, index), column) for row in table for index, column in pairs)
     return detect_decimal_mark((text for text, column in cells if column.is_number(text)), separator)

@@ -51,7 +51,7 @@ def content_digest(root: object) -> str:
         >>> [content_digest(scale(factor)) == content_digest(scale(2)) for factor in (2, 3)]
         [True, False]
     """
-    return _digest(root, _object_parts)
+    return _hash_object_graph(root, _object_parts)
 
 
 def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
@@ -69,7 +69,7 @@ def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
             return _user_function_parts(value)
         return _object_parts(value) + _factory_only_parts(value)
 
-    return _digest(factory, parts_of), functions
+    return _hash_object_graph(factory, parts_of), functions
 
 
 def global_generator_digests() -> dict[str, str]:
@@ -86,13 +86,13 @@ class VariableWatch:
 
     def __init__(self, root: object) -> None:
         self._functions = factory_digest(root)[1]
-        self._before = self._digests()
+        self._before = self._variable_digests()
 
     def changed(self) -> list[str]:
         """Return the names of the variables that have changed since this watch was created."""
-        return [name for name, digest in self._digests().items() if self._before.get(name) != digest]
+        return [name for name, digest in self._variable_digests().items() if self._before.get(name) != digest]
 
-    def _digests(self) -> dict[str, str]:
+    def _variable_digests(self) -> dict[str, str]:
         values_by_name: dict[str, list[Any]] = {}
         for function in self._functions:
             named_globals = {name: function.__globals__.get(name) for name in code_names(function.__code__)}
@@ -107,7 +107,7 @@ def _is_user_data(value: object) -> bool:
     return value is not None and not is_code
 
 
-def _digest(root: object, parts_of: Callable[[Any], list[Any]]) -> str:
+def _hash_object_graph(root: object, parts_of: Callable[[Any], list[Any]]) -> str:
     hasher, todo = hashlib.sha256(), [root]
     seen: dict[int, tuple[int, object]] = {}  # it holds each object, so that no other gets its id
     while todo:
@@ -203,7 +203,7 @@ def _function_parts(function: FunctionType) -> list[Any]:
 def _user_function_parts(function: FunctionType) -> list[Any]:
     """Return the parts of a user's function for `factory_digest`."""
     code, space = function.__code__, function.__globals__
-    read = _operands(code, "LOAD_GLOBAL", "LOAD_NAME")
+    read = _bytecode_operands(code, "LOAD_GLOBAL", "LOAD_NAME")
     values = [
         *closure_values(function).values(),
         *((name, space[name]) for name in read if name in space and name[:2] != "__"),
@@ -211,13 +211,13 @@ def _user_function_parts(function: FunctionType) -> list[Any]:
     modules = [
         *closure_values(function).values(),
         *map(space.get, read),
-        *map(_import_user_module, _operands(code, "IMPORT_NAME")),
+        *map(_import_user_module, _bytecode_operands(code, "IMPORT_NAME")),
     ]
     values += _module_attributes(modules, code_names(code))
     return [*values, code, function.__defaults__, function.__kwdefaults__, dict(vars(function))]
 
 
-def _operands(code: CodeType, *operations: str) -> list[str]:
+def _bytecode_operands(code: CodeType, *operations: str) -> list[str]:
     """Return the names that the bytecode `operations` use in a function and its nested functions."""
     instructions = (instruction for inner in nested_code(code) for instruction in dis.get_instructions(inner))
     return list(dict.fromkeys(instruction.argval for instruction in instructions if instruction.opname in operations))

@@ -37,7 +37,7 @@ class _ImportRecord:
 _records: Final[dict[str, _ImportRecord]] = {}
 
 
-def spec_of(module: str) -> ModuleSpec | None:
+def imported_spec(module: str) -> ModuleSpec | None:
     """Return the spec of an imported module; each import or reload makes a new spec."""
     return getattr(sys.modules.get(module), "__spec__", None)
 
@@ -48,20 +48,20 @@ def is_file_missing(module: str) -> bool:
     return place is not None and not place.exists() and is_users(top_level_name(module))
 
 
-def watch(top: str, uses: str = "") -> None:
+def watch_module(top: str, uses: str = "") -> None:
     """Record the current content of an imported module and its siblings, unless a record exists.
 
     Args:
         top: the module; nothing is recorded for a library.
         uses: another top-level module whose edits count as edits of `top`, regardless of location.
     """
-    if spec_of(top) is None or not is_users(top):
+    if imported_spec(top) is None or not is_users(top):
         return
     if _current_record(top) is None:
         _record_new(top)
     record = _records[top]
-    if uses not in (top, *record.uses) and spec_of(uses) is not None and is_users(uses):
-        watch(uses)
+    if uses not in (top, *record.uses) and imported_spec(uses) is not None and is_users(uses):
+        watch_module(uses)
         _records[top] = _ImportRecord(record.spec, record.hashes | _records[uses].hashes, record.uses | {uses})
 
 
@@ -69,22 +69,22 @@ def edited_modules(top: str) -> set[str]:
     """Return the top-level modules that must be imported again for `top` to match its files."""
     if not is_users(top):
         return set()
-    watch(top)
+    watch_module(top)
     if top in sys.modules and not _is_edited(top):  # its record covers its siblings
         return set()
     units = _related_modules(top)
     for unit in units:
-        watch(unit)
+        watch_module(unit)
     return set(filter(_is_edited, units))
 
 
 def is_file_edited(module: str) -> bool:
     """Whether a watched module's own file has changed; unlike `edited_modules`, this reads no other file."""
-    record, spec = _current_record(top_level_name(module)), spec_of(module)
+    record, spec = _current_record(top_level_name(module)), imported_spec(module)
     if record is None or spec is None or spec.origin is None:
         return False
     file = Path(spec.origin)
-    return record.hashes.get(file) != _hash(file)
+    return record.hashes.get(file) != _file_hash(file)
 
 
 @contextmanager
@@ -114,7 +114,7 @@ def remove_old_bytecode(top: str) -> None:
 def _current_record(top: str) -> _ImportRecord | None:
     """Return the record of a module's current import, or None."""
     record = _records.get(top)
-    return record if record is not None and record.spec is spec_of(top) else None
+    return record if record is not None and record.spec is imported_spec(top) else None
 
 
 def _record_new(top: str) -> None:
@@ -125,18 +125,20 @@ def _record_new(top: str) -> None:
 
 
 def _store_record(top: str, executed: dict[Path, str]) -> None:
-    spec = spec_of(top)
+    spec = imported_spec(top)
     assert spec is not None
     record = _current_record(top) or _ImportRecord(spec, {})
     known = record.hashes | executed
-    _records[top] = _ImportRecord(spec, {file: known.get(file, _UNKNOWN_HASH) for file in _files(top)}, record.uses)
+    _records[top] = _ImportRecord(
+        spec, {file: known.get(file, _UNKNOWN_HASH) for file in _watched_files(top)}, record.uses
+    )
 
 
 def _is_edited(top: str) -> bool:
     record = _current_record(top)
     if record is None or getattr(record.spec, "_initializing", False):  # it calls psgdsim while it is imported
         return False
-    return record.hashes != _hashes(top)
+    return record.hashes != _source_hashes(top)
 
 
 def _with_dependencies(top: str) -> list[str]:
@@ -144,15 +146,15 @@ def _with_dependencies(top: str) -> list[str]:
     return [top, *(record.uses if record else ())]
 
 
-def _files(top: str) -> list[Path]:
+def _watched_files(top: str) -> list[Path]:
     return [file for module in _with_dependencies(top) for file in source_files(module).values()]
 
 
-def _hashes(top: str) -> dict[Path, str]:
-    return {file: digest for file in _files(top) if (digest := _hash(file))}
+def _source_hashes(top: str) -> dict[Path, str]:
+    return {file: digest for file in _watched_files(top) if (digest := _file_hash(file))}
 
 
-def _hash(file: Path) -> str | None:
+def _file_hash(file: Path) -> str | None:
     with suppress(OSError):
         return hashlib.sha256(file.read_bytes()).hexdigest()
     return None
@@ -163,14 +165,14 @@ def _related_modules(top: str) -> set[str]:
     names = {top}
     for module in _with_dependencies(top):
         names |= {name.partition("/")[0].removesuffix(".py") for name in source_files(module)}
-    return {name for name in names if spec_of(name) is not None and is_users(name)}
+    return {name for name in names if imported_spec(name) is not None and is_users(name)}
 
 
 def _executed_hashes(top: str) -> dict[Path, str]:
     """Return the hashes of a module's files; for an imported file, the hash at the time of import."""
-    hashes = _hashes(top)
+    hashes = _source_hashes(top)
     units = _related_modules(top)
-    for module in _modules_of(unit for unit in units if _current_record(unit) is None):
+    for module in _imported_modules(unit for unit in units if _current_record(unit) is None):
         file = Path(vars(module).get("__file__") or "")
         if file in hashes and _seems_edited(module, file):
             hashes[file] = _UNKNOWN_HASH
@@ -179,7 +181,7 @@ def _executed_hashes(top: str) -> dict[Path, str]:
     return hashes
 
 
-def _modules_of(tops: Iterable[str]) -> list[ModuleType]:
+def _imported_modules(tops: Iterable[str]) -> list[ModuleType]:
     wanted = set(tops)
     imported = list(sys.modules.items())
     return [module for name, module in imported if top_level_name(name) in wanted and inspect.ismodule(module)]

@@ -31,7 +31,7 @@ def empty_pooled(nbytes: int) -> Any:
     return BUFFER_POOL.allocate(nbytes) if BUFFER_POOL.is_enabled and nbytes >= MIN_NBYTES else empty(nbytes)
 
 
-def aligned(array: Any) -> Any:
+def ensure_aligned(array: Any) -> Any:
     """Return an array that jax need not copy: `array`, or an aligned copy, which numpy makes faster than jax."""
     if type(array) is not np.ndarray or not array.ctypes.data % ALIGNMENT:
         return array

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 
-def equations(jaxpr: Any) -> Iterator[Any]:
+def iter_equations(jaxpr: Any) -> Iterator[Any]:
     """Yield the operations of a traced function, descending into calls, loops and branches."""
     from jax.extend.core import jaxprs_in_params
 
@@ -16,7 +16,7 @@ def equations(jaxpr: Any) -> Iterator[Any]:
         if not nested:
             yield equation
         for inner in nested:
-            yield from equations(inner)
+            yield from iter_equations(inner)
 
 
 def multiplications_by_arg(jaxpr: Any, sizes: list[int]) -> dict[int, int]:
@@ -41,7 +41,7 @@ def multiplications_by_arg(jaxpr: Any, sizes: list[int]) -> dict[int, int]:
             origins |= {id(variable): used for variable in equation.outvars}
             continue
         data_dependent.update(map(id, equation.outvars))
-        total = sum(map(count_multiplications, equations(jaxpr.replace(eqns=[equation])))) if used else 0
+        total = sum(map(count_multiplications, iter_equations(jaxpr.replace(eqns=[equation])))) if used else 0
         for i in sorted(used):
             work[i] = work.get(i, 0) + total * sizes[i] // max(1, sum(sizes[j] for j in used))
     return work

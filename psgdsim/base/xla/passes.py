@@ -71,7 +71,9 @@ class _PassCounter:
         """Count the pass that writes the given values, except values that are already in memory."""
         missing = [(variable, array) for variable, array in zip(variables, arrays, strict=False) if not array.is_stored]
         if missing:
-            self._end_pass(_bytes_read(array for _, array in missing) + _nbytes(variable for variable, _ in missing))
+            self._end_pass(
+                _bytes_read(array for _, array in missing) + _total_nbytes(variable for variable, _ in missing)
+            )
 
     def _end_pass(self, nbytes: float) -> None:
         self.counts[MemoryPass(self._operations, nbytes)] += 1
@@ -83,19 +85,20 @@ class _PassCounter:
         name, sources, results = equation.primitive.name, equation.invars, equation.outvars
         nested = list(jaxprs_in_params(equation.params))
         if name in _VIEWS:
-            whole = _nbytes(sources[:1]) or 1
-            return [_partial_view(inputs[0], _nbytes([var]) / whole) for var in results]
+            whole = _total_nbytes(sources[:1]) or 1
+            return [_partial_view(inputs[0], _total_nbytes([var]) / whole) for var in results]
         if name == "gather":
             self.store(sources[:1], inputs)
-            return [_TracedValue({**inputs[1].reads, object(): _nbytes(results)})]
+            return [_TracedValue({**inputs[1].reads, object(): _total_nbytes(results)})]
         if name.startswith("scatter") or name == "dynamic_update_slice":  # in place
             self.store(sources[:1], inputs)
             self._end_pass(
-                _bytes_read(inputs[1:]) + (2 * _nbytes(sources[2:]) if name[0] == "s" else _nbytes(sources[1:2]))
+                _bytes_read(inputs[1:])
+                + (2 * _total_nbytes(sources[2:]) if name[0] == "s" else _total_nbytes(sources[1:2]))
             )
         elif name in _SORTS + _PRODUCTS + _FACTORINGS or name.startswith(_OTHER_PASSES):
             self._operations += _count_operations(equation)
-            self._end_pass(_bytes_read(inputs) + _nbytes(results) + _extra_sort_bytes(equation))
+            self._end_pass(_bytes_read(inputs) + _total_nbytes(results) + _extra_sort_bytes(equation))
         elif name in ("scan", "while", "cond") or len(nested) > 1:
             self.store(sources, inputs)
             bodies = [_count_live_passes(inner) for inner in nested]
@@ -104,7 +107,7 @@ class _PassCounter:
         elif nested and len(nested[0].invars) == len(inputs):
             return self.visit(nested[0], inputs)
         else:
-            self._operations += sum(map(_size, results))
+            self._operations += sum(map(_num_elements, results))
             reads = {key: nbytes for array in inputs for key, nbytes in array.reads.items()}
             return [_TracedValue({object(): sum(reads.values())} if name == "concatenate" else reads)] * len(results)
         return [_stored_value(var) for var in results]
@@ -115,7 +118,7 @@ _LITERAL: Final = _TracedValue({}, is_stored=True)
 
 def _count_operations(equation: Any) -> float:
     """Return the operations of a product, a factorisation, a sort or a reduction."""
-    name, size = equation.primitive.name, max(map(_size, equation.invars), default=0)
+    name, size = equation.primitive.name, max(map(_num_elements, equation.invars), default=0)
     if name in _PRODUCTS:
         return 2 * count_multiplications(equation)
     if name in _FACTORINGS:
@@ -128,7 +131,9 @@ def _extra_sort_bytes(equation: Any) -> float:
     name = equation.primitive.name
     if name not in _SORTS or _row_length(equation) <= MAX_ON_CHIP_SORT:
         return 0
-    return int(equation.invars[0].aval.dtype.itemsize - 1) * _nbytes(equation.invars) * (2 if name == "sort" else 1)
+    return (
+        int(equation.invars[0].aval.dtype.itemsize - 1) * _total_nbytes(equation.invars) * (2 if name == "sort" else 1)
+    )
 
 
 def _row_length(equation: Any) -> int:
@@ -136,7 +141,7 @@ def _row_length(equation: Any) -> int:
 
 
 def _stored_value(variable: Any) -> _TracedValue:
-    return _TracedValue({object(): _nbytes([variable])}, is_stored=True)
+    return _TracedValue({object(): _total_nbytes([variable])}, is_stored=True)
 
 
 def _partial_view(array: _TracedValue, share: float) -> _TracedValue:
@@ -151,9 +156,9 @@ def _total_bytes(counts: Counter[MemoryPass]) -> float:
     return sum(launch.nbytes * num for launch, num in counts.items())
 
 
-def _size(variable: Any) -> int:
+def _num_elements(variable: Any) -> int:
     return int(math.prod(getattr(variable.aval, "shape", ())))
 
 
-def _nbytes(variables: Iterable[Any]) -> int:
-    return sum(_size(var) * var.aval.dtype.itemsize for var in variables if hasattr(var.aval, "dtype"))
+def _total_nbytes(variables: Iterable[Any]) -> int:
+    return sum(_num_elements(var) * var.aval.dtype.itemsize for var in variables if hasattr(var.aval, "dtype"))

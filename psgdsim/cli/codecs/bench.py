@@ -145,7 +145,7 @@ def measure_all(specs: Mapping[str, Codec], dim: int) -> Iterator[CodecMeasureme
     vector = np.random.default_rng(0).standard_normal(dim).astype(np.float32)
     copy_time = _best_time(vector.copy)
     for spec, codec in specs.items():
-        yield _measure(spec, codec, _as_matrix(vector) if codec.is_structured else vector, copy_time)
+        yield _measure_codec(spec, codec, _as_matrix(vector) if codec.is_structured else vector, copy_time)
 
 
 def _as_matrix(vector: np.ndarray) -> np.ndarray:
@@ -154,7 +154,7 @@ def _as_matrix(vector: np.ndarray) -> np.ndarray:
     return vector.reshape(rows, -1)
 
 
-def _measure(spec: str, codec: Codec, vector: np.ndarray, copy_time: float) -> CodecMeasurement:
+def _measure_codec(spec: str, codec: Codec, vector: np.ndarray, copy_time: float) -> CodecMeasurement:
     update = jax.numpy.asarray(vector)
     check_purity(codec, update)
     prepared: Any = uncompiled if codec.is_on_host else jax.jit

@@ -49,7 +49,7 @@ async def parameter_server(node: Node, vector: Any, *, tag: str) -> None:
         await node.recv(server, tag=tag)
 
 
-async def _barrier(node: Node, _vector: Any, *, tag: str) -> None:
+async def _run_barrier(node: Node, _vector: Any, *, tag: str) -> None:
     await collectives.barrier(node, tag=tag)
 
 
@@ -99,7 +99,9 @@ LAWS: dict[str, CollectiveLaw] = {
         lambda p: p - 1 + log2(p) / 2,
         THAKUR,
     ),
-    "barrier": CollectiveLaw(_barrier, lambda p, a, _t: log2(p) * a, lambda _p: 0, "Hensgen et al., IJPP 17(1), 1988"),
+    "barrier": CollectiveLaw(
+        _run_barrier, lambda p, a, _t: log2(p) * a, lambda _p: 0, "Hensgen et al., IJPP 17(1), 1988"
+    ),
 }
 """The cost formulas by name; `parameter server` runs on `p` workers plus one server."""
 
@@ -142,7 +144,7 @@ def crossovers() -> Iterator[VerifyResult]:
     alpha_bytes, source = ALPHA * BANDWIDTH, "equal times"
     for n in (4, 8, 16):
         expected = alpha_bytes * n * (n - 2) / (n * n - n + 1)
-        got = _crossover("parameter server", "ring all-reduce", n)
+        got = _crossover_nbytes("parameter server", "ring all-reduce", n)
         yield compare(f"parameter server = ring N={n} at m [byte]", expected, got, source, 1e-9)
     for n, expected_name in ((26, "ring all-reduce"), (27, "parameter server")):
         times = {name: run_law(name, n, 60_000).time for name in ("ring all-reduce", "parameter server")}
@@ -150,11 +152,11 @@ def crossovers() -> Iterator[VerifyResult]:
         yield VerifyResult(f"faster at N={n}, m=60 kB, alpha B=62.5 kB", expected_name, fastest, source)
     for n in (8, 16):
         expected = alpha_bytes * (2 * (n - 1) - log2(n)) / (log2(n) - 2 * (n - 1) / n)
-        got = _crossover("recursive doubling", "ring all-reduce", n)
+        got = _crossover_nbytes("recursive doubling", "ring all-reduce", n)
         yield compare(f"recursive doubling = ring N={n} at m [byte]", expected, got, source, 1e-9)
 
 
-def _crossover(first: str, second: str, num_ranks: int) -> float:
+def _crossover_nbytes(first: str, second: str, num_ranks: int) -> float:
     """Return the size at which two collectives take the same simulated time [byte]; times are linear in the size."""
     small, large = 1_000 * num_ranks, 1_000_000 * num_ranks  # divisible by the number of ranks
     ahead = [run_law(first, num_ranks, m).time - run_law(second, num_ranks, m).time for m in (small, large)]

@@ -111,7 +111,7 @@ def run_vectorized(experiment: Experiment) -> Outcome | None:
     Raises:
         PsgdsimError: the run fails.
     """
-    batched = _without_events(experiment)
+    batched = _batched_experiment(experiment)
     if not fast_paths.VECTORIZED.applies(batched):
         return None
     try:
@@ -135,7 +135,7 @@ def run_arrivals_first(experiment: Experiment) -> Outcome | None:
     Raises:
         PsgdsimError: the engine applies, but cannot complete the run.
     """
-    batched = _without_events(experiment)
+    batched = _batched_experiment(experiment)
     if not fast_paths.ARRIVALS_FIRST.applies(batched):
         return None
     try:
@@ -144,7 +144,7 @@ def run_arrivals_first(experiment: Experiment) -> Outcome | None:
         raise PsgdsimError(f"scenario {experiment.scenario.name!r} can only be run message by message") from None
 
 
-def _without_events(experiment: Experiment) -> Experiment:
+def _batched_experiment(experiment: Experiment) -> Experiment:
     """Return a copy of an experiment with batched execution and a trace without individual messages."""
     changes = {"execution": "batched", "trace": "steps"}
     return dataclasses.replace(experiment, scenario=experiment.scenario.model_copy(update=changes))
@@ -165,12 +165,14 @@ def compare_outcomes(
             changes the order in which times are summed.
     """
     pairs = zip(jax.tree.leaves(exact.models), jax.tree.leaves(batched.models), strict=True)
-    yield _check_deviation(f"{name}: parameters", max(_deviation(expected, got) for expected, got in pairs), tolerance)
+    yield _check_deviation(
+        f"{name}: parameters", max(_max_relative_error(expected, got) for expected, got in pairs), tolerance
+    )
     difference = _first_difference(exact, batched, rounding)
     yield VerifyResult(f"{name}: times, bytes, staleness", "the same", difference, SOURCE)
     if difference == "the same":  # otherwise the numbers of losses may differ
-        losses = zip(_losses(exact), _losses(batched), strict=True)
-        largest = max(_deviation(expected, got) for expected, got in losses)
+        losses = zip(_all_losses(exact), _all_losses(batched), strict=True)
+        largest = max(_max_relative_error(expected, got) for expected, got in losses)
         yield _check_deviation(f"{name}: losses", largest, max(LOSS_TOLERANCE, tolerance))
 
 
@@ -178,13 +180,13 @@ def _check_deviation(name: str, deviation: float, tolerance: float) -> VerifyRes
     return VerifyResult(name, "0", f"{deviation:.3g}", SOURCE, deviation, tolerance)
 
 
-def _deviation(expected: Any, got: Any) -> float:
+def _max_relative_error(expected: Any, got: Any) -> float:
     """Return the largest difference between two arrays or numbers, relative to the largest expected magnitude."""
     deviation = float(np.abs(got - expected).max(initial=0.0) / max(1e-30, np.abs(expected).max(initial=0.0)))
     return math.inf if math.isnan(deviation) else deviation
 
 
-def _losses(outcome: Outcome) -> list[float]:
+def _all_losses(outcome: Outcome) -> list[float]:
     """Return the losses of every rank's steps, followed by the evaluation losses."""
     steps = [row["loss"] for report in outcome.reports for row in report.rows if "loss" in row]
     return steps + [row[name] for row in outcome.evals for name in ("train_loss", "test_loss")]

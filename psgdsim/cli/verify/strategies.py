@@ -111,7 +111,7 @@ def _train_two_quadratics(period: int, rounds: int) -> float:
     """Return the model of two workers on (x - 1)^2 / 2 and 4 (x + 1)^2 / 2 after `rounds` rounds, starting at 1."""
     strategy = {"kind": "local_sgd", "period": period}
     experiment = _tiny_experiment(strategy, 2, max_steps=period * rounds)
-    task = replace(experiment.task, model=_two_quadratics(), partition=Partition(_by_remainder))
+    task = replace(experiment.task, model=_two_quadratics(), partition=Partition(_split_round_robin))
     return float(run_scenario(replace(experiment, task=task)).models[0]["weight"][0])
 
 
@@ -126,7 +126,7 @@ def _two_quadratics() -> Model:
     return Model(init, apply, loss=lambda outputs, _targets: outputs)
 
 
-def _by_remainder(targets: np.ndarray, num: int, _stream: np.random.Generator) -> list[np.ndarray]:
+def _split_round_robin(targets: np.ndarray, num: int, _stream: np.random.Generator) -> list[np.ndarray]:
     return [np.arange(block, len(targets), num, dtype=np.int32) for block in range(num)]
 
 

@@ -30,15 +30,15 @@ def chunk_offsets(length: int, parts: int) -> list[int]:
     return [j * length // parts for j in range(parts + 1)]
 
 
-def _cut(vector: Array, parts: int) -> list[Any]:
+def _cut_into_chunks(vector: Array, parts: int) -> list[Any]:
     return [vector[start:stop] for start, stop in itertools.pairwise(chunk_offsets(vector.shape[0], parts))]
 
 
-def _split(vector: Array, place: int) -> tuple[Any, Any]:
+def _split_in_two(vector: Array, place: int) -> tuple[Any, Any]:
     return vector[:place], vector[place:]
 
 
-def _join(parts: list[Any]) -> Any:
+def _join_chunks(parts: list[Any]) -> Any:
     return jnp.concatenate(parts)
 
 
@@ -62,13 +62,17 @@ def _on_numpy_views(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _from_vectors(vectors: Sequence[Array], like: PyTree) -> Any:
-    return jax.tree.map(host_arrays.aligned, trees.from_vectors(trees.to_host(vectors), like))
+    return jax.tree.map(host_arrays.ensure_aligned, trees.from_vectors(trees.to_host(vectors), like))
 
 
 ADD = Kernel("add", lazy_jit(lambda a, b: a + b), is_concurrent=True, on_host=host_arrays.try_add)
-CUT = Kernel("cut", lazy_jit(_cut, static=("parts",)), is_concurrent=True, on_host=_on_numpy_views(_cut))
-SPLIT = Kernel("split", lazy_jit(_split, static=("place",)), is_concurrent=True, on_host=_on_numpy_views(_split))
-JOIN = Kernel("join", lazy_jit(_join), is_concurrent=True, on_host=host_arrays.join)
+CUT = Kernel(
+    "cut", lazy_jit(_cut_into_chunks, static=("parts",)), is_concurrent=True, on_host=_on_numpy_views(_cut_into_chunks)
+)
+SPLIT = Kernel(
+    "split", lazy_jit(_split_in_two, static=("place",)), is_concurrent=True, on_host=_on_numpy_views(_split_in_two)
+)
+JOIN = Kernel("join", lazy_jit(_join_chunks), is_concurrent=True, on_host=host_arrays.join)
 RAVEL = Kernel("ravel", lazy_jit(_ravel), is_linear=True)
 UNRAVEL = Kernel("unravel", lazy_jit(_unravel), has_template=True)
 VECTORS = Kernel(

@@ -13,23 +13,25 @@ from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Kernel, Node
 
 
-def _stack(payloads: list[Payload], stack: Any = None) -> Any:
+def _stack_payloads(payloads: list[Payload], stack: Any = None) -> Any:
     return jax.tree.map(lambda *leaves: (stack or jnp.stack)(leaves), *payloads)
 
 
-def _unstack(stacked: Payload, num: int) -> list[Any]:
+def _unstack_payloads(stacked: Payload, num: int) -> list[Any]:
     leaves, structure = jax.tree.flatten(stacked)
     return [jax.tree.unflatten(structure, [leaf[i, ...] for leaf in leaves]) for i in range(num)]
 
 
-STACK: Final = Kernel("stack", lazy_jit(_stack), is_concurrent=True, on_host=lambda items: _stack(items, np.stack))
+STACK: Final = Kernel(
+    "stack", lazy_jit(_stack_payloads), is_concurrent=True, on_host=lambda items: _stack_payloads(items, np.stack)
+)
 """`(payloads) -> payload` whose arrays have a new first axis."""
 
 UNSTACK: Final = Kernel(
     "unstack",
-    lazy_jit(_unstack, static=("num",)),
+    lazy_jit(_unstack_payloads, static=("num",)),
     is_concurrent=True,
-    on_host=lambda stacked, num: _unstack(jax.tree.map(np.asarray, stacked), num),
+    on_host=lambda stacked, num: _unstack_payloads(jax.tree.map(np.asarray, stacked), num),
 )
 """`(payload, num) -> payloads`: the inverse of `STACK`."""
 

@@ -17,7 +17,7 @@ from psgdsim.data.base import Dataset
 from psgdsim.models.base import Model, split_state
 
 
-def _logits(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
+def _per_class_logits(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
     """Return one logit per class; a single score per sample is the logit of class 1 against class 0."""
     if outputs.size > targets.size:
         return outputs
@@ -70,7 +70,7 @@ def _f1_metric(average: str, positive: int | None) -> Metric:
     scored = 1 if positive is None else positive
 
     def predict(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
-        logits = _logits(outputs, targets)
+        logits = _per_class_logits(outputs, targets)
         predicted: np.ndarray = logits.argmax(axis=-1)
         is_binary = positive is not None or (average == "auto" and logits.shape[-1] == 2)
         return predicted == scored if is_binary else predicted
@@ -112,7 +112,7 @@ def auc(positive: ClassName | None = None) -> Metric:
 
 def _auc_metric(positive: int | None) -> Metric:
     def score(outputs: np.ndarray, targets: np.ndarray) -> float:
-        logits, truths = _logits(outputs, targets).reshape(targets.size, -1).astype(float), targets.ravel()
+        logits, truths = _per_class_logits(outputs, targets).reshape(targets.size, -1).astype(float), targets.ravel()
         classes = np.unique(truths)
         if len(classes) < 2 or not np.isfinite(logits).all():
             return math.nan
@@ -146,7 +146,7 @@ def top_k_accuracy(k: Count = 5) -> Metric:
     """
 
     def is_among(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
-        logits, classes = _logits(outputs, targets), targets[..., None]
+        logits, classes = _per_class_logits(outputs, targets), targets[..., None]
         target = np.take_along_axis(logits, classes, axis=-1)
         # The negated comparisons also hold for NaN.
         is_ahead = np.where(np.arange(logits.shape[-1]) < classes, ~(logits < target), ~(logits <= target))

@@ -25,7 +25,7 @@ def partition_test_samples(dataset: Dataset, shards: Sequence[np.ndarray], seed:
     """
     if isinstance(dataset, StreamDataset):  # each worker has test data of its own
         return [np.flatnonzero(dataset.test_groups == worker) for worker in range(len(shards))]
-    train, test = _strata(dataset)
+    train, test = _sample_strata(dataset)
     holders = np.repeat(np.arange(len(shards)), [len(shard) for shard in shards])
     held = train[np.concatenate(shards)]
     generator, owners = rng.stream(seed, "test partition"), np.zeros(len(test), int)
@@ -46,7 +46,7 @@ def _group_by_key(keys: np.ndarray, values: np.ndarray) -> list[tuple[int, np.nd
     return list(zip(distinct.tolist(), np.split(values[order], starts[1:]), strict=True))
 
 
-def _strata(dataset: Dataset) -> tuple[np.ndarray, np.ndarray]:
+def _sample_strata(dataset: Dataset) -> tuple[np.ndarray, np.ndarray]:
     """Return the group, class or decile of each training and each test sample; zeros if the data has none."""
     if dataset.train_groups is not None and dataset.test_groups is not None:
         return dataset.train_groups, dataset.test_groups

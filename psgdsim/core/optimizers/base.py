@@ -90,7 +90,7 @@ class Optimizer:
         return optax.GradientTransformation(init, update)
 
 
-def with_groups(optimizer: Optimizer, groups: tuple[Group, ...] = ()) -> Optimizer:
+def with_param_groups(optimizer: Optimizer, groups: tuple[Group, ...] = ()) -> Optimizer:
     """Apply the key that every optimizer has.
 
     Args:
@@ -109,7 +109,7 @@ def with_groups(optimizer: Optimizer, groups: tuple[Group, ...] = ()) -> Optimiz
     return replace(optimizer, groups=tuple(groups), is_structured=True, to_average=at_rates)
 
 
-optimizers = PartRegistry("optimizer", product=Optimizer, finish=with_groups, names=OPTIMIZER_ALIASES)
+optimizers = PartRegistry("optimizer", product=Optimizer, finish=with_param_groups, names=OPTIMIZER_ALIASES)
 register_optimizer = optimizers.register
 
 schedules = PartRegistry("schedule", product=LearningRateSchedule, names=SCHEDULE_ALIASES)

@@ -68,23 +68,23 @@ def _translate_unclipped(optimizer: Any, scheduler: Any, names: Mapping[int, str
     return Optimizer(rate, transform, schedule, is_structured=True, is_plain_sgd=is_plain, is_like_adam=is_like_adam)
 
 
-def _sgd(group: ParamGroup) -> Optimizer:
+def _convert_sgd(group: ParamGroup) -> Optimizer:
     if not group["momentum"]:
         return sgd(1.0, **_float_options(group, "weight_decay"))
     return momentum(1.0, nesterov=group["nesterov"], **_float_options(group, "momentum", "weight_decay"))
 
 
-def _adam(group: ParamGroup, *, is_decoupled: bool = False) -> Optimizer:
+def _convert_adam(group: ParamGroup, *, is_decoupled: bool = False) -> Optimizer:
     factory: Callable[..., Optimizer] = adamw if is_decoupled or group.get("decoupled_weight_decay") else adam
     b1, b2 = map(float, group["betas"])
     return factory(b1=b1, b2=b2, **_float_options(group, "eps", "weight_decay"))
 
 
-def _rmsprop(group: ParamGroup) -> Optimizer:
+def _convert_rmsprop(group: ParamGroup) -> Optimizer:
     return rmsprop(centered=group["centered"], **_float_options(group, "alpha", "eps", "momentum", "weight_decay"))
 
 
-def _adagrad(group: ParamGroup) -> Optimizer:
+def _convert_adagrad(group: ParamGroup) -> Optimizer:
     plain = adagrad(**_float_options(group, "initial_accumulator_value", "eps", "weight_decay"))
     decay = group["lr_decay"]
 
@@ -94,17 +94,17 @@ def _adagrad(group: ParamGroup) -> Optimizer:
     return replace(plain, transform=PerArray(decaying)) if decay else plain
 
 
-def _adadelta(group: ParamGroup) -> Optimizer:
+def _convert_adadelta(group: ParamGroup) -> Optimizer:
     return adadelta(**_float_options(group, "rho", "eps", "weight_decay"))
 
 
 TRANSLATORS: Final[dict[str, Callable[[ParamGroup], Optimizer]]] = {
-    "SGD": _sgd,
-    "Adam": _adam,
-    "AdamW": partial(_adam, is_decoupled=True),
-    "RMSprop": _rmsprop,
-    "Adagrad": _adagrad,
-    "Adadelta": _adadelta,
+    "SGD": _convert_sgd,
+    "Adam": _convert_adam,
+    "AdamW": partial(_convert_adam, is_decoupled=True),
+    "RMSprop": _convert_rmsprop,
+    "Adagrad": _convert_adagrad,
+    "Adadelta": _convert_adadelta,
 }
 """The translatable classes of `torch.optim`. PyTorch's Adafactor and Muon step differently from psgdsim's."""
 
@@ -178,17 +178,17 @@ class _LearningRateTable:
         self._has_ended = False
         self.num_groups = len(self._groups)
         optimizer._opt_called = True  # noqa: SLF001 - or the scheduler warns that it steps before the optimizer
-        self._advance()  # refuses most schedulers that set other options, before a run starts
+        self._step_scheduler()  # refuses most schedulers that set other options, before a run starts
 
     def __call__(self, steps: Array) -> np.ndarray:
         """Return the rates of steps, which count from 1, with the groups along a new last axis."""
         steps = np.asarray(steps)
         while len(self._table) < steps.max() and not self._has_ended:
-            self._advance()
+            self._step_scheduler()
         rows = [self._table[step - 1] for step in steps.clip(1, len(self._table)).ravel()]
         return np.array(rows, np.float32).reshape(*steps.shape, self.num_groups)
 
-    def _advance(self) -> None:
+    def _step_scheduler(self) -> None:
         name = type(self._scheduler).__name__
         try:
             self._scheduler.step()

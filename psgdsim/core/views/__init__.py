@@ -8,8 +8,8 @@ Where ranks form groups, a view holds only whole groups. A loss strands the rest
 view, and wait outside until the group is whole. Each rank then copies from the rank with the same place in another
 group.
 
-There is no consensus protocol: one coordinator decides, by the pure function `rules.decide`. Two sides of a network
-partition can therefore never both continue. `quorum.Quorum` records the workers' requests (`protocol`) and losses in
-both modes, applies each decision, returns the answers, and logs the views in `history`. Read `protocol` first, and then
-`rules`.
+There is no consensus protocol: one coordinator decides, by the pure function `rules.next_decision`. Two sides of a
+network partition can therefore never both continue. `quorum.Quorum` records the workers' requests (`protocol`) and
+losses in both modes, applies each decision, returns the answers, and logs the views in `history`. Read `protocol`
+first, and then `rules`.
 """

@@ -1,4 +1,4 @@
-"""The coordinator's bookkeeping: records requests and losses, and carries out the decisions of `rules.decide`."""
+"""The coordinator's bookkeeping: records requests and losses, and carries out `rules.next_decision`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,15 @@ from typing import Any, NamedTuple
 from psgdsim.base.errors import RankFailed
 from psgdsim.core.views.history import ViewHistory
 from psgdsim.core.views.protocol import CHANGING, COMMITTED, FAILED, MembershipRequest, View
-from psgdsim.core.views.rules import CommitStep, EvictMember, FailRun, PauseTraining, QuorumState, decide, decide_commit
+from psgdsim.core.views.rules import (
+    CommitStep,
+    EvictMember,
+    FailRun,
+    PauseTraining,
+    QuorumState,
+    decide_commit,
+    next_decision,
+)
 
 
 class QuorumAnswer(NamedTuple):
@@ -26,7 +34,7 @@ class Quorum:
     Only a loss, and the last request before a commit or a view, iterate over all members.
 
     Attributes:
-        state: the members, votes and requests on which `decide` works.
+        state: the members, votes and requests on which `next_decision` works.
         history: the views so far.
         paused_until: during a pause, when `resolve_requests` must be called even without an event [s]; otherwise None.
         is_over: whether the run has ended, so that no further view begins.
@@ -147,12 +155,12 @@ class Quorum:
         while self._may_decide(now) and isinstance(decision := self._apply_decision(now), EvictMember):
             evictions.append(decision)
         if self.is_over:
-            self._answer(self.state.waiting, None)
+            self._answer_requests(self.state.waiting, None)
         answers, self._answers = self._answers, []
         return [*answers, *evictions]
 
     def _may_decide(self, now: float) -> bool:
-        """Return False if counts alone show that `decide` has nothing new to say."""
+        """Return False if counts alone show that `next_decision` has nothing new to say."""
         if self.is_over:
             return False
         if self.paused_until is not None:
@@ -160,7 +168,7 @@ class Quorum:
         return not self.state.is_revoked or len(self._asked_at) >= len(self.state.members)
 
     def _apply_decision(self, now: float) -> object:
-        state, decision = self.state, decide(self.state, now)
+        state, decision = self.state, next_decision(self.state, now)
         self.paused_until = decision.until if isinstance(decision, PauseTraining) else None
         match decision:
             case View():
@@ -168,7 +176,7 @@ class Quorum:
             case CommitStep(step, is_changing):
                 state.committed = step
                 self.history.commit(step, now)
-                self._answer(state.votes, CHANGING if is_changing else COMMITTED)
+                self._answer_requests(state.votes, CHANGING if is_changing else COMMITTED)
             case EvictMember(rank, peer):
                 self._last_loss = f"rank {rank}", f"it cannot reach rank {peer}"
                 self._remove_worker(rank)
@@ -188,7 +196,7 @@ class Quorum:
         state.view, state.members, state.is_revoked, state.paused_since = view, set(view.members), False, None
         state.former |= state.members
         state.awaited -= state.members
-        self._answer({rank: state.waiting.pop(rank) for rank in view.members}, view)
+        self._answer_requests({rank: state.waiting.pop(rank) for rank in view.members}, view)
 
     def _remove_worker(self, rank: int) -> None:
         state = self.state
@@ -219,10 +227,10 @@ class Quorum:
 
     def _revoke_view(self) -> None:
         self.state.is_revoked = True
-        self._answer(self.state.votes, FAILED)
-        self._answer(self._watching, None)
+        self._answer_requests(self.state.votes, FAILED)
+        self._answer_requests(self._watching, None)
 
-    def _answer(self, requests: dict[int, MembershipRequest], value: Any) -> None:
+    def _answer_requests(self, requests: dict[int, MembershipRequest], value: Any) -> None:
         """Answer and clear the requests, in rank order."""
         self._answers += [QuorumAnswer(rank, requests[rank], value) for rank in sorted(requests)]
         requests.clear()

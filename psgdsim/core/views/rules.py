@@ -141,13 +141,13 @@ class FailRun(NamedTuple):
 QuorumDecision = View | CommitStep | EvictMember | PauseTraining | FailRun | None
 
 
-def decide(state: QuorumState, now: float) -> QuorumDecision:
+def next_decision(state: QuorumState, now: float) -> QuorumDecision:
     """Return the next decision at time `now` [s]; None while a member has yet to vote or to ask for a view.
 
     Example:
         >>> waiting = {0: MembershipRequest("regroup", 1, step=8), 2: MembershipRequest("regroup", 0)}
         >>> state = QuorumState(3, Elasticity(), 60.0, View(1, (0, 1)), {0}, committed=8, waiting=waiting)
-        >>> decide(state, now=5.0)
+        >>> next_decision(state, now=5.0)
         View(number=2, members=(0, 2), step=8, copies=((0, 2),))
     """
     if not state.members:
@@ -199,14 +199,14 @@ def _assign_donors(state: QuorumState, holders: set[int], others: set[int], step
     return tuple(zip(itertools.cycle(sorted(holders)), sorted(receivers)))
 
 
-def _applicants(state: QuorumState, step: int, now: float) -> set[int]:
+def _joinable_ranks(state: QuorumState, step: int, now: float) -> set[int]:
     """Return the workers that await admission after a step, and are eligible once their group is whole."""
     return {rank for rank in state.waiting if rank not in state.members and state.may_join(rank, step, now)}
 
 
 def _admissible_workers(state: QuorumState, step: int, now: float) -> set[int]:
     """Return the workers that can be admitted after a step."""
-    return state.groups.in_complete_groups(_applicants(state, step, now))
+    return state.groups.in_complete_groups(_joinable_ranks(state, step, now))
 
 
 def _required_workers(state: QuorumState, step: int, now: float) -> set[int]:
@@ -240,7 +240,7 @@ def _has_left_view(state: QuorumState, rank: int) -> bool:
 
 def _pause_or_fail(state: QuorumState, members: set[int], step: int, now: float) -> PauseTraining | FailRun:
     everyone, least = set(range(state.size)), state.elasticity.min_workers
-    absent = describe_ranks(everyone - members - _applicants(state, step, now))
+    absent = describe_ranks(everyone - members - _joinable_ranks(state, step, now))
     later = {rank for rank, first in state.from_step.items() if first > step + 1}
     if not state.are_enough(state.groups.in_complete_groups(everyone - state.gone - later)):
         needs = "on_peer_loss: wait needs all workers" if state.elasticity.waits else f"min_workers is {least}"
@@ -259,7 +259,7 @@ def _pause_or_fail(state: QuorumState, members: set[int], step: int, now: float)
 
 def _num_lacking(state: QuorumState, step: int, now: float) -> int:
     """Return the fewest further requests that can end a pause."""
-    present = state.members | _applicants(state, step, now)
+    present = state.members | _joinable_ranks(state, step, now)
     needed = _required_workers(state, step, now)
     if state.elasticity.waits:
         needed |= state.former

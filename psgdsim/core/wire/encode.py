@@ -99,7 +99,7 @@ def _encode_text(text: Any, path: str) -> bytes:
     return LENGTH.pack(len(data)) + data
 
 
-def _children(tree: PyTree, path: str, depth: int) -> list[tuple[str, bytes, Any]]:
+def _child_entries(tree: PyTree, path: str, depth: int) -> list[tuple[str, bytes, Any]]:
     """Return the path, the encoded key (if any) and the value of each child of a container."""
     if depth >= MAX_DEPTH:
         raise _payload_error(path, tree, f"expected at most {MAX_DEPTH} levels of nested containers")
@@ -113,7 +113,7 @@ def _measure_tree(tree: PyTree, path: str, depth: int) -> tuple[int, int, int]:
     kind = type(tree)
     if kind in _CONTAINERS:
         spec, body, tensors = 1 + LENGTH.size, 0, 0
-        for child_path, key, child in _children(tree, path, depth):
+        for child_path, key, child in _child_entries(tree, path, depth):
             sizes = _measure_tree(child, child_path, depth + 1)
             spec, body, tensors = spec + len(key) + sizes[0], body + sizes[1], tensors + sizes[2]
         return spec, body, tensors
@@ -131,7 +131,7 @@ def _encode_tree(tree: PyTree, path: str, depth: int, spec: bytearray) -> Iterat
     if kind in _CONTAINERS:
         spec.append(_CONTAINERS[kind])
         spec += LENGTH.pack(len(tree))
-        for child_path, key, child in _children(tree, path, depth):
+        for child_path, key, child in _child_entries(tree, path, depth):
             spec += key
             yield from _encode_tree(child, child_path, depth + 1, spec)
     elif _is_array(tree):

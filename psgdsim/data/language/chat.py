@@ -85,7 +85,7 @@ def chat(
             source.groups = []
             return data
         source.target += f"; groups by {group}"
-        return _with_groups(data, chats, train, test)
+        return _with_group_ids(data, chats, train, test)
 
     return DatasetPart(load)
 
@@ -117,7 +117,7 @@ def _build_dataset(chats: TokenizedChats, train: np.ndarray, test: np.ndarray, *
     return Dataset(*arrays, chats.num_tokens, source=chats.source, has_masks=True, stop_tokens=tuple(chats.stops))
 
 
-def _with_groups(data: Dataset, chats: TokenizedChats, train: np.ndarray, test: np.ndarray) -> Dataset:
+def _with_group_ids(data: Dataset, chats: TokenizedChats, train: np.ndarray, test: np.ndarray) -> Dataset:
     """Add groups to the data, numbered in order of first appearance."""
     groups = chats.store.groups[np.concatenate([train, test])]
     in_order = np.argsort(np.unique(groups, return_index=True)[1])

@@ -160,7 +160,7 @@ def _lacks_prompt(conversation: Conversation, columns: Columns) -> bool:
 
 def _read_records(file: TableFile, columns: Columns, source: DataProvenance) -> Iterator[Record]:
     options = TableReadOptions(
-        header=True, parts=file.parts, guess=source.guess, on_drop=source.drop, keeps_values=True
+        header=True, parts=file.parts, on_guess=source.guess, on_drop=source.drop, keeps_values=True
     )
     options = replace(options, quoting=columns.quoting, text=columns.completion, keeps_blanks=True)
     # Of several columns of a prompt, only the first must be there: Alpaca's `input` may be absent from a whole file.

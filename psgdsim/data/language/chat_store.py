@@ -69,7 +69,7 @@ class ChatSampleStore:
         return self._sample_index[3]
 
     @cached_property
-    def _starts(self) -> Any:
+    def _start_offsets(self) -> Any:
         return np.cumsum(self.sizes, dtype=np.int64) - self.sizes
 
     @cached_property
@@ -81,7 +81,7 @@ class ChatSampleStore:
 
     def inputs(self, ids: np.ndarray) -> Any:
         """Return the padded inputs of the samples `ids`."""
-        starts = self._starts[ids]
+        starts = self._start_offsets[ids]
         sizes = self.sizes[ids]
         width = self.widths[0]
         if not self.is_text_to_text:
@@ -93,12 +93,12 @@ class ChatSampleStore:
         """Return the padded targets of the samples `ids`."""
         if self.is_text_to_text:
             return self._read_answers(ids, self.widths[1]) >> 1
-        codes = self._read_padded(self._starts[ids] + 1, self.sizes[ids] - 1, self.widths[1])
+        codes = self._read_padded(self._start_offsets[ids] + 1, self.sizes[ids] - 1, self.widths[1])
         return np.where(codes & 1, codes >> 1, PADDING)
 
     def _read_answers(self, ids: np.ndarray, width: int) -> np.ndarray:
         sizes = self.num_learnt[ids]
-        return self._read_padded(self._starts[ids] + self.sizes[ids] - sizes, sizes, width)
+        return self._read_padded(self._start_offsets[ids] + self.sizes[ids] - sizes, sizes, width)
 
     def _read_padded(self, starts: np.ndarray, sizes: np.ndarray, width: int) -> np.ndarray:
         """Return slices of the vector as padded rows; a right shift leaves the padding unchanged."""

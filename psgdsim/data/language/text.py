@@ -13,7 +13,7 @@ from pydantic import Field
 
 from psgdsim.base import rng
 from psgdsim.base.errors import DatasetError
-from psgdsim.base.io.files import encoding_of
+from psgdsim.base.io.files import detect_encoding
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import ColumnName, DataPath
@@ -161,7 +161,7 @@ def _texts_from_column(
     path: str, test_path: str | None, column: str, source: DataProvenance, options: TableReadOptions
 ) -> tuple[_Texts, _Texts]:
     """Return the cells of a table's column as one text to train on, and one to test with if there is a split."""
-    options = replace(options, guess=source.guesses.append, on_drop=source.drop)
+    options = replace(options, on_guess=source.guesses.append, on_drop=source.drop)
     if options.header is None and not column.isdigit():  # the name of a column can only come from a header
         options = replace(options, header=True)
 
@@ -230,7 +230,7 @@ def _text_files(path: Path, tokenizer: str | None, source: DataProvenance) -> Fi
 def _binary_kind(file: Path) -> str | None:
     """Describe the content of a binary file; return None for a text file."""
     begin = decompressed_head(file)
-    is_binary = b"\0" in begin[:512] and encoding_of(begin) == "utf-8"
+    is_binary = b"\0" in begin[:512] and detect_encoding(begin) == "utf-8"
     return binary_format_name(begin) or ("binary data" if is_binary else None)
 
 

@@ -9,7 +9,7 @@ from typing import Any
 from psgdsim.base.lazy import np
 from psgdsim.base.types import TorchSampleReader
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart
-from psgdsim.data.pytorch.pairs import as_arrays
+from psgdsim.data.pytorch.pairs import as_lazy_dataset
 from psgdsim.data.pytorch.samples import TorchSamples, as_dataset_error
 from psgdsim.data.pytorch.streamed import StreamLoader, is_stream
 
@@ -70,7 +70,7 @@ def from_torch(
 
     def load(seed: int, *, demand: DataDemand | None = None) -> Dataset:
         samples = TorchSamples(train, test, test_share, seed, "pairs", demand)
-        dataset = as_arrays(samples, num_outputs)
+        dataset = as_lazy_dataset(samples, num_outputs)
         if targets is not None:
             groups, test_groups = samples.labels(targets)
             is_known = groups.dtype.kind == "i" and (test_groups >= 0).all()

@@ -146,9 +146,9 @@ class RoundRobinFeed(BatchFeed):
 
     def passes(self) -> Iterator[Iterable[Any]]:
         """Leave out the last samples of a pass if there is not one for each share."""
-        return map(self._groups, itertools.repeat(copy_pipeline(self._samples)))
+        return map(self._group_samples, itertools.repeat(copy_pipeline(self._samples)))
 
-    def _groups(self, samples: Iterable[Any]) -> Iterator[list[Any]]:
+    def _group_samples(self, samples: Iterable[Any]) -> Iterator[list[Any]]:
         remaining = iter(samples)
         while len(group := list(itertools.islice(remaining, self._group_size))) >= self._min_group_size:
             yield group

@@ -23,7 +23,7 @@ NUM_PROBED: Final = 16
 _CUSTOM_LOSS_ADVICE: Final = "; other samples need a PyTorch model with loss="
 
 
-def as_arrays(samples: TorchSamples, num_outputs: int | None) -> Dataset:
+def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None) -> Dataset:
     """Return samples that are pairs as a data set whose arrays are read on demand."""
     pairs, train, test = _PairReader(samples, num_outputs), samples.train.indices, samples.test.indices
     samples.source.target = "the second item of a sample"

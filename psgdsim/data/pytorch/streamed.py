@@ -91,7 +91,7 @@ class _StreamDatasetBuilder:
         train, test = self._train_shares(), self._test_shares()
         if self._arguments.collate_fn is not None and not self._has_collated:
             raise DatasetError("data: collate_fn: expected none beside streams of batches; give it to the DataLoader")
-        order = StreamOrder(self._lengths(train), self._batch_size, self._demand.accumulation)
+        order = StreamOrder(self._share_lengths(train), self._batch_size, self._demand.accumulation)
         train_batches, test_batches = self._first_batches(train), self._first_batches(test)
         if not train_batches:
             raise DatasetError("data: train: expected a stream with at least one batch; got none")
@@ -210,7 +210,7 @@ class _StreamDatasetBuilder:
             length = feed.length(0, self._batch_size)
         return SeekableStream(name, feed, length and length.batches, self._seed, self._cache)
 
-    def _lengths(self, shares: Sequence[_StreamShare]) -> list[StreamLength | None]:
+    def _share_lengths(self, shares: Sequence[_StreamShare]) -> list[StreamLength | None]:
         lengths = [share.stream.feed.length(share.number, self._batch_size) for share in shares]
         return [None] * len(shares) if None in lengths else lengths
 

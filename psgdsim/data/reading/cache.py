@@ -43,24 +43,24 @@ def entry_path(files: Iterable[Path], request: object, *, min_nbytes: int | None
     threshold = MIN_NBYTES if min_nbytes is None else min_nbytes
     if folder is None or sum(file.stat().st_size for file in files) < threshold:
         return None
-    return folder / "tables" / f"{_hash_key([request, *map(_fingerprint, files)])}.table"
+    return folder / "tables" / f"{_hash_key([request, *map(_file_fingerprint, files)])}.table"
 
 
 def _hash_key(key: object) -> str:
     return hashlib.sha256(ascii(key).encode() + _reader_source_code()).hexdigest()
 
 
-def _fingerprint(file: Path) -> Any:
+def _file_fingerprint(file: Path) -> Any:
     """Return the checksums of a file, without rereading if the file system shows no change."""
     stat = file.stat()
     # Any write sets `st_ctime`, even one that restores `st_mtime`; but on Windows it is the time of creation.
     if not HAS_CHANGE_TIME or time.time() - max(stat.st_ctime, stat.st_mtime) < MIN_AGE:
-        return _checksums(file)
+        return _block_checksums(file)
     key = file.absolute(), stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
-    return get_or_compute(key, lambda: _checksums(file))
+    return get_or_compute(key, lambda: _block_checksums(file))
 
 
-def _checksums(file: Path) -> list[int]:
+def _block_checksums(file: Path) -> list[int]:
     """Return a CRC-32 of each block of a file; SHA-256 may take as long as parsing the file."""
     with file.open("rb") as stream:
         return [*map(zlib.crc32, iter(lambda: stream.read(2**20), b"")), stream.tell()]

@@ -199,7 +199,7 @@ class _TableReader:
     ) -> Iterator[tuple[TableFile, TableChunk]]:
         options = self.options
         if is_recorded:
-            options = replace(options, guess=self.source.guesses.append, on_drop=self.source.drop)
+            options = replace(options, on_guess=self.source.guesses.append, on_drop=self.source.drop)
         for file in files:
             for piece in read_chunks(file.path, self._is_wanted, replace(options, parts=file.parts)):
                 yield file, self._collapse_one_hot(file, piece)

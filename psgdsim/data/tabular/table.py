@@ -305,7 +305,7 @@ def _regression_targets(
     values: np.ndarray, train: np.ndarray, encoded: EncodedTable, *, is_scaled: bool
 ) -> tuple[np.ndarray, ColumnScale | None]:
     """Return targets as float32; scaled first, as rounding would lose differences beside a large offset."""
-    mean, std = _moments(values[:, None], train)
+    mean, std = _column_mean_std(values[:, None], train)
     if is_scaled:
         scale = ColumnScale((encoded.target.name,), tuple(mean.tolist()), tuple(std.tolist()))
         return np.asarray((values - mean) / std, np.float32), scale
@@ -363,16 +363,16 @@ def _feature_codes(column: ColumnEncoder) -> list[int]:
 
 
 def _scaling_moments(matrix: np.ndarray, train: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return `_moments`, with 1 for the spread of a column that is constant in training but for rounding errors."""
-    mean, std = _moments(matrix, train)
+    """Return `_column_mean_std`, with spread 1 for a column that is constant in training but for rounding errors."""
+    mean, std = _column_mean_std(matrix, train)
     is_rounding = std < 1e-14 * abs(mean)
     # Errors of float32, or around 0, look like the small steps of a clock; but other rows then dwarf them.
     if (is_small := std < 2e-7 * abs(mean) + 1e-12).any():
-        is_rounding |= is_small & (std < 1e-3 * _moments(matrix, np.arange(len(matrix)))[1])
+        is_rounding |= is_small & (std < 1e-3 * _column_mean_std(matrix, np.arange(len(matrix)))[1])
     return mean, np.where(is_rounding, 1.0, std)
 
 
-def _moments(matrix: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def _column_mean_std(matrix: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return each column's mean and standard deviation (1 instead of 0) over `rows`, skipping missing cells."""
     # Sums around a first estimate of the mean, for squares of dates would lose their differences.
     zeros = np.zeros(matrix.shape[1])

@@ -82,7 +82,7 @@ def _build_model(
     optimizer: MakeOptimizer | None,
 ) -> Model:
     try:
-        with torch_scope(rng.derive(problem.seed, "init", 0) % 2**32, devices.accelerator()):
+        with torch_scope(rng.derive(problem.seed, "init", 0) % 2**32, devices.usable_accelerator()):
             network = create(problem)
             network.tune(model.setup.tuning)
             _check_parameters(network)
@@ -102,7 +102,7 @@ def _build_model(
         raise ValueError(
             str(error) if is_ours else f"{type(error).__name__}: {error}".splitlines()[0] + where
         ) from error
-    return _with_user_training(_with_functions(model, network, host), network, host, optimizer)
+    return _with_user_training(_bind_network(model, network, host), network, host, optimizer)
 
 
 def _with_user_training(
@@ -155,7 +155,7 @@ def _make_executor(network: TorchNetwork) -> HostExecutor:
     if not is_repeatable:
         network.warnings.append(network.not_repeatable_message)
     # Where there is an accelerator, autograd starts threads, and refuses to work in a fork.
-    can_fork = is_repeatable and IS_LINUX and is_on_cpu and devices.accelerator() is None
+    can_fork = is_repeatable and IS_LINUX and is_on_cpu and devices.usable_accelerator() is None
     execute = functools.partial(calls.execute_call, network)
     return HostExecutor(execute, devices.device_name(network.device), devices.num_threads(), can_fork)
 
@@ -180,7 +180,7 @@ def _is_repeatable(network: TorchNetwork) -> bool:
     return all(np.array_equal(*pair, equal_nan=True) for pair in zip(results(), results(), strict=True))
 
 
-def _with_functions(model: Model, network: TorchNetwork, host: HostExecutor) -> Model:
+def _bind_network(model: Model, network: TorchNetwork, host: HostExecutor) -> Model:
     bridge = JaxTorchBridge(network, host)
     initial = bridge.trained | (bridge.state if model.has_shared_state else {})
     info = _prepared_info(network, host)

@@ -67,18 +67,18 @@ def _fill_output(result: Any, value: Any) -> None:
         result.copy_(value.detach().to_dense())
 
 
-def _loss(network: TorchNetwork, tensors: Tensors) -> Tensors:
+def _compute_loss(network: TorchNetwork, tensors: Tensors) -> Tensors:
     with torch.enable_grad():
         loss = network.loss(tensors.get(".inputs"), tensors.get(".targets"), tensors.get(".ids"))
     return {".loss": loss} | network.current_state()
 
 
-def _gradient(network: TorchNetwork, tensors: Tensors) -> Tensors:
-    results = _loss(network, tensors)
+def _compute_gradient(network: TorchNetwork, tensors: Tensors) -> Tensors:
+    results = _compute_loss(network, tensors)
     return results | network.gradient(results[".loss"])
 
 
-def _outputs(network: TorchNetwork, tensors: Tensors, *, is_training: bool) -> Tensors:
+def _compute_outputs(network: TorchNetwork, tensors: Tensors, *, is_training: bool) -> Tensors:
     with torch.no_grad():
         return {".outputs": network.outputs(tensors[".inputs"], is_training=is_training)} | network.current_state()
 
@@ -100,10 +100,10 @@ def _split_scores(network: Any, tensors: Tensors) -> Any:
 
 
 _FUNCTIONS: Final[dict[str, Callable[[Any, Tensors], Tensors]]] = {
-    "loss": _loss,
-    "gradient": _gradient,
-    "outputs": functools.partial(_outputs, is_training=False),
-    "training outputs": functools.partial(_outputs, is_training=True),
+    "loss": _compute_loss,
+    "gradient": _compute_gradient,
+    "outputs": functools.partial(_compute_outputs, is_training=False),
+    "training outputs": functools.partial(_compute_outputs, is_training=True),
     "pull back": functools.partial(_pull_back, is_training=False),
     "training pull back": functools.partial(_pull_back, is_training=True),
     "token scores": token_scores,

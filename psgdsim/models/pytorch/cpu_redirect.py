@@ -29,7 +29,7 @@ def build_on_cpu_if_possible(build: Callable[[], Model]) -> Model:
     except ValueError as error:
         reason = str(error)
         with only_checking(is_on=False):
-            has_accelerator = devices.accelerator() is not None
+            has_accelerator = devices.usable_accelerator() is not None
         if not has_accelerator and _GPU_ERROR.search(reason):
             advice = "this process checks the model on the CPU; if the model cannot run there, start it beside a GPU"
             raise ValueError(f"{reason}; {advice}") from error.__cause__

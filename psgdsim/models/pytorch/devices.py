@@ -18,7 +18,7 @@ def num_threads() -> int:
     return max(1, int(requested)) if requested.isdecimal() else 1
 
 
-def accelerator() -> Any:
+def usable_accelerator() -> Any:
     """Return the accelerator that PyTorch can use; None if there is none, or if the model is only checked."""
     if is_only_checking():  # even the question starts the GPU's driver
         return None
@@ -42,7 +42,7 @@ def choose_device(requested: Any, module: Any) -> Any:
     try:
         torch.empty(0, device=requested)
     except Exception as error:  # each backend has its own
-        available = ", ".join(repr(str(device)) for device in ("cpu", accelerator()) if device)
+        available = ", ".join(repr(str(device)) for device in ("cpu", usable_accelerator()) if device)
         reason = str(error).partition("\n")[0].partition(". ")[0]
         raise ValueError(f"device: PyTorch cannot use {requested!r} ({reason}); it has {available}") from None
     return torch.device(requested)
@@ -50,7 +50,7 @@ def choose_device(requested: Any, module: Any) -> Any:
 
 def _default_device() -> Any:
     """Return the accelerator, but the CPU on a Mac: MPS lacks float64 and some ops, and is unused by jax."""
-    device = accelerator()
+    device = usable_accelerator()
     return torch.device("cpu") if device is None or device.type == "mps" else device
 
 

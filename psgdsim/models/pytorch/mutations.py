@@ -77,7 +77,7 @@ class MutationWatcher:
         self._tensors, self._counts_writes = tensors, counts_writes
         dense = {name: tensor for name, tensor in tensors().items() if _is_dense(tensor)}
         self._data = {name: tensor.data for name, tensor in dense.items()}
-        self._versions = {name: _version(tensor) for name, tensor in dense.items()}
+        self._versions = {name: _write_count(tensor) for name, tensor in dense.items()}
         self._entries = [tensor.reshape(-1)[:: tensor.numel() // NUM_WATCHED | 1] for tensor in self._data.values()]
         self._before = self._sampled_entries()
 
@@ -101,10 +101,10 @@ class MutationWatcher:
         if tensor.data_ptr() != data.data_ptr():
             return not _are_equal(tensor.data.to(data), data)
         is_whole = data.numel() < 2 * NUM_WATCHED and data.is_contiguous()
-        return self._counts_writes and not is_whole and _version(tensor) != self._versions[name]
+        return self._counts_writes and not is_whole and _write_count(tensor) != self._versions[name]
 
 
-def _version(tensor: Tensor) -> int:
+def _write_count(tensor: Tensor) -> int:
     return 0 if tensor.is_inference() else int(tensor._version)  # noqa: SLF001 (PyTorch's count of writes)
 
 

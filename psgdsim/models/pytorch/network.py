@@ -78,7 +78,8 @@ class TorchNetwork:
         self._tied = {name: first[id(param)] for name, param in module.named_parameters(remove_duplicate=False)}
         # Adapters rename what they wrap, so owners are looked up before any is added.
         self._owners = {
-            name: self._owner(name) for name in (*self._tied, *dict(module.named_buffers(remove_duplicate=False)))
+            name: self._locate_attribute(name)
+            for name in (*self._tied, *dict(module.named_buffers(remove_duplicate=False)))
         }
         self._state_dict_names = [name for name in module.state_dict() if name in self._owners]
         changed = changed_in_training(module, lambda: self.probe(is_training=True))
@@ -240,7 +241,7 @@ class TorchNetwork:
         self.merge_adapters()
         weights.save(path, {name: to_numpy(self.tensor(name).to_dense()) for name in self._state_dict_names})
 
-    def _owner(self, name: str) -> tuple[Any, str]:
+    def _locate_attribute(self, name: str) -> tuple[Any, str]:
         path, _, attribute = name.rpartition(".")
         return self.module.get_submodule(path), attribute
 

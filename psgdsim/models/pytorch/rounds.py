@@ -37,12 +37,12 @@ def run_round(network: TorchNetwork, tensors: Tensors) -> dict[str, Any]:
     turn = decode_round_context(to_numpy(tensors[".turn"]))
     ids = np.split(to_numpy(tensors[".ids"]), to_numpy(tensors[".ends"])[:-1])
     batches = Batches(ids, network.round_batch, turn.num_samples)
-    state = worker_state.unpacked(to_numpy(tensors[".state"]), network.device)
+    state = worker_state.unpack_state(to_numpy(tensors[".state"]), network.device)
     worker = Worker(turn, state, functools.partial(_start_module_copy, network, tensors, network.original_data))
     assert network.round_fn is not None
     with lend_module(network.module):
         values = _to_metrics(network.round_fn(batches, worker, turn))
-        packed = worker_state.packed(worker.state)  # it may refer to gradients, which are dropped afterwards
+        packed = worker_state.pack_state(worker.state)  # it may refer to gradients, which are dropped afterwards
     runs = [(rows, len([*group])) for rows, group in itertools.groupby(batches.taken)]
     report = np.frombuffer(msgspec.msgpack.encode(RoundReport(runs, values)), np.uint8)
     return network.trained | network.current_state() | {".state": packed, ".report": report}

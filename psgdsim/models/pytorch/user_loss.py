@@ -85,10 +85,10 @@ class UserLossNetwork(TorchNetwork):
         num = len(self.problem.train_rows[0])
         ids = np.sort(rng.stream(0, "evaluation").choice(num, min(num, NUM_PROBED), replace=False))
         trained = [tensor for tensor in self.module.parameters() if tensor.requires_grad and not _is_lazy(tensor)]
-        with swap_data([*trained, *self._buffers()], torch.clone):
+        with swap_data([*trained, *self._non_lazy_buffers()], torch.clone):
             return [*self._evaluate_split(*self.read_rows(ids))]
 
-    def _buffers(self) -> list[Tensor]:
+    def _non_lazy_buffers(self) -> list[Tensor]:
         return [tensor for tensor in self.module.buffers() if not _is_lazy(tensor)]
 
     def _probe_loss(self) -> list[str]:
@@ -172,7 +172,7 @@ class UserLossNetwork(TorchNetwork):
         return {".scores": torch.tensor(rows, dtype=torch.float64)}
 
     def _evaluate_batch(self, inputs: Tensor, targets: Tensor) -> Tensors:
-        buffers = self._buffers() if self._needs_training else []
+        buffers = self._non_lazy_buffers() if self._needs_training else []
         with torch.set_grad_enabled(self._needs_gradients), swap_data(buffers, torch.clone):
             return self._call_loss(inputs, targets, is_training=self._needs_training, has_metrics=True)
 

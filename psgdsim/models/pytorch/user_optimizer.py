@@ -102,7 +102,7 @@ def make_optimizer_round(make: MakeOptimizer, network: TorchNetwork) -> RoundFn:
                 steppers.step_schedulers(turn.step)
         total = 0.0
         for ids in batches:
-            loss = steppers.step(functools.partial(_backward, network, ids, turn.clip_norm))
+            loss = steppers.step(functools.partial(_forward_backward, network, ids, turn.clip_norm))
             steppers.step_schedulers(0 if turn.is_fresh else 1)
             total += loss.detach() * len(ids)
         if attributes is not None:
@@ -112,7 +112,7 @@ def make_optimizer_round(make: MakeOptimizer, network: TorchNetwork) -> RoundFn:
     return train
 
 
-def _backward(network: TorchNetwork, ids: Any, clip_norm: float | None) -> Tensor:
+def _forward_backward(network: TorchNetwork, ids: Any, clip_norm: float | None) -> Tensor:
     network.module.zero_grad()
     loss = network.loss_on_samples(ids)
     loss.backward()

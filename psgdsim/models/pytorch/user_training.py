@@ -49,7 +49,7 @@ class UserTrainingNetwork(UserLossNetwork):
 
     def __init__(self, *arguments: Any, train: TrainFn, has_loss: bool, **keywords: Any) -> None:
         self._train, self._has_loss = train, has_loss
-        self._trial, self._state = TRIAL_ROUND, worker_state.packed({})
+        self._trial, self._state = TRIAL_ROUND, worker_state.pack_state({})
         super().__init__(*arguments, **keywords)
         self.round_fn = lambda batches, worker, _turn: train(self.module, batches, worker)
 
@@ -82,7 +82,7 @@ class UserTrainingNetwork(UserLossNetwork):
         trained = [param for param in self.module.parameters() if param.requires_grad]
         before = {id(param): param.data for param in trained}
         turn = self._trial._replace(num_samples=self.rows, total_samples=self.rows)
-        state = worker_state.unpacked(self._state, self.device)
+        state = worker_state.unpack_state(self._state, self.device)
         worker = Worker(turn, state, lambda: frozen_copy(self.module, before))
         with swap_data(trained, torch.clone), lend_module(self.module):
             self._train(self.module, batches, worker)
@@ -92,7 +92,7 @@ class UserTrainingNetwork(UserLossNetwork):
             if is_same and NO_CHANGE_WARNING not in self.warnings:
                 self.warnings.append(NO_CHANGE_WARNING)
             leading_values = torch.cat([param.detach().flatten()[:1024].float() for param in trained])
-            return leading_values, worker_state.packed(worker.state)
+            return leading_values, worker_state.pack_state(worker.state)
 
     def try_training(self) -> None:
         """Run a first trial round, so that later trials start from the resulting worker state."""

@@ -14,7 +14,7 @@ from psgdsim.base.state.serialiser import TreeWriter, from_outline
 from psgdsim.models.pytorch.tensors import torch
 
 
-def packed(state: Any) -> np.ndarray:
+def pack_state(state: Any) -> np.ndarray:
     """Return a state as a vector of bytes, which is empty for an empty state.
 
     Raises:
@@ -26,15 +26,15 @@ def packed(state: Any) -> np.ndarray:
         return np.zeros(0, np.uint8)
     writer = _WorkerStateWriter()
     outline = writer.write(state, "worker.state")
-    return np.frombuffer(msgspec.msgpack.encode([outline, [_described(array) for array in writer.arrays]]), np.uint8)
+    return np.frombuffer(msgspec.msgpack.encode([outline, [_encode_array(array) for array in writer.arrays]]), np.uint8)
 
 
-def unpacked(data: np.ndarray, device: Any = "cpu") -> dict[Any, Any]:
-    """Return the state that `packed` was given; tensors that were on an accelerator go to `device`."""
+def unpack_state(data: np.ndarray, device: Any = "cpu") -> dict[Any, Any]:
+    """Return the state that `pack_state` was given; tensors that were on an accelerator go to `device`."""
     if not len(data):
         return {}
     plain, arrays = msgspec.msgpack.decode(np.ascontiguousarray(data).data)
-    state: dict[Any, Any] = from_outline(plain, [_restored(device, *each) for each in arrays])
+    state: dict[Any, Any] = from_outline(plain, [_decode_array(device, *each) for each in arrays])
     return state
 
 
@@ -58,7 +58,7 @@ class _WorkerStateWriter(TreeWriter):
         return isinstance(value, torch.Tensor) and value.layout == torch.strided
 
 
-def _described(array: Any) -> list[Any]:
+def _encode_array(array: Any) -> list[Any]:
     """Return the contents of an array, and the metadata needed to restore the array."""
     if isinstance(array, torch.Tensor):
         data = array.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy().data
@@ -69,7 +69,7 @@ def _described(array: Any) -> list[Any]:
     return [file.getbuffer(), "array" if isinstance(array, np.ndarray) else "number"]
 
 
-def _restored(device: Any, data: bytes, kind: str, *about: Any) -> Any:
+def _decode_array(device: Any, data: bytes, kind: str, *about: Any) -> Any:
     if kind != "tensor":
         array = np.load(io.BytesIO(data), allow_pickle=False)
         return array if kind == "array" else array[()]

@@ -16,14 +16,14 @@ _POWERS: Final = {"": 0, "k": 3, "m": 6, "b": 9, "g": 9, "t": 12}
 _FLAGS: Final = {"steps": "from", "overrides": "set", "methods": "method"}
 
 
-def option(name: str) -> str:
+def option_name(name: str) -> str:
     """Return the flag or the keyword of an argument."""
     return cli_or_python(f"--{_FLAGS.get(name, name).replace('_', '-')}", f"{name}=")
 
 
 def argument_error(name: str, why: object) -> ScenarioError:
     """Return the error of an argument."""
-    return ScenarioError(f"{option(name).removesuffix('=')}: {why}")
+    return ScenarioError(f"{option_name(name).removesuffix('=')}: {why}")
 
 
 def parse_count(value: object) -> int | None:

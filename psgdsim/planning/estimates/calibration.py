@@ -9,7 +9,7 @@ from typing import Any
 
 from psgdsim import scenario
 from psgdsim.base.units import TIME
-from psgdsim.planning.estimates.arguments import option
+from psgdsim.planning.estimates.arguments import option_name
 from psgdsim.planning.estimates.job import EstimateJob
 from psgdsim.planning.estimates.methods import USER_METHOD, EstimateMethod
 from psgdsim.report.fidelity.job import StepFit, fit_steps
@@ -65,7 +65,9 @@ def _as_site_settings(job: EstimateJob, settings: Mapping[str, Any]) -> dict[str
 
 def _describe_fit(fit: StepFit, method: EstimateMethod) -> str:
     worst = max(abs(row.error) for row in fit.rows)
-    line = f"The measured steps are taken to be those of {method.name} ({option('measured_with')}), with this batch. "
+    line = (
+        f"The measured steps are taken to be those of {method.name} ({option_name('measured_with')}), with this batch. "
+    )
     line += f"The fit is within {100 * worst:.1f} % of them"
     if errors := [abs(row.left_out_error) for row in fit.rows if row.left_out_error is not None]:
         line += f", and within {100 * max(errors):.1f} % of a row that is left out"

@@ -11,7 +11,7 @@ from psgdsim.base.output.wording import setting_advice
 from psgdsim.base.units import BANDWIDTH, THROUGHPUT, TIME
 from psgdsim.core.compute_times.devices import DATA_SHEETS, DeviceName
 from psgdsim.core.network_model import TCP_PRESETS
-from psgdsim.planning.estimates.arguments import argument_error, option, read_positive_int, read_quantity
+from psgdsim.planning.estimates.arguments import argument_error, option_name, read_positive_int, read_quantity
 from psgdsim.scenario.fields import MAX_WORLD_SIZE
 from psgdsim.scenario.warnings.long_links import MIN_WAN_ROUND_TRIP
 
@@ -79,11 +79,11 @@ class GpuCluster:
         return {
             "world_size": self.sites * self.gpus,
             "hosts": {"ranks_per_host": self.per_machine, "loopback": loopback} if self.per_machine > 1 else {},
-            "topology": self._topology(),
+            "topology": self._topology_keys(),
             "network": {"tcp": self.tcp or (WARM_NCCL if 2 * self.latency >= MIN_WAN_ROUND_TRIP else "none")},
         }
 
-    def _topology(self) -> dict[str, Any]:
+    def _topology_keys(self) -> dict[str, Any]:
         if self.sites == 1:
             return {"kind": "star", "bandwidth": self._nic_bandwidth, "latency": TIME.format(self.machine_latency)}
         return {
@@ -108,16 +108,16 @@ class GpuCluster:
         """Return the assumptions about the cluster, by scenario key."""
         inner = f", each with {self._gpu_bandwidth} to the others" if self.per_machine > 1 else ""
         return {
-            "hosts": f"{self.per_machine} {self.device} per machine{inner} ({option('gpus_per_machine')}).",
+            "hosts": f"{self.per_machine} {self.device} per machine{inner} ({option_name('gpus_per_machine')}).",
             "topology": self._describe_sites() + self._describe_machines(),
-            "network": f"{self._describe_tcp()} ({option('tcp')}).",
+            "network": f"{self._describe_tcp()} ({option_name('tcp')}).",
         }
 
     def _describe_sites(self) -> str:
         if self.sites == 1:
             return ""
-        link = f"{BANDWIDTH.format(self.site_bandwidth)} in each direction ({option('bandwidth')})"
-        distance = f"{TIME.format(self.site_latency)} from the others, one way ({option('latency')})"
+        link = f"{BANDWIDTH.format(self.site_bandwidth)} in each direction ({option_name('bandwidth')})"
+        distance = f"{TIME.format(self.site_latency)} from the others, one way ({option_name('latency')})"
         return f"Each site has one link of {link}, and is {distance}. "
 
     @property
@@ -126,7 +126,7 @@ class GpuCluster:
 
     def _describe_machines(self) -> str:
         latency = TIME.format(self.machine_latency)
-        return f"Each machine has {self._nic_bandwidth} ({option(self._machine_key)}), with {latency} one way."
+        return f"Each machine has {self._nic_bandwidth} ({option_name(self._machine_key)}), with {latency} one way."
 
     def warning(self) -> str | None:
         """Return a note if the machines' stated bandwidth was capped at `MAX_NIC_BANDWIDTH`."""
@@ -202,7 +202,7 @@ def _read_links(options: ClusterOptions, sites: int) -> tuple[float, float, floa
         )
     if options.local_bandwidth is not None:
         raise argument_error(
-            "local_bandwidth", f"expected several sites; in one, {option('bandwidth')} is each machine's"
+            "local_bandwidth", f"expected several sites; in one, {option_name('bandwidth')} is each machine's"
         )
     return bandwidth, latency, bandwidth, latency
 

@@ -14,7 +14,7 @@ from psgdsim.base.output.log import log_progress
 from psgdsim.planning.arguments import read_over
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import figure, files, notes
-from psgdsim.planning.estimates.arguments import argument_error, option, read_tokens
+from psgdsim.planning.estimates.arguments import argument_error, option_name, read_tokens
 from psgdsim.planning.estimates.bandwidth import slowest_links
 from psgdsim.planning.estimates.calibration import calibrate_job
 from psgdsim.planning.estimates.cluster import ClusterOptions, read_cluster
@@ -25,8 +25,8 @@ from psgdsim.planning.estimates.methods import (
     MethodShortlist,
     compute_seconds,
     find_method,
+    method_slug,
     override_method,
-    slug_of,
 )
 from psgdsim.planning.estimates.models import read_model
 from psgdsim.planning.estimates.result import Estimate
@@ -37,7 +37,7 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.load import Source
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.diagnostics import override_label
-from psgdsim.scenario.reading.overrides import Overrides, assignments_of, section_of
+from psgdsim.scenario.reading.overrides import Overrides, to_assignments, top_level_key
 from psgdsim.sim.gc_tuning import reduced_gc
 
 Over = str | Sequence[str] | Mapping[str, str | Sequence[Any]]
@@ -117,13 +117,13 @@ def estimate(
     work = WorkOptions(context, batch_size, global_batch_size, accumulation, mfu)
     length = read_tokens(tokens)
     names = [methods] if isinstance(methods, str) else list(methods)
-    job_changes, method_changes = _split_overrides(assignments_of(overrides), names)
+    job_changes, method_changes = _split_overrides(to_assignments(overrides), names)
     if measured_with is not None and steps is None:
-        raise argument_error("measured_with", f"expected {option('steps')} beside it")
+        raise argument_error("measured_with", f"expected {option_name('steps')} beside it")
     with console(quiet=quiet, announce=announce, progress=progress), reduced_gc(0):
         job = _build_job(model, machines, work, job_changes)
         if steps is not None:
-            job = _calibrate(job, steps, measured_with, island, period)
+            job = _fit_measured_steps(job, steps, measured_with, island, period)
         experiment = _all_reduce_experiment(job)
         _check_job(job, experiment, length)
         axis = _read_axis(job, experiment, over)
@@ -132,7 +132,7 @@ def estimate(
     folder = rows[0].scenario.parent
     if axis.key:
         figure.save(job.title, rows, axis, folder)
-    remarks = [*notes.omissions(left_out), *notes.notes(job, experiment, rows, axis)]
+    remarks = [*notes.omission_notes(left_out), *notes.notes(job, experiment, rows, axis)]
     assumed = {
         **job.assumptions,
         **notes.work_assumptions(job, experiment),
@@ -145,8 +145,8 @@ def estimate(
 
 def _split_overrides(overrides: Sequence[str], names: Sequence[str]) -> tuple[list[str], list[str]]:
     """Split the overrides into changes of the job and changes of the named methods."""
-    are_usual = bool(names) and slug_of(USER_METHOD) not in map(slug_of, map(str, names))
-    method_changes = [change for change in overrides if are_usual and section_of(change) in ("strategy", "codec")]
+    are_usual = bool(names) and method_slug(USER_METHOD) not in map(method_slug, map(str, names))
+    method_changes = [change for change in overrides if are_usual and top_level_key(change) in ("strategy", "codec")]
     return [change for change in overrides if change not in method_changes], method_changes
 
 
@@ -158,7 +158,9 @@ def _build_job(
         return job_from_options(read_model(model), cluster, work, overrides)
     for name, value in (machines._asdict() | work._asdict()).items():
         if value is not None:
-            raise argument_error(name, f"expected none beside a scenario; change its keys with {option('overrides')}")
+            raise argument_error(
+                name, f"expected none beside a scenario; change its keys with {option_name('overrides')}"
+            )
     return job_from_scenario(cast(Source, model), overrides)
 
 
@@ -168,7 +170,9 @@ def _all_reduce_experiment(job: EstimateJob) -> Experiment:
     return build(scenario.read(EstimateMethod("plain", strategy).keys(job)), time.perf_counter)
 
 
-def _calibrate(job: EstimateJob, steps: Steps, name: str | None, island: int | None, period: int | None) -> EstimateJob:
+def _fit_measured_steps(
+    job: EstimateJob, steps: Steps, name: str | None, island: int | None, period: int | None
+) -> EstimateJob:
     log_progress("fitting the measured steps")
     experiment = _all_reduce_experiment(job)
     usual = "FSDP" if fits_in_memory(experiment, experiment.memory.total) is False else "DDP"

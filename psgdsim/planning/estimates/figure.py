@@ -12,7 +12,7 @@ from psgdsim.planning.estimates.rows import EstimateRow
 from psgdsim.report.plots.colours import method_styles
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.files import save_plot
-from psgdsim.report.plots.text import escape_label, in_words
+from psgdsim.report.plots.text import escape_label, keys_in_words
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -48,7 +48,7 @@ def draw(title: str, rows: Sequence[EstimateRow], axis: PlanAxis, ax: Axes | Non
         label=f"{100 * TARGET_UTILISATION:g} % utilisation",
     )
     axes.set(xscale="log" if axis.numbers else "linear", ylim=(0, 102))
-    axes.set(xlabel=escape_label(in_words(axis.key)), ylabel="utilisation: time spent computing [%]")
+    axes.set(xlabel=escape_label(keys_in_words(axis.key)), ylabel="utilisation: time spent computing [%]")
     stride = -(-len(places) // MAX_TICKS)
     labels = [*map(axis.dimension.format, axis.numbers)] if axis.dimension else [*map(escape_label, axis.values)]
     axes.set_xticks(places[::stride], labels[::stride], fontsize="small")

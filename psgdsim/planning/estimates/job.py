@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import format_value
 from psgdsim.data.synthetic import MAX_SAMPLES
-from psgdsim.planning.estimates.arguments import argument_error, option, read_positive_int
+from psgdsim.planning.estimates.arguments import argument_error, option_name, read_positive_int
 from psgdsim.planning.estimates.cluster import GpuCluster
 from psgdsim.planning.estimates.models import EstimateModel, sized_model_of_task
 from psgdsim.planning.sites import island_size
@@ -95,7 +95,7 @@ def job_from_options(
         )
     changed = [key for key in written if written[key] != keys.get(key)]
     stated = {"model": subject.description, **cluster.assumptions()}
-    stated |= {key: _as_text(written[key]) for key in changed if key not in ("max_steps", "compute")}
+    stated |= {key: _format_setting(written[key]) for key in changed if key not in ("max_steps", "compute")}
     is_as_described = not {*changed} & {"world_size", *_HARDWARE_KEYS}
     return EstimateJob(
         f"{subject.name} on {f'{resolved.world_size:,} GPUs' if 'world_size' in changed else cluster.title()}",
@@ -112,12 +112,12 @@ def job_from_options(
 def _workload_keys(subject: EstimateModel, cluster: GpuCluster, options: WorkOptions) -> dict[str, Any]:
     context = read_positive_int("context", options.context, min(DEFAULT_CONTEXT, subject.context or DEFAULT_CONTEXT))
     at_once = max(1, MICRO_BATCH_TOKENS // context)
-    batch, rows = _batch(options, cluster.sites * cluster.gpus, at_once)
+    batch, rows = _read_batch_size(options, cluster.sites * cluster.gpus, at_once)
     accumulation = read_positive_int("accumulation", options.accumulation, math.ceil(rows / at_once))
     if options.accumulation is None and accumulation > MAX_ACCUMULATION:
         [(key, size)] = batch.items()
         raise argument_error(
-            key, f"expected sequences, not tokens; got {size:,}. If it is meant, give {option('accumulation')}"
+            key, f"expected sequences, not tokens; got {size:,}. If it is meant, give {option_name('accumulation')}"
         )
     if accumulation > rows:
         raise argument_error(
@@ -133,13 +133,13 @@ def _workload_keys(subject: EstimateModel, cluster: GpuCluster, options: WorkOpt
     return {**batch, "strategy": {"kind": "all_reduce", "accumulation": accumulation}, "compute": compute}
 
 
-def _batch(options: WorkOptions, gpus: int, default: int) -> tuple[dict[str, int], int]:
+def _read_batch_size(options: WorkOptions, gpus: int, default: int) -> tuple[dict[str, int], int]:
     """Return the scenario's key for the batch, and the fewest sequences of a GPU."""
     if options.global_batch_size is None:
         rows = read_positive_int("batch_size", options.batch_size, default)
         return {"batch_size": rows}, rows
     if options.batch_size is not None:
-        raise argument_error("global_batch_size", f"expected either it or {option('batch_size')}; got both")
+        raise argument_error("global_batch_size", f"expected either it or {option_name('batch_size')}; got both")
     total = read_positive_int("global_batch_size", options.global_batch_size, gpus)
     if total < gpus:
         raise argument_error("global_batch_size", f"expected at least one sequence per GPU, {gpus}; got {total}")
@@ -154,9 +154,9 @@ def job_from_scenario(source: Source, overrides: Sequence[str]) -> EstimateJob:
     keys = {key: value for key, value in written.items() if key in _COPIED_KEYS and value is not None}
     keys["max_steps"] = 1
     if experiment.task.model.facts.has_values:
-        keys |= _without_values(experiment, keys)
+        keys |= _sized_model_keys(experiment, keys)
     keys["model"] = {"dtype": "float32"} | keys["model"]
-    stated: dict[str, str] = {key: _as_text(keys[key]) for key in ("model", *_HARDWARE_KEYS) if key in keys}
+    stated: dict[str, str] = {key: _format_setting(keys[key]) for key in ("model", *_HARDWARE_KEYS) if key in keys}
     stated.setdefault("network", "No TCP window, as in the scenario.")
     if route := longest_route(resolved):
         stated["network"] = f"Warning: {route.warning}."
@@ -168,7 +168,7 @@ def job_from_scenario(source: Source, overrides: Sequence[str]) -> EstimateJob:
     )
 
 
-def _without_values(experiment: Experiment, keys: Mapping[str, Any]) -> dict[str, Any]:
+def _sized_model_keys(experiment: Experiment, keys: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keys that replace a trained model by the transmitted arrays, with the same compute time."""
     num_samples = max(experiment.task.dataset.epoch_samples, experiment.task.global_rows)  # some steps take them all
     optimizer = keys.get("optimizer") or experiment.scenario.optimizer.document()
@@ -202,7 +202,7 @@ def read_with_keys(source: Source, overrides: Sequence[str]) -> tuple[Scenario, 
     return resolved, {key: value for key, value in data.items() if key != "sweep"}
 
 
-def _as_text(value: Any) -> str:
+def _format_setting(value: Any) -> str:
     if isinstance(value, Mapping):
         value = {key: item for key, item in value.items() if key not in ("blocks", "links") and item is not None}
     return write_flow(value)

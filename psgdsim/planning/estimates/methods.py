@@ -11,7 +11,7 @@ from psgdsim.base.errors import format_value
 from psgdsim.base.units import SIZE
 from psgdsim.core.backward import FORWARD_SHARE
 from psgdsim.planning.candidates import DDP_BUCKET_NBYTES
-from psgdsim.planning.estimates.arguments import argument_error, option, read_positive_int
+from psgdsim.planning.estimates.arguments import argument_error, option_name, read_positive_int
 from psgdsim.planning.estimates.job import EstimateJob, long_latency, read_with_keys
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.parts.families import FAMILIES
@@ -49,7 +49,7 @@ class EstimateMethod(NamedTuple):
     @property
     def slug(self) -> str:
         """The method's name in files and arguments."""
-        return slug_of(self.name)
+        return method_slug(self.name)
 
     def keys(self, job: EstimateJob) -> dict[str, Any]:
         """Return the method's scenario. Unless the job sets a dtype, shards use FSDP's mixed precision."""
@@ -73,7 +73,7 @@ def _user_method(name: str, keys: Mapping[str, Any]) -> EstimateMethod:
     return EstimateMethod(name, keys["strategy"], keys.get("codec"), unfit)
 
 
-def slug_of(name: str) -> str:
+def method_slug(name: str) -> str:
     """Return a method's name in lower case, with underscores."""
     return re.sub(r"\W+", "_", name.lower())
 
@@ -81,7 +81,7 @@ def slug_of(name: str) -> str:
 def find_method(methods: Sequence[EstimateMethod], name: str, argument: str) -> EstimateMethod:
     """Return the method of a name that the user gave."""
     for method in methods:
-        if method.slug.replace("_", "") == slug_of(str(name)).replace("_", ""):
+        if method.slug.replace("_", "") == method_slug(str(name)).replace("_", ""):
             return method
     raise argument_error(
         argument, f"expected one of {', '.join(entry.slug for entry in methods)}; got {format_value(name)}"
@@ -104,7 +104,7 @@ class MethodShortlist:
 
     def methods(self) -> list[EstimateMethod]:
         """Return all methods, in the order of the table."""
-        methods = [self._method(name) for name in _ROWS]
+        methods = [self._build_method(name) for name in _ROWS]
         if self._workers == 1:
             methods[1:] = [entry._replace(unfit="one GPU sends nothing") for entry in methods[1:]]
         accumulation = self._job.accumulation
@@ -114,7 +114,7 @@ class MethodShortlist:
             methods.append(_user_method(USER_METHOD, self._job.keys))
         return methods
 
-    def _method(self, name: str) -> EstimateMethod:
+    def _build_method(self, name: str) -> EstimateMethod:
         """Return a method of the catalogue, set up for the job."""
         entry, settings = _ROWS[name]
         strategy = {"kind": entry.strategy["kind"]}
@@ -146,7 +146,7 @@ class MethodShortlist:
 
     def _unfit_reason(self, strategy: Keys, codec: Keys | None) -> str | None:
         if strategy.get("shard", {}).get("group") == self._workers:
-            return f"all GPUs form one island ({option('island')})"
+            return f"all GPUs form one island ({option_name('island')})"
         if codec and codec["kind"] == "cast" and self._job.keys["model"].get("dtype", "float32") != "float32":
             return "the model already has 16 bits"
         return None
@@ -183,7 +183,7 @@ class MethodShortlist:
 
     def assumptions(self, names: Collection[str]) -> dict[str, str]:
         """Return descriptions of the settings that apply to the named methods."""
-        strategies = [self._method(name).strategy for name in names if name in _ROWS]
+        strategies = [self._build_method(name).strategy for name in names if name in _ROWS]
         is_used = {
             "DDP": any("shard" not in strategy for strategy in strategies),
             "shards": any("shard" in strategy for strategy in strategies),
@@ -195,16 +195,16 @@ class MethodShortlist:
         dtype = self._job.keys["model"].get("dtype")
         how = "within each site first" if "algorithm" in self._all_reduce_keys(1) else "in a ring"
         diloco, streaming, sparse = (
-            self._method(name).strategy for name in ("DiLoCo", "streaming DiLoCo", "SparseLoCo")
+            self._build_method(name).strategy for name in ("DiLoCo", "streaming DiLoCo", "SparseLoCo")
         )
         return {
             "DDP": f"Sums {dtype or 'float32'} {how}, in buckets of {self._bucket}. PowerSGD has rank "
             f"{POWER_SGD_RANK}, and one bucket.",
             "shards": f"Sharded methods send {dtype or 'bfloat16'}, unless they compress it. FSDP divides the model "
-            f"among all GPUs, and the rest within islands of {self._island:,} ({option('island')}). Between islands, "
-            "sums use rings; 8 bits and SparseLoCo go all-to-all, which suffers less from latency.",
+            f"among all GPUs, and the rest within islands of {self._island:,} ({option_name('island')}). Between "
+            "islands, sums use rings; 8 bits and SparseLoCo go all-to-all, which suffers less from latency.",
             "rounds": f"DiLoCo has {diloco['period']} local steps, and SparseLoCo {sparse['period']} "
-            f"({option('period')}), of which it sends 3.1 % in 2 bits. Streaming overlaps each of "
+            f"({option_name('period')}), of which it sends 3.1 % in 2 bits. Streaming overlaps each of "
             f"{streaming['fragments']} fragments with {streaming['delay']} steps.",
         }
 

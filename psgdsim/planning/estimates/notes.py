@@ -11,7 +11,7 @@ from psgdsim.base.system import shell
 from psgdsim.base.units import time_text
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import figure
-from psgdsim.planning.estimates.arguments import option
+from psgdsim.planning.estimates.arguments import option_name
 from psgdsim.planning.estimates.bandwidth import slowest_links
 from psgdsim.planning.estimates.job import EstimateJob
 from psgdsim.planning.estimates.methods import compute_seconds
@@ -35,7 +35,7 @@ def notes(job: EstimateJob, experiment: Experiment, rows: Sequence[EstimateRow],
     yield f"{caution} {_break_even_note(rows)}".strip()
     yield f"Utilisation is the share of a step spent computing. {_bandwidth_note(experiment, rows)}".strip()
     if "fit" not in job.assumptions:
-        yield f"{EXPECTED_ERROR_NOTE} {option('steps')} calibrates with your own step times."
+        yield f"{EXPECTED_ERROR_NOTE} {option_name('steps')} calibrates with your own step times."
     file = min(rows, key=lambda row: row.seconds_per_step).scenario
     command = cli_or_python(f"psgdsim run {shell.quote(file)}", f"psgdsim.run({str(file)!r})")
     yield f"Each row has a scenario to edit and run: {command}"
@@ -60,7 +60,7 @@ def _bandwidth_note(experiment: Experiment, rows: Sequence[EstimateRow]) -> str:
     return note
 
 
-def omissions(reasons: Mapping[str, str]) -> Iterator[str]:
+def omission_notes(reasons: Mapping[str, str]) -> Iterator[str]:
     """Yield the methods that are left out, grouped by reason."""
     for reason in dict.fromkeys(reasons.values()):
         yield f"Left out: {'; '.join(name for name, other in reasons.items() if other == reason)}: {reason}."
@@ -81,7 +81,7 @@ def _describe_batch(job: EstimateJob, experiment: Experiment) -> str:
     parts = f"in {task.accumulation} micro-batches" if task.accumulation > 1 else "at once"
     if job.tokens is None:
         return f"{rows} samples per worker, {parts}."
-    options = f" ({', '.join(map(option, ('batch_size', 'context', 'accumulation')))})" if job.cluster else ""
+    options = f" ({', '.join(map(option_name, ('batch_size', 'context', 'accumulation')))})" if job.cluster else ""
     return (
         f"{job.tokens:,} tokens per step; a GPU computes {rows} x {job.tokens // task.global_rows:,} {parts}{options}."
     )
@@ -94,7 +94,7 @@ def _describe_compute(job: EstimateJob, experiment: Experiment) -> str:
     else:
         line = f"A{counted.removeprefix('compute: a').replace(ASSUMED_TOKENS_NOTE, '')}."
     if counted and job.cluster:
-        line = f"{line.removesuffix('.')} ({option('mfu')})."
+        line = f"{line.removesuffix('.')} ({option_name('mfu')})."
     has_time = experiment.codec_device is not None or experiment.scenario.codec_rate is not None
     return f"{line} Codecs take {'' if has_time else 'no '}time. No tensor, pipeline or expert parallelism."
 

@@ -15,7 +15,7 @@ from psgdsim.base.units import BANDWIDTH, time_text
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import figure
 from psgdsim.planning.estimates.arguments import count_text
-from psgdsim.planning.estimates.methods import slug_of
+from psgdsim.planning.estimates.methods import method_slug
 from psgdsim.planning.estimates.rows import EstimateRow
 from psgdsim.report.units import bytes_text, number_text
 from psgdsim.runs.results.frames import data_frame
@@ -61,7 +61,7 @@ class Estimate(DisplayableResult):
         if not isinstance(method, str):
             return self.rows[method]
         for row in self.rows:
-            if slug_of(row.method) == slug_of(method):
+            if method_slug(row.method) == method_slug(method):
                 return row
         raise KeyError(f"no row {method!r}; {name_hint(method, [row.method for row in self.rows])}")
 
@@ -85,18 +85,23 @@ class Estimate(DisplayableResult):
 
     def text(self, page: TextLayout) -> str:
         """Return the estimate as text for a terminal or a file."""
-        tables = as_text([self.title, self._table(_STEP_COLUMNS), "", self._table(_CHOICE_COLUMNS)], page)
+        tables = as_text([self.title, self._method_table(_STEP_COLUMNS), "", self._method_table(_CHOICE_COLUMNS)], page)
         return f"{tables}\n\n{self.remarks(page)}"
 
-    def _blocks(self) -> list[DisplayBlock]:
-        return [self.title, self._table(_STEP_COLUMNS + _CHOICE_COLUMNS), *self.notes, *self._assumption_blocks()]
+    def _display_blocks(self) -> list[DisplayBlock]:
+        return [
+            self.title,
+            self._method_table(_STEP_COLUMNS + _CHOICE_COLUMNS),
+            *self.notes,
+            *self._assumption_blocks(),
+        ]
 
     def _assumption_blocks(self) -> list[DisplayBlock]:
         return [StyledText("Assumed:", "head"), TextTable((), list(self.assumptions.items()))]
 
-    def _table(self, names: Collection[str]) -> TextTable:
+    def _method_table(self, names: Collection[str]) -> TextTable:
         """Return a table of the named columns, highlighting the fastest method that fits in memory."""
-        rows = [_cells(row) for row in self.rows]
+        rows = [_row_cells(row) for row in self.rows]
         fitting = [i for i, row in enumerate(self.rows) if row.fits is not False]
         if len(rows) > 1 and fitting:
             fastest = rows[min(fitting, key=lambda i: self.rows[i].seconds_per_step)]
@@ -105,11 +110,11 @@ class Estimate(DisplayableResult):
         return TextTable(head, [[row[name] for name in head] for row in rows])
 
 
-def _cells(row: EstimateRow) -> dict[str, str]:
+def _row_cells(row: EstimateRow) -> dict[str, str]:
     return {
         "method": row.method,
         "step": time_text(row.seconds_per_step),
-        "utilisation": _percent(row.utilisation),
+        "utilisation": _percent_text(row.utilisation),
         "tokens/s": "" if row.tokens_per_second is None else count_text(row.tokens_per_second),
         "days": "" if row.days is None else number_text(row.days),
         "memory": bytes_text(row.memory),
@@ -120,13 +125,13 @@ def _cells(row: EstimateRow) -> dict[str, str]:
     }
 
 
-def _percent(share: float) -> str:
+def _percent_text(share: float) -> str:
     return f"{number_text(100 * share, 2)} %"
 
 
 def _bandwidth_cell(row: EstimateRow) -> str:
     if row.max_utilisation is not None:
-        return f"never (at most {_percent(min(row.max_utilisation, 0.89))})"  # it must not round to the goal
+        return f"never (at most {_percent_text(min(row.max_utilisation, 0.89))})"  # it must not round to the goal
     if row.bandwidth_for_90 is None:
         return ""
     return BANDWIDTH.format(float(f"{row.bandwidth_for_90:.2g}")) if row.bandwidth_for_90 else "any"

@@ -13,7 +13,7 @@ from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates.bandwidth import RequiredBandwidth, required_bandwidth, slowest_links
 from psgdsim.planning.estimates.job import EstimateJob
 from psgdsim.planning.estimates.methods import EXACT_METHODS, EstimateMethod
-from psgdsim.planning.libraries import library_of
+from psgdsim.planning.libraries import library_name
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.warnings.slow_broadcast import shard_group_size
 from psgdsim.sim.step_time import SteadyStep, StepTimer
@@ -100,7 +100,7 @@ def compute_row(
         fits=fits_in_memory(runs.experiment, memory),
         bandwidth_for_90=need.bandwidth,
         max_utilisation=need.max_utilisation,
-        library=library_of(runs.scenario),
+        library=library_name(runs.scenario),
         over={value: runs.step(f"{axis.key}={value}").utilisation for value in axis.values if axis.key},
     )
 

@@ -24,7 +24,7 @@ from psgdsim.core.run_checkpoints import PackedTree, pack
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import ControlChannel
 from psgdsim.real.control.messages import PartKind
-from psgdsim.real.net.connection import cancel_tasks, coalesce, start_task
+from psgdsim.real.net.connection import cancel_tasks, coalesce_buffers, start_task
 
 ENCLOSED_NBYTES: Final = 2**20
 """Up to this size an offer encloses the arrays, which saves a round trip [byte]."""
@@ -78,13 +78,13 @@ class ParcelSender:
 
     def send(self, kind: PartKind, tree: Any) -> Awaitable[None]:
         """Start sending a tree with all arrays. The awaitable may raise `CheckpointError` or `ConnectionEnded`."""
-        return self._start(kind, tree, math.inf)
+        return self._start_transfer(kind, tree, math.inf)
 
     def offer(self, kind: PartKind, tree: Any) -> Awaitable[None]:
         """Like `send`, but send only the requested arrays; complete once the receiver has all arrays."""
-        return self._start(kind, tree, ENCLOSED_NBYTES)
+        return self._start_transfer(kind, tree, ENCLOSED_NBYTES)
 
-    def _start(self, kind: PartKind, tree: Any, max_enclosed: float) -> Awaitable[None]:
+    def _start_transfer(self, kind: PartKind, tree: Any, max_enclosed: float) -> Awaitable[None]:
         return asyncio.shield(start_task(self._transfer(kind, tree, max_enclosed), self._tasks))
 
     async def _transfer(self, kind: PartKind, tree: Any, max_enclosed: float) -> None:
@@ -116,7 +116,7 @@ class ParcelSender:
             await self._send_arrays(kind, arrays)
 
     async def _send_arrays(self, kind: PartKind, arrays: Iterable[StoredArray]) -> None:
-        for piece in coalesce(itertools.chain.from_iterable(array.iter_pieces() for array in arrays)):
+        for piece in coalesce_buffers(itertools.chain.from_iterable(array.iter_pieces() for array in arrays)):
             await self._channel.send(messages.DataPart(kind, bytes(piece), is_last=False))
 
 
@@ -203,7 +203,7 @@ class ParcelReceiver:
         if len(part.data) > expected.nbytes:
             raise ProtocolError(f"{len(part.data)} bytes of arrays; {expected.nbytes} were due")
         expected.sink.add(part.data)
-        self._expect(part.kind, expected._replace(nbytes=expected.nbytes - len(part.data)))
+        self._expect_bytes(part.kind, expected._replace(nbytes=expected.nbytes - len(part.data)))
 
     def _parse_head(self, data: bytearray) -> _ParcelHead:
         try:
@@ -223,13 +223,15 @@ class ParcelReceiver:
         if head.is_enclosed:
             memory = _MemorySink(head.entries)
             nbytes = sum(entry.nbytes for entry in head.entries)
-            self._expect(kind, _ExpectedBytes(nbytes, memory, lambda: self._deliver(kind, head.tree(memory.arrays))))
+            self._expect_bytes(
+                kind, _ExpectedBytes(nbytes, memory, lambda: self._deliver(kind, head.tree(memory.arrays)))
+            )
         elif self._fetch is None or kind in self._fetching:
             raise ProtocolError(f"an offer of {kind!r} out of order")
         else:
             self._fetching[kind] = asyncio.create_task(self._accept_offer(kind, head, self._fetch))
 
-    def _expect(self, kind: PartKind, expected: _ExpectedBytes) -> None:
+    def _expect_bytes(self, kind: PartKind, expected: _ExpectedBytes) -> None:
         if expected.nbytes:
             self._expected[kind] = expected
         else:
@@ -246,7 +248,7 @@ class ParcelReceiver:
 
     async def _request_arrays(self, kind: PartKind, entries: Sequence[ArrayEntry], sink: ArraySink) -> None:
         has_arrived = asyncio.Event()
-        self._expect(kind, _ExpectedBytes(sum(entry.nbytes for entry in entries), sink, has_arrived.set))
+        self._expect_bytes(kind, _ExpectedBytes(sum(entry.nbytes for entry in entries), sink, has_arrived.set))
         self._channel.post(messages.ArrayRequest(kind, [entry.name for entry in entries]))
         await has_arrived.wait()
 

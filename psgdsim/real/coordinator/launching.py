@@ -13,7 +13,7 @@ from psgdsim.base.system import signals
 from psgdsim.real.coordinator.members import ChildExited, CoordinatorEvent, LaunchFinished
 from psgdsim.real.coordinator.membership import ProcessLayout
 from psgdsim.real.launchers import launch
-from psgdsim.real.launchers.devices import environments
+from psgdsim.real.launchers.devices import device_environments
 from psgdsim.real.launchers.launch import Child, Launcher
 from psgdsim.real.launchers.reboots import KnownMachines
 from psgdsim.real.launchers.ssh import MachineConnection, is_this_machine
@@ -102,17 +102,17 @@ class ProcessManager:
 
     def awaits_login(self, rank: int) -> bool:
         """Return whether a rank waits for the login to a machine that the run has reached before."""
-        machine = self._machine_of(rank)
+        machine = self._machine_of_rank(rank)
         return machine is not None and machine.is_awaited
 
     def has_login_failed(self, rank: int) -> bool:
         """Return whether a rank has not started because all logins to its machine have failed."""
-        machine = self._machine_of(rank)
+        machine = self._machine_of_rank(rank)
         return machine is not None and machine.is_given_up
 
     async def is_cut_off(self, rank: int, timeout: float) -> bool:
         """Return whether an outage explains the loss of a rank; the news of a crash may take `timeout` [s]."""
-        machine = self._machine_of(rank)
+        machine = self._machine_of_rank(rank)
         if machine is None or not machine.is_cut_off(rank):
             return False
         with contextlib.suppress(TimeoutError):
@@ -120,7 +120,7 @@ class ProcessManager:
                 await machine.forks[rank].wait()
         return machine.is_cut_off(rank)
 
-    def _machine_of(self, rank: int) -> MachineConnection | None:
+    def _machine_of_rank(self, rank: int) -> MachineConnection | None:
         return next((machine for machine in reversed(self._machines) if rank in machine.forks), None)
 
     def kill(self, number: int, signum: int = signals.KILL) -> None:
@@ -151,7 +151,9 @@ class ProcessManager:
     async def _start_all_local(self) -> None:
         layout, (worker, relay) = self._layout, self._commands
         try:
-            for rank, devices in enumerate(environments([], layout.num_ranks if layout.is_launched_locally else 0)):
+            for rank, devices in enumerate(
+                device_environments([], layout.num_ranks if layout.is_launched_locally else 0)
+            ):
                 await self._start_local(rank, worker, devices)
             for rank in layout.local_servers:  # even if empty, the variable tells a rank that there are other machines
                 await self._start_local(
@@ -167,10 +169,10 @@ class ProcessManager:
             self._start_on_host(self._layout.placement[rank], [rank])
             return
         async with self._restart_lock:
-            await self._start_local(rank, self._commands[0], environments([], self._layout.num_ranks)[rank])
+            await self._start_local(rank, self._commands[0], device_environments([], self._layout.num_ranks)[rank])
 
     async def _start_local(self, number: int, command: Sequence[str], devices: dict[str, str]) -> None:
-        command, variables = [*command, self._address()], {**devices, **self.variables(number)}
+        command, variables = [*command, self._coordinator_address()], {**devices, **self.variables(number)}
         self.children.append(await self._launcher.start(number, self._layout.name(number), command, variables))
 
     def _start_on_host(self, host: Host, ranks: Sequence[int]) -> None:
@@ -184,8 +186,8 @@ class ProcessManager:
             is_here=host.name in self._local_hosts,
             token=self._token,
             ports=self._layout.settings.ports,
-            address=self._address,
-            is_restart=self._machine_of(ranks[0]) is not None,
+            address=self._coordinator_address,
+            is_restart=self._machine_of_rank(ranks[0]) is not None,
             known=self._known_machines,
         )
         self._machines.append(machine)
@@ -195,7 +197,7 @@ class ProcessManager:
     def _ranks_on_host(self, host: Host) -> list[int]:
         return [rank for rank, other in enumerate(self._layout.placement) if other.name == host.name]
 
-    def _address(self, caller: str = "") -> str:
+    def _coordinator_address(self, caller: str = "") -> str:
         """Return the coordinator's address, for a machine that sees this one as `caller`."""
         return format_address(
             caller if caller and is_unspecified(self._listen_host) else local_address(self._listen_host), self._port

@@ -296,12 +296,12 @@ class Coordinator:
         await self._group.start(commands, self._report_rendezvous)
         self._enter_stage("compiling")
         for member in sorted(membership.members, key=lambda member: member.rank):
-            self._welcome(member)
+            self._send_welcome(member)
         if self._training.views is not None:
-            membership.on_rejoin = self._welcome
+            membership.on_rejoin = self._send_welcome
         await self._training.warm_up()
         if self._experiment.is_server_driven:
-            membership.on_rejoin = self._welcome
+            membership.on_rejoin = self._send_welcome
         self._enter_stage("training")
         self._rows.reset_index()
         outage = None if restarts is None else restarts.outage
@@ -376,7 +376,7 @@ class Coordinator:
                 [member for member in self._membership.present if not member.is_rejoining], messages.SaveRequest(last)
             )
 
-    def _welcome(self, member: Member) -> None:
+    def _send_welcome(self, member: Member) -> None:
         """Send the rank, peers and scenario to a process, which then connects, and warms up unless rejoining."""
         membership, scenario = self._membership, self._experiment.scenario
         timeout = scenario.real.heartbeat_timeout

@@ -148,7 +148,7 @@ class ClusterExamination:
         server = ReachabilityServer(TcpListener(self._host, self._port), len(self.reports), self._secret.encode())
         try:
             await gather([self._examine_host(number, server.port) for number in range(len(self.reports))])
-            addresses = self._addresses(server)
+            addresses = self._peer_addresses(server)
             await gather([self._check_peers(number, addresses) for number in addresses])
             await self._measure_bandwidths()
             if self._backend_use is not None:
@@ -166,7 +166,7 @@ class ClusterExamination:
         report = self.reports[number]
         channel = None
         try:
-            channel = await self._log_in(report)
+            channel = await self._start_probe(report)
             self._channels[number] = channel
             await self._read_clock(report, channel)
             names = [*(other.host.name for other in self.reports), "this machine"]
@@ -189,7 +189,7 @@ class ClusterExamination:
         caller = report.facts.caller
         return caller if caller and is_unspecified(self._host) else local_address(self._host)
 
-    async def _log_in(self, report: HostReport) -> _ProbeChannel:
+    async def _start_probe(self, report: HostReport) -> _ProbeChannel:
         """Start a probe and read the host's facts; retry a login that a busy gateway drops."""
         variables = {**tls.with_certificates(report.host).environment, launch.TOKEN_VARIABLE: self._secret}
         pauses = ssh.login_pauses()
@@ -223,7 +223,7 @@ class ClusterExamination:
 
     # --- each pair --------------------------------------------------------------------------------------------
 
-    def _addresses(self, server: ReachabilityServer) -> dict[int, Address]:
+    def _peer_addresses(self, server: ReachabilityServer) -> dict[int, Address]:
         """Return the address at which peers reach each machine: the observed source address, as in a run."""
         addresses = {}
         for number in self._channels:
@@ -242,9 +242,9 @@ class ClusterExamination:
             for other, (host, port) in addresses.items()
             if other != number
         }
-        self.reports[number].ways = await self._ask(number, probe.Visit(others), dict[int, ConnectResult]) or {}
+        self.reports[number].ways = await self._ask_probe(number, probe.Visit(others), dict[int, ConnectResult]) or {}
 
-    async def _ask(self, number: int, request: probe.ProbeRequest, kind: type[AnswerT]) -> AnswerT | None:
+    async def _ask_probe(self, number: int, request: probe.ProbeRequest, kind: type[AnswerT]) -> AnswerT | None:
         """Send a request to a machine that answered earlier; return None if the machine is gone."""
         if self.reports[number].trouble:
             return None
@@ -262,7 +262,7 @@ class ClusterExamination:
                 return
             both = [pair for src, dst in pairs for pair in ((src, dst), (dst, src))]
             routes = list({frozenset(pair): pair for pair in both if self._can_connect(*pair)}.values())
-            rates = await gather([self._ask(src, probe.Measure(dst), float) for src, dst in routes])
+            rates = await gather([self._ask_probe(src, probe.Measure(dst), float) for src, dst in routes])
             for (src, dst), rate in zip(routes, rates, strict=True):
                 self.reports[src].rates[dst] = rate or 0.0
 
@@ -292,7 +292,7 @@ class ClusterExamination:
             callers = (other.facts.caller for other in self.reports if other.facts is not None)
             host = report.facts.own_address or next(filter(None, callers), "")
         endpoint = (
-            await self._ask(number, probe.ListenAsBackend(host), BackendEndpoint)
+            await self._ask_probe(number, probe.ListenAsBackend(host), BackendEndpoint)
             if use.name == "gloo"
             else BackendEndpoint()
         )
@@ -313,7 +313,7 @@ class ClusterExamination:
                 endpoints[other] = peer.backend.endpoint
         if use.store_machine is None:
             endpoints[len(self.reports)] = BackendEndpoint(self._coordinator_address(host_report), store_ports)
-        report.ways = await self._ask(number, probe.VisitBackends(endpoints), dict[int, ConnectResult]) or {}
+        report.ways = await self._ask_probe(number, probe.VisitBackends(endpoints), dict[int, ConnectResult]) or {}
         report.store = report.ways.pop(len(self.reports), None)
 
 
@@ -333,6 +333,8 @@ def round_robin(numbers: Sequence[int]) -> list[list[tuple[int, int]]]:
     return schedule
 
 
-def examine(hosts: Sequence[Host], address: Address, text: str = "", use: BackendUse | None = None) -> list[HostReport]:
+def examine_hosts(
+    hosts: Sequence[Host], address: Address, text: str = "", use: BackendUse | None = None
+) -> list[HostReport]:
     """Examine the machines; see `ClusterExamination` for the arguments."""
     return event_loop.run(ClusterExamination(hosts, address, text, use).run())

@@ -17,7 +17,7 @@ from psgdsim.base.system.limits import num_cores
 from psgdsim.data.reading.files import search_folders
 from psgdsim.data.vision.mnist import SYSTEM_FOLDERS
 from psgdsim.real.launchers import cuda_packages
-from psgdsim.real.launchers.devices import gpus, has_cuda
+from psgdsim.real.launchers.devices import has_cuda, usable_gpus
 
 LOAD_SECONDS = 5.0
 """Data that is still loading after this time is assumed to be present and large [s]."""
@@ -66,12 +66,12 @@ def collect_facts() -> Facts:
         identity=machine.identity(),
         versions={"psgdsim": __version__, "Python": platform.python_version(), **_library_versions()},
         num_cores=num_cores(),
-        num_gpus=len(gpus()),
+        num_gpus=len(usable_gpus()),
         can_use_gpus=has_cuda(),
         datasets=[name for name in SYSTEM_FOLDERS if _has_files(name)],
         caller=caller,
         own_address=own_address,
-        gpus=gpus(),
+        gpus=usable_gpus(),
         clashing=clashing,
         cuda_command=cuda_packages.repair_command(clashing) if clashing else cuda_packages.jax_install_command(),
     )

@@ -51,12 +51,12 @@ class ThreadedProcessGroup:
         call, result = job
         if result.set_running_or_notify_cancel():
             try:
-                result.set_result(self._call(call))
+                result.set_result(self._call_backend(call))
             except Exception as error:  # the caller's to handle
                 result.set_exception(error)
         return True
 
-    def _call(self, call: GroupCall) -> Any:
+    def _call_backend(self, call: GroupCall) -> Any:
         self._is_busy = True
         try:
             if self._backend is None:
@@ -72,7 +72,7 @@ class ThreadedProcessGroup:
     def abort(self) -> None:
         """Like `close`, but end a running call if the backend can: NCCL's would keep the GPU busy for ever."""
         if self._is_busy and (backend := self._backend) is not None:
-            threading.Thread(target=_abort, args=(backend,), daemon=True).start()
+            threading.Thread(target=_abort_backend, args=(backend,), daemon=True).start()
         self.close()
 
     def wait_closed(self) -> None:
@@ -81,6 +81,6 @@ class ThreadedProcessGroup:
             self._thread.join(_CLOSE_TIMEOUT)
 
 
-def _abort(backend: Any) -> None:
+def _abort_backend(backend: Any) -> None:
     with contextlib.suppress(AttributeError, RuntimeError):  # the gloo of older releases has no `abort`
         backend.abort()

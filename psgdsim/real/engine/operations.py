@@ -14,19 +14,19 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from psgdsim.base.errors import ProgramError
-from psgdsim.base.state.serialiser import from_outline, outline
+from psgdsim.base.state.serialiser import from_outline, to_outline
 from psgdsim.base.types import Payload
 from psgdsim.base.xla.host_arrays import ALIGNMENT
 from psgdsim.core import wire
 from psgdsim.core.collectives.base import chunk_offsets
 from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.models.pytorch.tensors import Tensor, torch
-from psgdsim.real.engine.tensors import SUMMED_AS, ArrayLayout, copy_to, flat_tensor, tensor_to_array
+from psgdsim.real.engine.tensors import SUMMED_AS, ArrayLayout, copy_to_device, flat_tensor, tensor_to_array
 from psgdsim.real.in_place import is_donated
 
 
 class PayloadDescription(NamedTuple):
-    """A payload without the array data; see `serialiser.outline`."""
+    """A payload without the array data; see `serialiser.to_outline`."""
 
     outline: Any
     layouts: list[ArrayLayout]
@@ -78,7 +78,7 @@ class TorchCollective(ABC):
         self._group_rank = self.members.index(rank)
         self._position = self._order.index(self._group_rank)
         self._device = device
-        structure, self._arrays = outline(value)
+        structure, self._arrays = to_outline(value)
         self._value = from_outline(structure, self._arrays)  # the program may change its containers
         self._description = PayloadDescription(structure, [ArrayLayout.from_array(array) for array in self._arrays])
         self.description = msgspec.json.encode(self._description)
@@ -124,7 +124,7 @@ class _TorchAllReduce(TorchCollective):
         return tensor_to_array(self._reduce_copy(group, described), self._description.layouts[0])
 
     def _reduce_copy(self, group: Any, described: Sequence[PayloadDescription]) -> Tensor:
-        total = copy_to(flat_tensor(self._value), self._device)
+        total = copy_to_device(flat_tensor(self._value), self._device)
         self._reduce_in_place(group, described, total)
         return total
 
@@ -230,7 +230,7 @@ _OPERATIONS: Final[dict[CollectivePattern, type[TorchCollective]]] = {
 }
 
 
-def operation_for(exchange: CollectiveSpec, rank: int, value: Payload, device: str) -> TorchCollective | None:
+def make_collective(exchange: CollectiveSpec, rank: int, value: Payload, device: str) -> TorchCollective | None:
     """Return a member's `TorchCollective`; None, on all members, if the collective stays on TCP."""
     kind = _OPERATIONS.get(exchange.pattern)
     if kind is None or exchange.is_gossip or (issubclass(kind, _TorchAllReduce) and value.dtype.name not in SUMMED_AS):

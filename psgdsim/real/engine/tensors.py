@@ -45,7 +45,7 @@ class ArrayLayout(NamedTuple):
     @property
     def nbytes(self) -> int:
         """The size of the array [byte]."""
-        return math.prod(self.shape) * int(_dtype(self.dtype).itemsize)
+        return math.prod(self.shape) * int(_dtype_from_name(self.dtype).itemsize)
 
     @property
     def transport_dtype(self) -> str:
@@ -57,12 +57,12 @@ def flat_tensor(array: Array) -> Tensor:
     """Return a tensor `(n,)` in the memory of an array, even of a read-only one."""
     layout = ArrayLayout.from_array(array)
     if layout.kind == "device":
-        return torch.from_dlpack(array.reshape(-1).view(_dtype(layout.transport_dtype)))
-    numbers = np.ascontiguousarray(array, _dtype(layout.dtype))
-    return tensor_view(numbers.reshape(-1).view(_dtype(layout.transport_dtype)))
+        return torch.from_dlpack(array.reshape(-1).view(_dtype_from_name(layout.transport_dtype)))
+    numbers = np.ascontiguousarray(array, _dtype_from_name(layout.dtype))
+    return tensor_view(numbers.reshape(-1).view(_dtype_from_name(layout.transport_dtype)))
 
 
-def copy_to(flat: Tensor, device: str) -> Tensor:
+def copy_to_device(flat: Tensor, device: str) -> Tensor:
     """Return a copy of a flat tensor; on the CPU in reused memory, because fresh pages can cost as much as a sum."""
     if device != "cpu" or not len(flat):
         return flat.to(device, copy=True)
@@ -73,8 +73,8 @@ def tensor_to_array(flat: Tensor, layout: ArrayLayout) -> Array:
     """Return an array with the bits of a flat tensor, on jax's device if that is where both are."""
     flat = flat.contiguous().view(getattr(torch, layout.transport_dtype))
     if layout.kind == "device" and flat.device.type == _jax_device():
-        return jax.dlpack.from_dlpack(_ensure_aligned(flat)).view(_dtype(layout.dtype)).reshape(layout.shape)
-    array = to_numpy(flat).view(_dtype(layout.dtype)).reshape(layout.shape)
+        return jax.dlpack.from_dlpack(_ensure_aligned(flat)).view(_dtype_from_name(layout.dtype)).reshape(layout.shape)
+    array = to_numpy(flat).view(_dtype_from_name(layout.dtype)).reshape(layout.shape)
     return array.view(sent_tensor_class()) if layout.kind == "tensor" else array
 
 
@@ -85,9 +85,9 @@ def _ensure_aligned(flat: Tensor) -> Tensor:
 
 def _jax_device() -> str:
     """Return PyTorch's name of the kind of device that jax computes on."""
-    backend = fingerprint.backend()
+    backend = fingerprint.jax_backend()
     return "cuda" if backend == "gpu" else backend
 
 
-def _dtype(name: str) -> Any:
+def _dtype_from_name(name: str) -> Any:
     return dtype_from_code(DTYPES.index(name))

@@ -23,7 +23,7 @@ from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.system import event_loop, lifetime
 from psgdsim.base.system.processes import PARENT_VARIABLE, child_environment, kill_group
 from psgdsim.real.launchers import launch
-from psgdsim.real.launchers.devices import environments
+from psgdsim.real.launchers.devices import device_environments
 from psgdsim.real.launchers.launch import Child, Launcher
 from psgdsim.real.launchers.survey import Survey, SurveyRequest, survey_machine
 from psgdsim.real.net.connection import cancel_tasks
@@ -256,7 +256,7 @@ class Agent:
             return
         command = [sys.executable, *request.arguments, request.address]
         try:
-            envs = environments(request.devices, len(request.residents))
+            envs = device_environments(request.devices, len(request.residents))
             for number in request.numbers:
                 variables = envs[request.residents.index(number)]
                 self._children[number] = await self._launcher.start(number, str(number), command, variables)

@@ -44,7 +44,9 @@ _GPU_NAME: Final = re.compile(r"\d+|(?:GPU|MIG)-.+")
 _SMI_TIMEOUT: Final = 20
 
 
-def environments(devices: Sequence[str] | None, num_processes: int, flags: Sequence[str] = ()) -> list[dict[str, str]]:
+def device_environments(
+    devices: Sequence[str] | None, num_processes: int, flags: Sequence[str] = ()
+) -> list[dict[str, str]]:
     """Return the variables to add to the environment of each process of this machine; the user's own values stay.
 
     Args:
@@ -56,7 +58,7 @@ def environments(devices: Sequence[str] | None, num_processes: int, flags: Seque
     Raises:
         PsgdsimError: a GPU that is asked for does not exist.
     """
-    available = gpus()
+    available = usable_gpus()
     common = _common_variables(flags if available else ())
     names = [None if device == "cpu" else _resolve_gpu(device, available) for device in devices or ()]
     candidates: Sequence[str | None] = names or available
@@ -109,7 +111,7 @@ def kernel_flags(scenario: Scenario, *, is_real: bool) -> list[str]:
 
 def prepare(scenario: Scenario, *, is_real: bool) -> None:
     """Set up this process for a scenario; has no effect after jax's first computation."""
-    apply(environments(None, 1, kernel_flags(scenario, is_real=is_real))[0])
+    apply(device_environments(None, 1, kernel_flags(scenario, is_real=is_real))[0])
 
 
 def apply(variables: Mapping[str, str | None]) -> None:
@@ -128,7 +130,7 @@ def check(backend: str) -> None:
     """Raise `PsgdsimError` if this process was given a GPU and jax computes on the CPU."""
     device = os.environ.get(DEVICE_VARIABLE)
     if device is None and "CUDA_VISIBLE_DEVICES" in os.environ:
-        device = next((f"cuda:{name}" for name in gpus()), None)
+        device = next((f"cuda:{name}" for name in usable_gpus()), None)
     if device and backend == "cpu":
         advice = (
             "see jax's error in the rank's output" if has_cuda() else f"run `{cuda_packages.jax_install_command()}`"
@@ -173,7 +175,7 @@ def advice_for_torch() -> str:
     return "check the model's device, and with nvidia-smi that the driver fits PyTorch's CUDA version"
 
 
-def gpus() -> list[str]:
+def usable_gpus() -> list[str]:
     """Return CUDA's names of the GPUs that this process may use, without starting any."""
     return visible_gpus() if _wants_gpus() else []
 
@@ -185,7 +187,7 @@ def _wants_gpus() -> bool:
 
 
 def visible_gpus() -> list[str]:
-    """Like `gpus`, whatever jax is told to use."""
+    """Like `usable_gpus`, whatever jax is told to use."""
     visible = os.environ.get("CUDA_VISIBLE_DEVICES")
     if visible is not None:  # CUDA stops at the first invalid name, such as -1 or Slurm's NoDevFiles
         return list(itertools.takewhile(_GPU_NAME.fullmatch, map(str.strip, visible.split(","))))

@@ -58,10 +58,10 @@ def find_hosts(source: str | os.PathLike[str]) -> HostsFile:
     except subprocess.SubprocessError:
         where = os.environ.get("RAY_ADDRESS", "this machine")
         raise ScenarioError(f"--hosts ray: no cluster answers at {where}; `ray status` has to work here") from None
-    return hosts_of(json.loads(ended.stdout.splitlines()[-1]))
+    return hosts_from_nodes(json.loads(ended.stdout.splitlines()[-1]))
 
 
-def hosts_of(nodes: Sequence[Mapping[str, Any]]) -> HostsFile:
+def hosts_from_nodes(nodes: Sequence[Mapping[str, Any]]) -> HostsFile:
     """Convert the result of `ray.nodes` to hosts, with a rank per GPU, or per core if the cluster has no GPUs."""
     alive = sorted(
         (node for node in nodes if node["Alive"]), key=lambda node: (node["NodeManagerHostname"], node["NodeID"])
@@ -80,7 +80,7 @@ def hosts_of(nodes: Sequence[Mapping[str, Any]]) -> HostsFile:
     return HostsFile(NAME, tuple(hosts))
 
 
-def command(node: str, num_ranks: int, script: str) -> list[str]:
+def node_command(node: str, num_ranks: int, script: str) -> list[str]:
     """Return the command that runs a shell script on a node and reserves resources for the given number of ranks."""
     return module_command(_MODULE, node, num_ranks, script)
 
@@ -151,7 +151,7 @@ def _forward_streams(shell: Any) -> int:
 
 
 def main(arguments: Sequence[str]) -> int | str:
-    """List the nodes, or run a script on a node (see `command`); return an exit code or an error message."""
+    """List the nodes, or run a script on a node (see `node_command`); return an exit code or an error message."""
     import ray
 
     ray.init(os.environ.get("RAY_ADDRESS", "auto"), logging_level="error", log_to_driver=False)

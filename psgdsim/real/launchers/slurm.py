@@ -47,9 +47,9 @@ class BatchJob(NamedTuple):
         Raises:
             ScenarioError: an option is not valid.
         """
-        return "\n".join(["#!/bin/sh", *self._directives(), "set -e", *self._commands(), ""])
+        return "\n".join(["#!/bin/sh", *self._sbatch_directives(), "set -e", *self._shell_commands(), ""])
 
-    def _directives(self) -> Iterator[str]:
+    def _sbatch_directives(self) -> Iterator[str]:
         scenario, overrides = self.scenario, dict(map(_read_option, self.options))
         options: dict[str, object] = {"job-name": " ".join(scenario.name.split()), "ntasks": scenario.num_ranks}
         if scenario.hosts.ranks_per_host > 1 and not overrides.keys() & {"nodes", "ntasks-per-node"}:
@@ -62,7 +62,7 @@ class BatchJob(NamedTuple):
         for name, value in (options | overrides).items():
             yield f"#SBATCH --{name}" + ("" if value is None else f"={shlex.quote(str(value))}")
 
-    def _commands(self) -> Iterator[str]:
+    def _shell_commands(self) -> Iterator[str]:
         overrides = dict(map(_read_option, self.options))
         if not _fits_directive(self.file("log")) and "output" not in overrides:
             yield f"exec >>{shlex.quote(str(self.file('log')))} 2>&1"

@@ -329,9 +329,9 @@ class MachineConnection(AgentConnection):
             self._end_rank(report.number, report.exit_code, report.reason)
 
     def _handle_ready(self, here: agent.Here) -> None:
-        self._start(self._address(here.caller), timeout=0.0)
+        self._send_start(self._address(here.caller), timeout=0.0)
 
-    def _start(self, address: str, timeout: float) -> None:
+    def _send_start(self, address: str, timeout: float) -> None:
         devices = list(self._host.devices)
         self._send_request(
             agent.Start(self._live_ranks, self._residents, list(self._arguments), address, timeout, devices)
@@ -342,10 +342,10 @@ class MachineConnection(AgentConnection):
         logger.info(f"[{self._host.name}] {cause}; its ranks connect through ssh")
         port = _FIRST_TUNNEL + secrets.randbelow(_NUM_TUNNELS)
         forwarding = ["-o", "ExitOnForwardFailure=yes", "-R", f"127.0.0.1:{port}:{self._address('')}"]
-        self._start(f"127.0.0.1:{port}", TUNNEL_TIMEOUT)
+        self._send_start(f"127.0.0.1:{port}", TUNNEL_TIMEOUT)
         for pause in login_pauses():
             self._tunnel = tunnel = await asyncio.create_subprocess_exec(
-                *(*SSH, *forwarding, *_destination(self._host), "exec cat"),  # ends with its standard input
+                *(*SSH, *forwarding, *_destination_args(self._host), "exec cat"),  # ends with its standard input
                 stdin=PIPE,
                 stdout=DEVNULL,
                 stderr=PIPE,
@@ -419,7 +419,7 @@ def login_pauses() -> Iterator[float]:
 
 def login_test_command(host: Host) -> str:
     """Return the command with which a user can try the login."""
-    return " ".join(["ssh", *_destination(host), "true"])
+    return " ".join(["ssh", *_destination_args(host), "true"])
 
 
 async def log_in(
@@ -445,7 +445,7 @@ async def log_in(
         OSError: there is no ssh.
     """
     command = login_command(host, module, is_here=is_here, timeout=timeout, num_reserved=num_reserved)
-    return await start_login(command, preamble(variables))
+    return await start_login(command, encode_environment(variables))
 
 
 async def start_login(command: Sequence[str], first_input: bytes, env: Mapping[str, str] | None = None) -> Process:
@@ -467,17 +467,17 @@ def login_command(
     num_reserved: int = 0,
     options: Sequence[str] = (),
 ) -> list[str]:
-    """Return the command of `log_in`, with extra ssh `options`; the command first reads a `preamble`."""
+    """Return the command of `log_in`, with extra ssh `options`; its input begins with `encode_environment`."""
     script = shell_script(host, module)
     if host.ray_node is not None:
-        return ray_cluster.command(host.ray_node, num_reserved, script)
+        return ray_cluster.node_command(host.ray_node, num_reserved, script)
     if is_here:
         return ["sh", "-c", script]
     flags = [word for option in (f"ConnectTimeout={timeout}", *options) for word in ("-o", option)]
-    return [*SSH, *flags, *_destination(host), f"exec sh -c {quote(script)}"]
+    return [*SSH, *flags, *_destination_args(host), f"exec sh -c {quote(script)}"]
 
 
-def preamble(variables: Mapping[str, str]) -> bytes:
+def encode_environment(variables: Mapping[str, str]) -> bytes:
     """Encode environment variables for a login's standard input."""
     return "".join(f"{name}={value}\n" for name, value in variables.items()).encode() + b"\n"
 
@@ -502,7 +502,7 @@ async def close_process(process: Process, *, timeout: float = launch.STOP_TIMEOU
                 await process.communicate()
 
 
-def _destination(host: Host) -> list[str]:
+def _destination_args(host: Host) -> list[str]:
     """Return the arguments that name a machine to ssh, which takes IPv6 addresses without brackets."""
     port = [] if host.port is None else ["-p", str(host.port)]
     return [*port, host.address.replace("[", "").replace("]", "")]

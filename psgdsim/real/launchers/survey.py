@@ -14,7 +14,7 @@ import msgspec
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.system.interfaces import interface_names, resolve_interface
-from psgdsim.real.launchers.devices import environments
+from psgdsim.real.launchers.devices import device_environments
 
 _USER_VARIABLES: Final = ("OMP_NUM_THREADS", "GLOO_SOCKET_IFNAME", "NCCL_SOCKET_IFNAME")
 
@@ -61,12 +61,12 @@ def survey_machine(request: SurveyRequest) -> Survey:
     """Describe this machine."""
     try:
         digests = _script_digests(request)
-        chosen = environments(request.devices, len(request.devices)) if request.devices else []
+        chosen = device_environments(request.devices, len(request.devices)) if request.devices else []
     except PsgdsimError as error:
         return Survey(problem=str(error))
     caller, _, called, *_ = [*os.environ.get("SSH_CONNECTION", "").split(), "", "", ""]
     return Survey(
-        interfaces=_interfaces(),
+        interfaces=_interface_by_address(),
         called=called,
         caller=caller,
         named=_hostname_address(),
@@ -87,12 +87,12 @@ def _script_digests(request: SurveyRequest) -> dict[str, dict[str, str]]:
     if importlib.util.find_spec("torch") is None:
         advice = "install it, or name another python in the hosts file"
         raise PsgdsimError(f"{sys.executable} there has no PyTorch; {advice}")
-    if script_files.locate(script) is None:
+    if script_files.locate_script(script) is None:
         raise PsgdsimError(f"no {script.name} there, seen from {Path.cwd()}: copy it, or set workdir in the hosts file")
     return inputs.script_digests(script, request.inputs)
 
 
-def _interfaces() -> dict[str, str]:
+def _interface_by_address() -> dict[str, str]:
     names = {}
     for name in interface_names():
         with suppress(ScenarioError):  # it has no address

@@ -19,7 +19,7 @@ TorchrunJob = Mapping[str, str]
 """A task's `run_id`, enclosing scheduler `allocation`, `machine` and `agent`; empty without a job."""
 
 
-def job_of(variables: Mapping[str, str]) -> TorchrunJob:
+def job_from_env(variables: Mapping[str, str]) -> TorchrunJob:
     """Return the job described by a task's environment."""
     if "TORCHELASTIC_RUN_ID" not in variables:
         return {}

@@ -30,7 +30,7 @@ class ConnectionNotAuthentic(ConnectionEnded):
     """The connection has ended because of a broken seal."""
 
 
-def coalesce(parts: Iterable[Buffer]) -> Iterator[Buffer]:
+def coalesce_buffers(parts: Iterable[Buffer]) -> Iterator[Buffer]:
     """Merge adjacent small buffers; large ones pass uncopied."""
     small = bytearray()
     for part in parts:
@@ -219,7 +219,7 @@ class Connection:
 
     def _write_now(self, parts: Iterable[Buffer], account: TrafficAccount) -> list[Buffer]:
         """Write as much as the socket accepts without blocking; return the rest."""
-        rest = list(coalesce(parts))
+        rest = list(coalesce_buffers(parts))
         while rest:
             try:
                 count = event_loop.send_buffers(self._sock, rest)
@@ -239,7 +239,7 @@ class Connection:
             if self._is_closed:
                 raise self._ended_error()
             write.has_begun = True
-            for part in coalesce(parts):
+            for part in coalesce_buffers(parts):
                 try:
                     await self._send(part)
                 except OSError as error:

@@ -73,7 +73,7 @@ class IdentityClaim:
     incarnation: int = 1
 
 
-def _proof(secret: bytes, side: bytes, transcript: bytes) -> bytes:
+def _transcript_hmac(secret: bytes, side: bytes, transcript: bytes) -> bytes:
     return hmac.digest(secret, b"psgdsim " + side + b"\0" + transcript, "sha256")
 
 
@@ -81,7 +81,7 @@ def _make_seal(protection: int, secret: bytes, transcript: bytes, sides: tuple[b
     """Return the seal of the first of two sides, if the token is to protect the connection."""
     if protection != ProtectionLevel.TOKEN:
         return None
-    return TokenSeal(*(_proof(secret, b"key of the " + side, transcript) for side in sides))
+    return TokenSeal(*(_transcript_hmac(secret, b"key of the " + side, transcript) for side in sides))
 
 
 class HandshakeAcceptor:
@@ -115,13 +115,13 @@ class HandshakeAcceptor:
             verdict = _VERDICT.pack(_WRONG_VERSION, struct.pack("<H30x", PROTOCOL_VERSION))
             return None, verdict, f"it speaks protocol version {version}, this side {PROTOCOL_VERSION}"
         transcript = self.greeting + data[:-32]
-        if not hmac.compare_digest(proof, _proof(self._secret, b"initiator", transcript)):
+        if not hmac.compare_digest(proof, _transcript_hmac(self._secret, b"initiator", transcript)):
             return None, _VERDICT.pack(_WRONG_SECRET, b""), "wrong token"
         if role not in set(ConnectionRole):
             return None, b"", f"unknown role {role}"
         agreed = max(self._protection, min(protection, ProtectionLevel.TOKEN))  # for TLS it is too late
         self.seal = _make_seal(agreed, self._secret, transcript + proof, (b"acceptor", b"initiator"))
-        verdict = _VERDICT.pack(_ACCEPTED, _proof(self._secret, b"acceptor", transcript + proof))
+        verdict = _VERDICT.pack(_ACCEPTED, _transcript_hmac(self._secret, b"acceptor", transcript + proof))
         return IdentityClaim(ConnectionRole(role), rank, incarnation), verdict, ""
 
 
@@ -158,7 +158,7 @@ class HandshakeInitiator:
         self._negotiate_protection(protection)
         nonce = secrets.token_bytes(_NONCE_NBYTES)
         claim = _CLAIM.pack(_MAGIC, PROTOCOL_VERSION, nonce, self._protection, *astuple(self._claim), b"")[:-32]
-        proof = _proof(self._secret, b"initiator", greeting + claim)
+        proof = _transcript_hmac(self._secret, b"initiator", greeting + claim)
         self._transcript = greeting + claim + proof
         return claim + proof
 
@@ -181,7 +181,7 @@ class HandshakeInitiator:
         status, proof = _VERDICT.unpack(verdict)
         if status == _WRONG_VERSION:
             raise ProtocolError(_version_mismatch(struct.unpack_from("<H", proof)[0]))
-        expected = _proof(self._secret, b"acceptor", self._transcript)
+        expected = _transcript_hmac(self._secret, b"acceptor", self._transcript)
         if status != _ACCEPTED or not hmac.compare_digest(proof, expected):
             raise ProtocolError("wrong token: set PSGDSIM_TOKEN to the same text on both sides")
         self.seal = _make_seal(self._protection, self._secret, self._transcript, (b"initiator", b"acceptor"))

@@ -12,7 +12,7 @@ from typing import Any
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CheckpointError, ProtocolError, StrategyError
-from psgdsim.base.state.serialiser import from_outline, outline
+from psgdsim.base.state.serialiser import from_outline, to_outline
 from psgdsim.base.types import PersonalParams, PyTree
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import RankLog
@@ -147,7 +147,7 @@ class CheckpointSender:
             await self.finish()  # or the states of many steps would pile up
             self.requested_steps.discard(step)
             send_rows(log, self._channel.post)
-            structure, leaves = outline(state)  # the program may change its containers
+            structure, leaves = to_outline(state)  # the program may change its containers
             snapshot = {"step": step, "state": from_outline(structure, leaves), "log": log.snapshot(trees.to_host)}
             self._is_large = fingerprint.is_on_host() and total_nbytes(leaves) > LARGE_NBYTES
             if personal:

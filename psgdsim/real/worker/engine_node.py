@@ -23,7 +23,7 @@ from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.node import Message
 from psgdsim.core.views.protocol import MembershipRequest, View, tag_with_view
 from psgdsim.real.engine.backends import device_conflict
-from psgdsim.real.engine.operations import PayloadDescription, TorchCollective, operation_for
+from psgdsim.real.engine.operations import PayloadDescription, TorchCollective, make_collective
 from psgdsim.real.engine.order import Ticket
 from psgdsim.real.engine.pool import ProcessGroupPool, ProcessGroupSlot
 from psgdsim.real.net.connection import ConnectionEnded, retrieve_error, start_task
@@ -77,7 +77,7 @@ class EngineNode(RealNode):
         for rank in exchange.ranks:
             if rank != self.rank:
                 self._check_peer(rank)
-        operation = operation_for(exchange, self.rank, value, self._group_pool.backend.device)
+        operation = make_collective(exchange, self.rank, value, self._group_pool.backend.device)
         return None if operation is None else self._await_collective(operation, tag)
 
     async def _await_collective(self, operation: TorchCollective, tag: str) -> Any:

@@ -9,24 +9,24 @@ from psgdsim.base.types import Array
 from psgdsim.real.control import messages
 from psgdsim.real.net.mesh import TRAINING
 from psgdsim.real.worker.node import RealNode
-from psgdsim.real.worker.rows import MAX_ROWS, as_numbers
+from psgdsim.real.worker.rows import MAX_ROWS, arrays_to_numbers
 
 MAX_WAITS: Final = 5
 """The maximum number of pending receives listed in a heartbeat."""
 
 
-def heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heartbeat:
+def make_heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heartbeat:
     """Return a heartbeat with a rank's progress."""
     if node is None:
         return messages.Heartbeat()
     last: dict[str, Any] = node.log.rows[-1] if node.log.rows else {"step": 0, "time": 0.0}
     rows = []
     if node.phase == TRAINING:  # the row of the warm-up is no part of the run
-        rows = as_numbers(node.log.new_rows(MAX_ROWS))
+        rows = arrays_to_numbers(node.log.new_rows(MAX_ROWS))
     return messages.Heartbeat(
         step=last["step"],
         time=last["time"],
-        loss=_scalar(last.get("loss")),
+        loss=_scalar_or_none(last.get("loss")),
         nbytes=node.log.sent_nbytes,
         state=node.state if is_running else "ended",
         waits=node.waits[:MAX_WAITS],
@@ -36,7 +36,7 @@ def heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heartbeat:
     )
 
 
-def _scalar(value: Array | float | None) -> float | None:
+def _scalar_or_none(value: Array | float | None) -> float | None:
     """Return a recorded value as a number; None unless the value has exactly one element."""
     numbers = trees.to_host(value)
     if numbers is None or getattr(numbers, "size", 1) != 1:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from psgdsim.base.system.processes import start_module
 from psgdsim.real.launchers import launch
-from psgdsim.real.launchers.devices import apply, environments, gpus
+from psgdsim.real.launchers.devices import apply, device_environments, usable_gpus
 from psgdsim.real.launchers.external import CONNECT_TIMEOUT, LauncherGroup
 from psgdsim.real.net.tcp import format_address
 
@@ -19,8 +19,8 @@ def _rank_environment(group: LauncherGroup) -> dict[str, str]:
     """Return the additional environment variables of this task's rank."""
     num_here = max(group.local_size, group.local_rank + 1)  # not every launcher says how many there are
     # A single visible GPU may be private to this task or shared by all, so ranks neither partition nor preallocate it.
-    devices: list[str] | None = [] if len(gpus()) > 1 else None
-    variables = dict(environments(devices, num_here)[group.local_rank])
+    devices: list[str] | None = [] if len(usable_gpus()) > 1 else None
+    variables = dict(device_environments(devices, num_here)[group.local_rank])
     variables[launch.LAUNCHER_VARIABLE] = group.launcher
     variables[launch.RANK_VARIABLE] = str(group.rank)
     if not group.is_local:  # even if it is empty, the variable tells `main` that there are other machines

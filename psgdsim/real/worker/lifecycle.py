@@ -42,7 +42,7 @@ from psgdsim.real.worker.checkpoints import CheckpointSender
 from psgdsim.real.worker.deadline import RankDeadline
 from psgdsim.real.worker.engine_node import EngineNode
 from psgdsim.real.worker.evaluations import RankEvaluations
-from psgdsim.real.worker.heartbeat import heartbeat
+from psgdsim.real.worker.heartbeat import make_heartbeat
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.paced_node import PacedNode
 from psgdsim.real.worker.reconnect import CoordinatorLost
@@ -127,7 +127,7 @@ class RankSession:
             CoordinatorLost: the connection to the coordinator has ended.
         """
         main = asyncio.create_task(self._run_stages())
-        listening = asyncio.create_task(self._listen())
+        listening = asyncio.create_task(self._dispatch_loop())
         try:
             await asyncio.wait({main, listening}, return_when=asyncio.FIRST_COMPLETED)
             error = main.exception() if main.done() else None
@@ -174,7 +174,7 @@ class RankSession:
         else:
             logger.info(f"the run has failed: {message.cause}")
         reporting = asyncio.create_task(self._report_partial(message))
-        dismissed = asyncio.create_task(self._listen())
+        dismissed = asyncio.create_task(self._dispatch_loop())
         await asyncio.wait({reporting, dismissed}, return_when=asyncio.FIRST_COMPLETED)
         if reporting.done():
             reporting.result()
@@ -184,7 +184,7 @@ class RankSession:
         await cancel_tasks(reporting, dismissed)
         return 0 if is_last_to_leave else 1
 
-    async def _listen(self) -> messages.AbortRun | messages.Shutdown:
+    async def _dispatch_loop(self) -> messages.AbortRun | messages.Shutdown:
         """Dispatch the coordinator's messages; return the one that ends the run."""
         while True:
             message = await self._channel.receive()
@@ -265,29 +265,29 @@ class RankSession:
             on_replaced=self._mesh.expect_replacement,
         )
 
-    async def _expect(self, kind: type[MessageT]) -> MessageT:
+    async def _expect_message(self, kind: type[MessageT]) -> MessageT:
         message = await self._inbox.get()
         if not isinstance(message, kind):
             raise ProtocolError(f"expected {kind.__name__} of the coordinator; got {type(message).__name__}")
         return message
 
-    async def _in_thread(self, function: Callable[..., T], *arguments: object) -> T:
+    async def _run_in_thread(self, function: Callable[..., T], *arguments: object) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, function, *arguments)
 
     # --- the run ----------------------------------------------------------------------------------------------
 
     async def _run_stages(self) -> None:
         """Go through the stages of a run: start-up, warm-up, training and reporting."""
-        welcome = await self._expect(messages.Welcome)
+        welcome = await self._expect_message(messages.Welcome)
         cores = RankCores(welcome.rank, welcome.neighbours)
         experiment = await self._connect_and_build(welcome)
         if welcome.inputs:
-            digests = await self._in_thread(
+            digests = await self._run_in_thread(
                 inputs.rank_digests, experiment.scenario, experiment.task.dataset, welcome.inputs
             )
             await self._channel.send(messages.InputDigests(digests))
         if not experiment.strategy.num_servers:  # a server mostly waits
-            await self._in_thread(cores.pin_threads)
+            await self._run_in_thread(cores.pin_threads)
         if experiment.scenario.real.collectives != "tcp":
             self._group_pool = await self._start_group_pool(welcome, experiment)
         self._checkpoints = CheckpointSender(experiment, self._channel, self._parcels)
@@ -318,7 +318,7 @@ class RankSession:
         """Connect to the other ranks while the experiment is being built."""
         assert self._connector is not None
         connecting = self._connector.connect(self._listener)
-        building = self._in_thread(self._build, welcome)
+        building = self._run_in_thread(self._build, welcome)
         experiment: Experiment = (await gather([connecting, building]))[1]
         task = dataclasses.replace(experiment.task, first_step=welcome.first_step)
         return dataclasses.replace(experiment, task=task)
@@ -328,8 +328,8 @@ class RankSession:
         settings = experiment.scenario.real
         store = self._channel.remote[0], welcome.store_port
         backend = ProcessGroupBackend(settings.collectives, store, settings.join_timeout)
-        await self._in_thread(backend.check)
-        device = await self._in_thread(backend.exclusive_device)
+        await self._run_in_thread(backend.check)
+        device = await self._run_in_thread(backend.exclusive_device)
         return ProcessGroupPool(backend, self._mesh, grace=2 * welcome.heartbeat_timeout, exclusive_device=device)
 
     def _rejoin(self, node: RealNode) -> None:
@@ -353,7 +353,7 @@ class RankSession:
         if self._evaluates_while_timed(experiment):
             await self._evaluations.warm_up()
 
-        await self._channel.send(await self._in_thread(self._ready_message))
+        await self._channel.send(await self._run_in_thread(self._ready_message))
         start = await self._checkpoints.receive_state(self._inbox, node.log, welcome.max_frame * welcome.num_ranks)
 
         self._evaluations.copy_personal(self._mesh, self._checkpoints.personal)
@@ -382,11 +382,11 @@ class RankSession:
         assert self._mesh is not None
         await self._channel.send(messages.ProgramFinished(self._clock(), self._mesh.lost, node.num_engine_calls))
         self._stage = "reporting"
-        collect = await self._expect(messages.CollectResults)
+        collect = await self._expect_message(messages.CollectResults)
         self.ticket = None  # the run is over
-        await self._report(sends_models=collect.owner == node.rank)
+        await self._send_results(sends_models=collect.owner == node.rank)
         # A second request comes only if the owner of the models is lost before they have arrived.
-        await self._expect(messages.CollectResults)
+        await self._expect_message(messages.CollectResults)
         await reports.send_models(self._parcels, node)
 
     def _make_stop_decider(self, experiment: Experiment, rank: int) -> StopDecider:
@@ -542,7 +542,7 @@ class RankSession:
         """Return a heartbeat with this rank's progress."""
         if self._node is not None:
             send_rows(self._node.log, self._channel.post, num_left=MAX_ROWS)
-        message = heartbeat(self._active_node, is_running=self._is_running)
+        message = make_heartbeat(self._active_node, is_running=self._is_running)
         message.has_notice = self._views.has_notice
         return message
 
@@ -559,9 +559,9 @@ class RankSession:
     async def _report_partial(self, abort: messages.AbortRun) -> None:
         if self._checkpoints is not None:
             await self._checkpoints.send_last_steps(is_deserted=abort.is_deserted)
-        await self._report(sends_models=abort.is_heir, timeout=DEFERRED_TIMEOUT)
+        await self._send_results(sends_models=abort.is_heir, timeout=DEFERRED_TIMEOUT)
 
-    async def _report(self, *, sends_models: bool, timeout: float | None = None) -> None:
+    async def _send_results(self, *, sends_models: bool, timeout: float | None = None) -> None:
         """Send this rank's results, including the deferred evaluations that finish within the timeout [s]."""
         if self._node is not None and self._mesh is not None:
             evaluate = partial(self._evaluate_deferred, timeout)

@@ -116,7 +116,7 @@ async def _run_session(
     """
     preferred = 0 if is_alone else port  # within one machine, any free port will do
     taken = port if is_same_machine(connection) else None
-    listener = _listen(connection.local_host, preferred, taken)
+    listener = _open_listener(connection.local_host, preferred, taken)
     channel = ControlChannel(connection)
     start_up = contextlib.ExitStack()
     attempt = contextlib.ExitStack()
@@ -139,7 +139,7 @@ async def _run_session(
     channel.heartbeat = participant.heartbeat
     participant.ticket = ticket
     try:
-        channel.post(_hello(listener.port, ticket))
+        channel.post(_make_hello(listener.port, ticket))
         code = await participant.run()
         return None if participant.should_rejoin else code
     except CoordinatorLost as error:
@@ -154,7 +154,7 @@ async def _run_session(
         await channel.close()
 
 
-def _hello(port: int, ticket: messages.Ticket | None) -> messages.Hello:
+def _make_hello(port: int, ticket: messages.Ticket | None) -> messages.Hello:
     return messages.Hello(
         version=__version__,
         pid=os.getpid(),
@@ -166,7 +166,7 @@ def _hello(port: int, ticket: messages.Ticket | None) -> messages.Hello:
     )
 
 
-def _listen(host: str, port: int, taken: int | None) -> TcpListener:
+def _open_listener(host: str, port: int, taken: int | None) -> TcpListener:
     """Listen on a port that a firewall is likely to allow: in the given range, or near the coordinator's port."""
     first, _, last = os.environ.get(launch.PORTS_VARIABLE, "").partition("..")
     if first.isdecimal() and last.isdecimal():
@@ -176,14 +176,14 @@ def _listen(host: str, port: int, taken: int | None) -> TcpListener:
 
 def _describe_device(host: HostExecutor | None, *, is_alone: bool) -> messages.ProcessReady:
     """Return this rank's device and rounding behaviour; ranks on the CPU of one machine round alike."""
-    backend = fingerprint.backend()
+    backend = fingerprint.jax_backend()
     if host is not None and host.device != "cpu":  # PyTorch has the accelerator, so jax need not
-        return messages.ProcessReady(f"{fingerprint.fingerprint()} {host.device}", host.device)
+        return messages.ProcessReady(f"{fingerprint.rounding_fingerprint()} {host.device}", host.device)
     if host is None:
         devices.check(backend)
     if is_alone and backend == "cpu":
         return messages.ProcessReady(backend, fingerprint.device())
-    return messages.ProcessReady(fingerprint.fingerprint(), fingerprint.device())
+    return messages.ProcessReady(fingerprint.rounding_fingerprint(), fingerprint.device())
 
 
 def _exit_code(error: PsgdsimError, *, is_child: bool) -> int:

@@ -202,7 +202,7 @@ class RealNode(Node):
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         """Send one frame to one rank."""
         self._check_peer(dst)
-        await self._finish_send(self._start_send(dst, self._pack(payload, tag)))
+        await self._finish_send(self._start_send(dst, self._pack_frame(payload, tag)))
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
         """Send one frame per rank, or one to the relay, as the topology says."""
@@ -213,18 +213,18 @@ class RealNode(Node):
         if not dsts:
             return
         if self._multicast == "unicast":
-            frame = self._pack(payload, tag)
+            frame = self._pack_frame(payload, tag)
             # All frames are queued before the first await, so no later message can overtake them.
             sendings = [self._start_send(dst, frame) for dst in self._copy_order(dsts)]
             await self.gather(*(self._finish_send(sending) for sending in sendings))
         elif self._mesh.has_relay:
-            frame = self._pack(payload, tag, self._mesh.group_number(dsts))
+            frame = self._pack_frame(payload, tag, self._mesh.group_number(dsts))
             sending = self._start_send(dsts[0], frame, copies=len(dsts))
             self.log.remote_nbytes += frame.nbytes * self._mesh.num_remote_copies(dsts)
             await self._finish_send(sending)
         else:
             present = [dst for dst in self._copy_order(dsts) if dst not in self._mesh.lost]
-            await self._send_copies(present, self._pack(payload, tag))
+            await self._send_copies(present, self._pack_frame(payload, tag))
 
     def _copy_order(self, dsts: Sequence[int]) -> Sequence[int]:
         """Return the receivers of a multicast in this rank's sending order."""
@@ -246,7 +246,7 @@ class RealNode(Node):
         sendings = [InFlightFrame(write, frame, dst, 0, self._clock()) for write, dst in zip(writes, dsts, strict=True)]
         await self.gather(*map(finish, sendings))
 
-    def _pack(self, payload: Payload, tag: str, group: int = 0) -> PackedFrame:
+    def _pack_frame(self, payload: Payload, tag: str, group: int = 0) -> PackedFrame:
         frame = pack(payload, tag, src=self.rank, group=group, phase=self.phase)
         if frame.nbytes > self._mesh.max_frame:
             limit = f"expected at most {self._mesh.max_frame}, or a larger real.max_message"

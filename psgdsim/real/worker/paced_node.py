@@ -47,7 +47,7 @@ class PacedNode(RealNode):
         self._pending_work: dict[int, WorkFuture] = {}
         self._device_lock = asyncio.Lock()
         self._min_output_nbytes: dict[str, int] = {}  # the smallest output of each kernel so far [byte]
-        self._lag = LagMonitor(lambda text: self._notify(emulation.LagWarning(text)))
+        self._lag = LagMonitor(lambda text: self._post_notice(emulation.LagWarning(text)))
         channel.on_notice = self._handle_notice
         super().__init__(*arguments, **settings)
         if self._consult is not None:
@@ -55,7 +55,7 @@ class PacedNode(RealNode):
             up, down = vote_latencies(experiment.scenario, topology)[self.rank]
             self._consult = partial(_consult_with_latency, self._consult, up, down)
 
-    def _notify(self, notice: emulation.Notice, at: float | None = None) -> None:
+    def _post_notice(self, notice: emulation.Notice, at: float | None = None) -> None:
         if at is None:
             at = time.perf_counter()
         self._channel.post(messages.EmulationMessage(notice, at))
@@ -76,7 +76,7 @@ class PacedNode(RealNode):
         """Pass work to the emulated cluster; the answer comes when the work would have ended there."""
         answer: WorkFuture = asyncio.get_running_loop().create_future()
         self._pending_work[work.number] = answer
-        self._notify(work, at)
+        self._post_notice(work, at)
         return answer
 
     @contextlib.contextmanager
@@ -90,7 +90,7 @@ class PacedNode(RealNode):
         finally:
             unanswered = self._pending_work.pop(work.number, None)
             if unanswered is not None:
-                self._notify(emulation.ComputeCancelled())
+                self._post_notice(emulation.ComputeCancelled())
 
     async def compute(self, kernel: Kernel, *arguments: PyTree) -> PyTree:
         """Run a kernel, and wait for the rest of the time that the scenario's machine takes."""
@@ -138,7 +138,7 @@ class PacedNode(RealNode):
             return emulation.ComputeStarted(next(self._work_ids), rows, share, kernel.continues)
         is_server = self.rank >= self.world_size
         if is_server and self._has_server_rate and kernel.kind != "codec":
-            return emulation.CodingStarted(next(self._work_ids), _nbytes(arguments), is_update=True)
+            return emulation.CodingStarted(next(self._work_ids), _tree_nbytes(arguments), is_update=True)
         return None
 
     def _coding_at_rate(self, kernel: Kernel, arguments: tuple[PyTree, ...]) -> emulation.CodingStarted | None:
@@ -146,12 +146,12 @@ class PacedNode(RealNode):
         if kernel.timed is None:
             # The size of the output is not known yet. Its smallest so far stands in, and `_extra_codec_work` adds the
             # rest.
-            nbytes = max(_nbytes(arguments), self._min_output_nbytes.get(kernel.name, 0))
+            nbytes = max(_tree_nbytes(arguments), self._min_output_nbytes.get(kernel.name, 0))
             return emulation.CodingStarted(next(self._work_ids), nbytes)
         timed = [arguments[i] for i in kernel.timed]
         if not timed:
             return None
-        return emulation.CodingStarted(next(self._work_ids), _nbytes(timed))
+        return emulation.CodingStarted(next(self._work_ids), _tree_nbytes(timed))
 
     def _extra_codec_work(
         self, work: emulation.WorkStarted | None, kernel: Kernel, result: PyTree
@@ -161,7 +161,7 @@ class PacedNode(RealNode):
             return None
         if kernel.timed is not None or self._codec_device:  # their time does not depend on the output
             return None
-        nbytes = _nbytes(result)
+        nbytes = _tree_nbytes(result)
         self._min_output_nbytes[kernel.name] = min(nbytes, self._min_output_nbytes.get(kernel.name, nbytes))
         if nbytes <= work.nbytes:
             return None
@@ -192,7 +192,7 @@ class PacedNode(RealNode):
 
     def _begin_step(self, step: int) -> None:
         if step in self._fault_steps:
-            self._notify(emulation.FaultStepStarted(step))
+            self._post_notice(emulation.FaultStepStarted(step))
 
 
 async def _consult_with_latency(
@@ -201,17 +201,17 @@ async def _consult_with_latency(
     """Delay a vote and its answer by the latencies to and from the coordinator [s]."""
     if request.kind != "commit":
         return await consult(request)
-    await _delay(up)
+    await _coarse_sleep(up)
     answer = await consult(request)
-    await _delay(down)
+    await _coarse_sleep(down)
     return answer
 
 
-async def _delay(seconds: float) -> None:
+async def _coarse_sleep(seconds: float) -> None:
     if seconds >= TIMER_GRAIN / 2:  # less than that is what the loopback takes anyway
         await asyncio.sleep(seconds - TIMER_GRAIN / 2)
 
 
-def _nbytes(tree: PyTree) -> int:
+def _tree_nbytes(tree: PyTree) -> int:
     arrays = [leaf for leaf in jax.tree.leaves(tree) if hasattr(leaf, "dtype")]
     return sum(math.prod(array.shape) * array.dtype.itemsize for array in arrays)

@@ -50,7 +50,7 @@ class RelayOutbox:
         self._nbytes = 0
         self._is_lost = False
         self._changed = asyncio.Condition()
-        self._writer = asyncio.create_task(self._write())
+        self._writer = asyncio.create_task(self._write_loop())
 
     async def put(self, header: wire.FrameHeader, frame: RawFrame) -> None:
         """Add a frame, once there is room."""
@@ -61,7 +61,7 @@ class RelayOutbox:
                 self._nbytes += header.nbytes
                 self._changed.notify_all()
 
-    async def _write(self) -> None:
+    async def _write_loop(self) -> None:
         while not self._is_lost:
             async with self._changed:
                 await self._changed.wait_for(lambda: bool(self._frames))
@@ -115,7 +115,7 @@ class MulticastRelay:
     def add_connection(self, rank: int, connection: Connection) -> None:
         """Take the connection to a rank."""
         self._outboxes[rank] = RelayOutbox(connection, self._count_copy)
-        self._tasks.add(asyncio.create_task(self._read(rank, connection)))
+        self._tasks.add(asyncio.create_task(self._read_loop(rank, connection)))
         if len(self._outboxes) == self._num_ranks:
             self.is_complete.set()
 
@@ -131,7 +131,7 @@ class MulticastRelay:
         if header.phase == TRAINING:
             self._copied_nbytes[header.src] += header.nbytes
 
-    async def _read(self, rank: int, connection: Connection) -> None:
+    async def _read_loop(self, rank: int, connection: Connection) -> None:
         await self.is_complete.wait()
         try:
             while True:

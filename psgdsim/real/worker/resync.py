@@ -56,17 +56,17 @@ class ReplicaSync:
     async def after_step(self, step: int, models: Sequence[Params]) -> PyTree:
         """Return the models at the end of a step; on adoption, record the drift in the step's row."""
         if step % self._period == 0:
-            drift = await self._adopt(models)
+            drift = await self._adopt_root_models(models)
             self._node.record(drift=drift)
         return self.substitute(models)
 
     async def after_last(self, step: int, models: Sequence[Params]) -> PyTree:
         """Return the models with which the run ends."""
         if step % self._period:  # otherwise `after_step` has just adopted them
-            await self._adopt(models)
+            await self._adopt_root_models(models)
         return self.substitute(models)
 
-    async def _adopt(self, models: Sequence[Params]) -> float:
+    async def _adopt_root_models(self, models: Sequence[Params]) -> float:
         """Pass rank 0's models down a binary tree; return the largest difference from this rank's models."""
         node = self._node
         local = [leaf for leaf in jax.tree.leaves(models) if hasattr(leaf, "dtype")]

@@ -16,10 +16,10 @@ MAX_ROWS: Final = 256
 def send_rows(log: RankLog, post: Callable[[messages.ControlMessage], None], num_left: int = 0) -> None:
     """Send new rows to the coordinator, until at most `num_left` remain unsent."""
     while log.num_new_rows > num_left:
-        post(messages.NewRows(as_numbers(log.new_rows(MAX_ROWS))))
+        post(messages.NewRows(arrays_to_numbers(log.new_rows(MAX_ROWS))))
 
 
-def as_numbers(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def arrays_to_numbers(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Replace the arrays in rows with plain numbers; each array holds kilobytes, as well as device memory."""
     for row, plain in zip(rows, plain_rows(rows, trees.to_host), strict=True):
         row.update(plain)

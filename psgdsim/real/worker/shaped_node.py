@@ -52,10 +52,10 @@ class ShapedNode(PacedNode):
     def _copy_order(self, dsts: Sequence[int]) -> Sequence[int]:
         return super()._copy_order(dsts) if self._has_bursts else dsts  # as in a simulation
 
-    def _pack(self, payload: Payload, tag: str, group: int = 0) -> PackedFrame:
+    def _pack_frame(self, payload: Payload, tag: str, group: int = 0) -> PackedFrame:
         # A late notice is an artifact of the emulation, and the delay would accumulate over the hops of a ring.
         self._packed_at = time.perf_counter() - self._wake_up_delay
-        return super()._pack(payload, tag, group)
+        return super()._pack_frame(payload, tag, group)
 
     def _start_send(self, dst: int, frame: PackedFrame, *, copies: int = 0) -> InFlightFrame:
         is_group = copies > 0

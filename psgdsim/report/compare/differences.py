@@ -13,7 +13,7 @@ from psgdsim.base.io.files import read_json_object
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import RunIdentity, read_identity
 from psgdsim.runs.sweeps.table import RECORD_FILE, unquote_labels
-from psgdsim.scenario.declarations import declarations_of
+from psgdsim.scenario.declarations import key_declarations
 from psgdsim.scenario.reading.objects import is_object_kind
 from psgdsim.scenario.schema import CHANGEABLE_ON_RESUME, NO_EFFECT_KEYS, Scenario
 from psgdsim.scenario.stored import scenario_data
@@ -28,7 +28,7 @@ ARGS: Final = "script.args"
 _IGNORED_KEYS: Final = frozenset({"plugins", *NO_EFFECT_KEYS})
 _NON_SCRIPT_KEYS: Final = frozenset(
     {"model", "data", "optimizer", "batch_size", "evaluate", "execution"}
-    | {key for key, declared in declarations_of(Scenario).items() if declared.with_script}
+    | {key for key, declared in key_declarations(Scenario).items() if declared.with_script}
 )
 
 _NUMBERS: Final = r"\[\[[\[\]\d\s.,e+-]*\]"
@@ -39,7 +39,9 @@ Settings = dict[str, str]
 """Keys of a scenario and their values, as YAML."""
 
 
-def differences(results: Sequence[StoredRun], listed: Mapping[Path, Mapping[str, str]] | None = None) -> list[Settings]:
+def differing_settings(
+    results: Sequence[StoredRun], listed: Mapping[Path, Mapping[str, str]] | None = None
+) -> list[Settings]:
     """Return, for each run, the settings that differ from at least one other run.
 
     `listed` maps run folders to settings given by sweeps, which replace the settings recorded in the folders.

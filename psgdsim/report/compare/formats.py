@@ -76,7 +76,7 @@ def as_table(
         return as_text(_text_blocks(table, None if is_wide else max(WIDTH, page.width)), page)
     head, *cells = as_cells(table, None if is_wide else WIDTH, has_units_in_header=form == "latex")
     parts = [[cells[i] for i in part] for part in table.parts]
-    return "\n".join((_markdown_lines if form == "markdown" else _latex_lines)(head, parts, footnote(table)))
+    return "\n".join((_markdown_lines if form == "markdown" else _latex_lines)(head, parts, asterisk_footnote(table)))
 
 
 def _text_blocks(table: RankedTable, width: int | None) -> Iterator[DisplayBlock]:
@@ -89,7 +89,7 @@ def _text_blocks(table: RankedTable, width: int | None) -> Iterator[DisplayBlock
         if len(part) > 1 and table.rows[part[0]].measures[table.by].num:
             cells[part[0]][:num_keys] = [StyledText(cell, "good") for cell in cells[part[0]][:num_keys]]
     yield TextTable(head, cells, [part[0] for part in table.parts[1:]], num_keys=num_keys)
-    yield from filter(None, [footnote(table), omitted, _hidden_columns_note(table, head) if width else ""])
+    yield from filter(None, [asterisk_footnote(table), omitted, _hidden_columns_note(table, head) if width else ""])
 
 
 def _hidden_columns_note(table: RankedTable, head: Sequence[str]) -> str:
@@ -109,7 +109,7 @@ def as_blocks(table: RankedTable) -> Iterator[DisplayBlock]:
     """Yield a comparison for a notebook, which has room for all measures that differ."""
     head, *cells = as_cells(table)
     yield TextTable(head, cells, [part[0] for part in table.parts[1:]])
-    yield footnote(table)
+    yield asterisk_footnote(table)
     yield from table.notes()
 
 
@@ -118,7 +118,7 @@ def without_nan(row: Mapping[str, object]) -> dict[str, object]:
     return {key: None if isinstance(value, float) and math.isnan(value) else value for key, value in row.items()}
 
 
-def footnote(table: RankedTable) -> str:
+def asterisk_footnote(table: RankedTable) -> str:
     """Return the meaning of the asterisk in a table's header; empty if there is none."""
     return f"* of {table.metrics_of}" if table.metrics_of else ""
 
@@ -142,7 +142,7 @@ def as_cells(table: RankedTable, width: int | None = None, *, has_units_in_heade
         "" if math.isnan(row.chance) or i in firsts else _format_p_value(row.chance) for i, row in enumerate(table.rows)
     ]
     right = [["p-value", *p_values]] if any(p_values) else []
-    middle = [_column(name, table, has_unit_in_header=has_units_in_header) for name in _measure_names(table)]
+    middle = [_column_cells(name, table, has_unit_in_header=has_units_in_header) for name in _measure_names(table)]
     middle = [column for i, column in enumerate(middle) if not i or _is_informative(column, middle[:i])]
     while (
         width
@@ -160,13 +160,13 @@ def setting_names(keys: Sequence[str]) -> dict[str, str]:
     return {key: end if counts[end] == 1 and end not in ("kind", "epsilon") else key for key, end in ends.items()}
 
 
-def _column(name: str, table: RankedTable, *, has_unit_in_header: bool) -> list[str]:
+def _column_cells(name: str, table: RankedTable, *, has_unit_in_header: bool) -> list[str]:
     if not has_unit_in_header:
-        return [_header(name, table), *(_cell(name, row, table) for row in table.rows)]
+        return [_header_text(name, table), *(_cell_text(name, row, table) for row in table.rows)]
     means = [value.mean for row in table.rows if (value := row.measures.get(name)) and value.num]
-    unit, size = _unit(name, median(means or [1.0]))
+    unit, size = _display_unit(name, median(means or [1.0]))
     suffix = f" [{unit}]" if unit else ""
-    return [_header(name, table) + suffix, *(_cell(name, row, table, size) for row in table.rows)]
+    return [_header_text(name, table) + suffix, *(_cell_text(name, row, table, size) for row in table.rows)]
 
 
 def _is_informative(column: Sequence[str], earlier: Cells) -> bool:
@@ -187,18 +187,18 @@ def _measure_names(table: RankedTable) -> list[str]:
     ]
 
     def is_shown(name: str) -> bool:
-        cells = {_cell(name, row, table) for row in table.rows if name in row.measures}
+        cells = {_cell_text(name, row, table) for row in table.rows if name in row.measures}
         return name == table.by or (name not in (CLOSEST, MODELS) and len(cells) > (len(table.rows) > 1))
 
     return list(filter(is_shown, dict.fromkeys(names)))
 
 
-def _header(name: str, table: RankedTable) -> str:
+def _header_text(name: str, table: RankedTable) -> str:
     text = _HEADERS.get(name, re.sub("^MB to ", "sent to ", name.removesuffix(" [s]")))
     return f"{text}*" if table.metrics_of and name not in _SYSTEM_COLUMNS else text
 
 
-def _cell(name: str, row: Row, table: RankedTable, size: float | None = None) -> str:
+def _cell_text(name: str, row: Row, table: RankedTable, size: float | None = None) -> str:
     value = row.measures.get(name)
     if value is not None and value.num:
         return measure_text(name, value, size) + (f" ({value.num} of {row.num})" if value.num < row.num else "")
@@ -224,7 +224,7 @@ def measure_text(name: str, value: Interval, size: float | None = None) -> str:
         >>> measure_text("time [s]", Interval(0.997, 3.805, 2))
         '698 to 1,296 ms'
     """
-    unit, size = _unit(name, value.mean) if size is None else ("", size)
+    unit, size = _display_unit(name, value.mean) if size is None else ("", size)
     digits = 3 if name in (*_SYSTEM_COLUMNS, *_STEP_COLUMNS, *_PERCENT) or " to " in name else 4
     if value.is_range:
         ends = (number_text(end / size, digits) for end in value_range(value))
@@ -242,7 +242,7 @@ def value_range(value: Interval) -> tuple[float, float]:
     return round(value.mean - value.spread, digits) + 0.0, round(value.mean + value.spread, digits) + 0.0
 
 
-def _unit(name: str, mean: float) -> tuple[str, float]:
+def _display_unit(name: str, mean: float) -> tuple[str, float]:
     """Return a suitable display unit for a measure's value, and the unit's size in the measure's base unit."""
     if name.endswith(" [s]"):
         return time_unit(mean)

@@ -14,7 +14,7 @@ from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import logger
 from psgdsim.report.compare import plans
-from psgdsim.report.compare.differences import SEED, differences, settings_after_resume
+from psgdsim.report.compare.differences import SEED, differing_settings, settings_after_resume
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.provenance import has_modelled_bytes, is_outdated, provenance_warnings
 from psgdsim.runs.sweeps import StoredSweep, load_sweep, outcome
@@ -51,10 +51,10 @@ class SeedGroup(NamedTuple):
     @property
     def name(self) -> str:
         """A label made of the settings that distinguish this group."""
-        return ", ".join(itertools.starmap(_label, self.settings.items())) or "all"
+        return ", ".join(itertools.starmap(_setting_label, self.settings.items())) or "all"
 
 
-def _label(key: str, value: str) -> str:
+def _setting_label(key: str, value: str) -> str:
     """Return a short label for a setting; parts are named by their kind, as in `top_k, ratio: 0.01`."""
     if is_label(key) or key.endswith("kind"):
         return value
@@ -134,7 +134,7 @@ class HasSources(Protocol):
         """The run folders and the sweeps."""
 
 
-def folders_in(sources: Iterable[Source]) -> list[Folder]:
+def source_folders(sources: Iterable[Source]) -> list[Folder]:
     """Flatten paths, results and nested lists into a list of folders.
 
     Raises:
@@ -147,7 +147,7 @@ def folders_in(sources: Iterable[Source]) -> list[Folder]:
         elif isinstance(source, str | os.PathLike):
             folders += _sweeps_of_both_modes(Path(source)) or [source]
         elif isinstance(source, Iterable) and not isinstance(source, Mapping | bytes):
-            folders += folders_in(source)
+            folders += source_folders(source)
         else:
             raise PsgdsimError(f"expected runs, sweeps or their folders; got {format_value(source)}")
     return folders
@@ -168,7 +168,7 @@ def read_runs(folders: Iterable[Source]) -> LoadedRuns:
     """
     loaded: dict[Path, tuple[StoredRun, str]] = {}
     swept: dict[Path, Mapping[str, str]] = {}
-    warnings, named, sources = list[str](), set[Path](), folders_in(folders)
+    warnings, named, sources = list[str](), set[Path](), source_folders(folders)
     paths = list(map(Path, sources))
     for source, folder in zip(sources, paths, strict=True):
         if isinstance(source, StoredSweep):  # a later sweep that has reused a run has put its own settings on it
@@ -197,7 +197,7 @@ def read_runs(folders: Iterable[Source]) -> LoadedRuns:
         warnings.append(Diagnostic("modelled-bytes", text))
     counted = used | named
     provenance = provenance_warnings([run.result for run, _ in all_runs if run.result.folder in counted])
-    runs = _drop_duplicates(_with_status(runs), warnings)
+    runs = _drop_duplicates(_label_by_status(runs), warnings)
     return LoadedRuns(runs, unfinished, [*provenance, *with_code("left-out-runs", warnings)], provenance, plan)
 
 
@@ -210,14 +210,14 @@ def _distinguishing_settings(
     if plan is not None:
         return [{**plan.runs[result.folder.name], SEED: str(result.summary[SEED])} for result in results]
     omitted = plans.STAGE_KEYS if all(map(plans.is_plan, paths)) else ()
-    return [without_keys(settings, omitted) for settings in differences(results, swept)]
+    return [without_keys(settings, omitted) for settings in differing_settings(results, swept)]
 
 
 def read_named_runs(folders: Iterable[Source]) -> LoadedRuns:
     """Read like `read_runs`, but count the unfinished runs whose folders were named explicitly."""
-    sources = folders_in(folders)
+    sources = source_folders(folders)
     loaded, paths = read_runs(sources), list(map(Path, sources))
-    runs = _with_status([*loaded.runs, *(run for run in loaded.unfinished if run.result.folder in paths)])
+    runs = _label_by_status([*loaded.runs, *(run for run in loaded.unfinished if run.result.folder in paths)])
     return loaded._replace(runs=runs, unfinished=[run for run in loaded.unfinished if run.result.folder not in paths])
 
 
@@ -262,7 +262,7 @@ def _unfinished_warnings(all_runs: Sequence[tuple[LabelledRun, str]], used: Coll
             yield f"{group.name}: {len(bad)} of {len(group.runs)} runs {reasons[bad[0]]} ({fate})"
 
 
-def _with_status(runs: Sequence[LabelledRun]) -> list[LabelledRun]:
+def _label_by_status(runs: Sequence[LabelledRun]) -> list[LabelledRun]:
     """Keep runs that ended early apart from completed runs."""
     if len({run.result.summary["status"] for run in runs}) == 1:
         return list(runs)

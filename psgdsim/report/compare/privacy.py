@@ -14,7 +14,7 @@ _SAME_BUDGET_RATIO: Final = 1.1
 """Epsilons within this factor count as one budget; runs that stop at a target differ by up to a round's."""
 
 
-def epsilon_of(result: StoredRun) -> float:
+def spent_epsilon(result: StoredRun) -> float:
     """Return the epsilon that a run has spent; infinity without noise."""
     epsilon = result.summary.get("privacy", {}).get("epsilon")
     return math.inf if epsilon is None else float(epsilon)

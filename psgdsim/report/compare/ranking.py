@@ -77,14 +77,14 @@ class GroupRanking:
         return "rows/s" if is_timed or len(set(map(_steps_and_samples, summaries))) > 1 else "time [s]"
 
     @cached_property
-    def _sign(self) -> int:
+    def _metric_sign(self) -> int:
         """1 if smaller values of the metric are better, else -1."""
         if self.metric is None:
             return -1 if self.fallback_measure in ("rows/s", STEADY_RATE) else 1
         return 1 if is_minimised([run.result for run in self.reading.runs], self.metric) else -1
 
     @cached_property
-    def _failures(self) -> dict[frozenset[tuple[str, str]], int]:
+    def _failure_counts(self) -> dict[frozenset[tuple[str, str]], int]:
         return {frozenset(group.settings.items()): len(group.runs) for group in group_runs(self.reading.unfinished)}
 
     @cached_property
@@ -117,17 +117,17 @@ class GroupRanking:
 
     def num_unfinished(self, group: SeedGroup) -> int:
         """Return how many more runs of a setting failed or have not ended."""
-        return self._failures.get(frozenset(without_keys(group.settings, [STATUS]).items()), 0)
+        return self._failure_counts.get(frozenset(without_keys(group.settings, [STATUS]).items()), 0)
 
-    def _cost(self, run: StoredRun) -> float:
-        return self.measure(run) * (self._sign if self.target is None else 1)
+    def _signed_measure(self, run: StoredRun) -> float:
+        return self.measure(run) * (self._metric_sign if self.target is None else 1)
 
     def _sort_key(self, group: SeedGroup) -> tuple[float, float, float]:
         """Rank by the fraction of runs with a value, then by mean cost or else best metric value, then by time."""
-        time, cost = (mean_interval(list(map(measure, group.runs))) for measure in (_TIME, self._cost))
+        time, cost = (mean_interval(list(map(measure, group.runs))) for measure in (_TIME, self._signed_measure))
         if cost.num:
             return -cost.num / (len(group.runs) + self.num_unfinished(group)), cost.mean, time.mean
-        closest = mean_interval([self._sign * best_value(run, self.metric) for run in group.runs if self.metric])
+        closest = mean_interval([self._metric_sign * best_value(run, self.metric) for run in group.runs if self.metric])
         return 0.0, closest.mean if closest.num else math.inf, time.mean
 
     def best_of(self, keys: Collection[str]) -> list[SeedGroup]:
@@ -175,7 +175,7 @@ class GroupRanking:
 
     def _cost_lower_bound(self, run: StoredRun) -> float:
         """Return a run's cost; if the run missed the target, the total time or bytes as a lower bound."""
-        cost = self._cost(run)
+        cost = self._signed_measure(run)
         if self.target is None or math.isfinite(cost):
             return cost
         return _SENT(run) if self.by_bytes else _TIME(run)

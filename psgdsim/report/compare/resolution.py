@@ -60,11 +60,14 @@ def resolution_warnings(ranking: GroupRanking, pairs: Sequence[tuple[SeedGroup, 
     unresolved = [side for group, best in pairs if is_unresolved(ranking, group, best) for side in (best, group)]
     tied = [group for group, _ in pairs if _are_tied(_target_crossings(ranking, group))]
     if unresolved:
-        yield f"evaluations are too rare to rank {_format_group_names(unresolved)}; {_remedy(ranking, unresolved)}"
+        yield (
+            f"evaluations are too rare to rank {_format_group_names(unresolved)}; "
+            f"{_interval_advice(ranking, unresolved)}"
+        )
     elif tied:
         yield (
             "evaluations are too rare to tell the seeds apart, so margins and p-values are rough: "
-            f"{_format_group_names(tied)}; {_remedy(ranking, tied)}"
+            f"{_format_group_names(tied)}; {_interval_advice(ranking, tied)}"
         )
 
 
@@ -80,7 +83,7 @@ def _format_group_names(groups: Sequence[SeedGroup]) -> str:
     return format_setting_names(list(dict.fromkeys(group.name for group in groups)))
 
 
-def _remedy(ranking: GroupRanking, groups: Sequence[SeedGroup]) -> str:
+def _interval_advice(ranking: GroupRanking, groups: Sequence[SeedGroup]) -> str:
     first = min(
         crossing.step for group in groups for crossing in _target_crossings(ranking, group) if crossing.is_coarse
     )

@@ -97,7 +97,7 @@ def step_size_warnings(ranking: GroupRanking, parts: Sequence[Sequence[SeedGroup
         rows = [setting for group in part if (setting := settings.get(group.runs[0].folder))]
         untuned = [setting for setting in rows if len(rates[setting.method]) == 1]
         untuned.sort(key=_distance_from_synchronous, reverse=True)
-        advice += [text for setting in untuned if (text := _advice(setting, rows))]
+        advice += [text for setting in untuned if (text := _update_ratio_text(setting, rows))]
     if advice:
         yield (
             "at one learning rate, strategies with more updates per sample move further; "
@@ -109,7 +109,7 @@ def _distance_from_synchronous(setting: _StepSizeSetting) -> float:
     return abs(math.log(setting.num_updates))
 
 
-def _advice(setting: _StepSizeSetting, rows: Sequence[_StepSizeSetting]) -> str | None:
+def _update_ratio_text(setting: _StepSizeSetting, rows: Sequence[_StepSizeSetting]) -> str | None:
     """Describe how a setting differs from the comparable row closest to synchronous SGD; None if negligibly."""
     comparable = [row for row in rows if row.conditions == setting.conditions]
     reference = min(comparable, key=_distance_from_synchronous)

@@ -17,7 +17,7 @@ from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.report.compare import groups
 from psgdsim.report.compare.plans import PLAN_ORDER_NOTE
-from psgdsim.report.compare.privacy import epsilon_of, has_different_budgets
+from psgdsim.report.compare.privacy import has_different_budgets, spent_epsilon
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking, Measure, split_groups, varying_keys
 from psgdsim.report.compare.resolution import is_unresolved, resolution_warnings
 from psgdsim.report.compare.speedup import baseline_warnings, baselines_by_mode, runs_in_mode, speedup_measure
@@ -44,7 +44,7 @@ from psgdsim.runs.results.progress import is_calibrated, is_emulated, num_models
 from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.sweep import is_label
-from psgdsim.scenario.yaml.scalars import scalar
+from psgdsim.scenario.yaml.scalars import parse_scalar
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -135,7 +135,7 @@ class RankedTable:
                 for name, stats in row.measures.items()
                 for end, x in zip(COLUMN_SUFFIXES, stats, strict=True)
             }
-            settings = {key: value if is_label(key) else scalar(value) for key, value in row.settings.items()}
+            settings = {key: value if is_label(key) else parse_scalar(value) for key, value in row.settings.items()}
             records.append({**settings, "runs": row.num, **measures, chance: row.chance})
         return records
 
@@ -170,7 +170,7 @@ def compare(
         >>> import psgdsim
         >>> rows = psgdsim.compare("runs/codecs-sweep", target=0.9).rows  # doctest: +SKIP
     """
-    sources = groups.folders_in(folders)
+    sources = groups.source_folders(folders)
     table = compare_runs(groups.read_runs(sources).log_provenance(), target, best_of, target_loss, metric, by)
     if target_loss is not None:
         target, metric = target_loss, table.metric
@@ -218,7 +218,7 @@ def compare_runs(
         (
             *reading.warnings,
             *with_code("comparison-method", [PLAN_ORDER_NOTE] if is_by_bands else []),
-            *with_code("unfair-comparison", _warnings(runs, ranking)),
+            *with_code("unfair-comparison", _comparison_warnings(runs, ranking)),
             *with_code("untuned-setting", edges),
             *with_code("untuned-setting", step_size_warnings(ranking, [] if LEARNING_RATE_KEY in tuned else parts)),
             *with_code("rare-evaluations", resolution_warnings(ranking, pairs)),
@@ -236,7 +236,7 @@ def compare_runs(
 
 
 def _epsilon_warnings(parts: Sequence[Sequence[groups.SeedGroup]]) -> Iterator[str]:
-    if any(has_different_budgets(epsilon_of(group.runs[0]) for group in part) for part in parts):
+    if any(has_different_budgets(spent_epsilon(group.runs[0]) for group in part) for part in parts):
         plot = cli_or_python("`psgdsim plot --x epsilon`", 'plot(x="epsilon")')
         yield f"the settings spend different epsilons, so the first need not be the best; see {plot}"
 
@@ -274,7 +274,7 @@ def parse_grouping_keys(
     return tuned, within
 
 
-def _warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanking) -> Iterator[str]:
+def _comparison_warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanking) -> Iterator[str]:
     if len({run.result.summary.get("model_state") for run in runs} - {None}) > 1:
         yield (
             "some runs are evaluated with running means, which lag, and some not: give the model the state 'recomputed'"

@@ -25,11 +25,11 @@ from psgdsim.report.scripts import script_waits
 from psgdsim.report.units import number_text
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.provenance import slow_emulation_warning
-from psgdsim.runs.results.read import objects_for
+from psgdsim.runs.results.read import merge_user_objects
 from psgdsim.runs.results.traffic import checkpoint_note
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import Data
-from psgdsim.scenario.reading.overrides import Overrides, assignments_of
+from psgdsim.scenario.reading.overrides import Overrides, to_assignments
 from psgdsim.scenario.stored import scenario_data
 
 
@@ -50,7 +50,7 @@ class WhatIf(NamedTuple):
     steps_before: int
     explanation: Explanation | None
 
-    def _blocks(self) -> Iterator[DisplayBlock]:
+    def _display_blocks(self) -> Iterator[DisplayBlock]:
         step, before = self.seconds / max(1, self.steps), self.seconds_before / max(1, self.steps_before)
         change = f" ({100 * (step / before - 1):+.0f} %)" if before else ""
         yield f"a step takes {step:.4g} s instead of {before:.4g} s{change}"
@@ -66,13 +66,13 @@ class WhatIf(NamedTuple):
 
     def text(self, page: TextLayout) -> str:
         """Return the result as text for a terminal or a file."""
-        return as_text(self._blocks(), page)
+        return as_text(self._display_blocks(), page)
 
     def __repr__(self) -> str:
         return self.text(layout_for_str())
 
     def _repr_html_(self) -> str:
-        return as_html(self._blocks())
+        return as_html(self._display_blocks())
 
 
 class _ElasticWhatIf(WhatIf):
@@ -81,9 +81,9 @@ class _ElasticWhatIf(WhatIf):
     workers: float
     workers_before: float
 
-    def _blocks(self) -> Iterator[DisplayBlock]:
+    def _display_blocks(self) -> Iterator[DisplayBlock]:
         yield f"{number_text(self.workers)} workers train on average instead of {number_text(self.workers_before)}"
-        yield from super()._blocks()
+        yield from super()._display_blocks()
 
 
 def explain(folder: str | os.PathLike[str]) -> Explanation:
@@ -129,8 +129,8 @@ def what_if(
         ScenarioError: a change is not valid.
         PsgdsimError: there is no run, or the simulation failed.
     """
-    run, objects = load_run(folder), objects_for(folder, model, data)
-    now = simulate_timing(run, objects, assignments_of(changes))
+    run, objects = load_run(folder), merge_user_objects(folder, model, data)
+    now = simulate_timing(run, objects, to_assignments(changes))
     is_known = run.summary["mode"] == "sim" and run.summary["status"] == "completed"
     before = _stored_timing(run.summary) if is_known else simulate_timing(run, objects)
     explanation = None if now.record is None else explain_record(now.record)

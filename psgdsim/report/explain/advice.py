@@ -46,7 +46,7 @@ class _FindingKind(NamedTuple):
     headline: str
 
 
-def findings(groups: Sequence[SeedGroup]) -> Iterator[ReportFinding]:
+def collect_findings(groups: Sequence[SeedGroup]) -> Iterator[ReportFinding]:
     """Yield the findings and warnings of each setting, merging duplicates across settings."""
     for kind in _KINDS:
         symptoms = [(group.name, detected) for group in groups if (detected := kind.detect(group.runs[0])) is not None]
@@ -79,7 +79,7 @@ def _lower_first(sentence: str) -> str:
     return sentence[0].lower() + sentence[1:]
 
 
-def _curves(run: StoredRun, metric: str) -> dict[int, list[float]]:
+def _curves_by_model(run: StoredRun, metric: str) -> dict[int, list[float]]:
     """Return the values of a metric for each model; `evals.csv` has the rows of all models in turn."""
     return group_pairs(zip(run.evals["model"].tolist(), run.evals[metric].tolist(), strict=True))
 
@@ -87,7 +87,7 @@ def _curves(run: StoredRun, metric: str) -> dict[int, list[float]]:
 def _detect_divergence(run: StoredRun) -> _RunSymptom | None:
     if "script" in run.summary:
         return _detect_script_divergence(run)
-    curves = _curves(run, "train_loss")
+    curves = _curves_by_model(run, "train_loss")
     # Written as a negation, so that a loss of NaN counts as risen.
     risen = {model: losses for model, losses in curves.items() if len(losses) > 1 and not losses[-1] <= losses[0]}
     if not risen:
@@ -103,14 +103,14 @@ def _detect_divergence(run: StoredRun) -> _RunSymptom | None:
 
 def _detect_script_divergence(run: StoredRun) -> _RunSymptom | None:
     """Detect only a non-finite loss: a batch's loss may rise by chance, and a GAN's by design."""
-    losses = _curves(run, "train_loss").get(0, [])
+    losses = _curves_by_model(run, "train_loss").get(0, [])
     if not any(map(math.isfinite, losses)) or math.isfinite(losses[-1]):
         return None
     return _RunSymptom(math.inf, f"The training loss became {losses[-1]}", "Try a lower learning rate.")
 
 
 def _detect_rising_accuracy(run: StoredRun) -> _RunSymptom | None:
-    best = max(_curves(run, "test_accuracy").values(), key=lambda accuracies: accuracies[-1], default=[])
+    best = max(_curves_by_model(run, "test_accuracy").values(), key=lambda accuracies: accuracies[-1], default=[])
     gain = best[-1] - max(best[:-1]) if len(best) > 1 else 0.0  # the recovery from a dip is no gain
     ended_by = run.summary.get("ended_by")
     if not gain > RISING_THRESHOLD or ended_by in ("target_accuracy", "target", "patience"):

@@ -9,7 +9,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from psgdsim.report.explain.critical_path import PathSegment, nanoseconds
+from psgdsim.report.explain.critical_path import PathSegment, to_nanoseconds
 from psgdsim.topologies.base import Topology
 
 GRADIENTS: Final = "gradients"
@@ -88,9 +88,9 @@ class NetworkAttribution:
         """Yield the latency of a message, then the busiest link of its route."""
         topology = self._topology
         if topology.relay_host is None or piece.event is None or (piece.dst >= 0 and not piece.copying):
-            yield from self._split_along_route(self._route(piece.rank, piece.dst), piece)
+            yield from self._split_along_route(self._route_links(piece.rank, piece.dst), piece)
             return
-        at_relay = min(piece.end, max(piece.start, nanoseconds(piece.event.start))) if piece.copying else piece.end
+        at_relay = min(piece.end, max(piece.start, to_nanoseconds(piece.event.start))) if piece.copying else piece.end
         legs = [(piece.rank, True, piece._replace(end=at_relay)), (piece.dst, False, piece._replace(start=at_relay))]
         for rank, is_upload, leg in legs[: 2 if piece.copying else 1]:
             route = topology.relay_route(topology.host_of(rank), is_upload)
@@ -107,7 +107,7 @@ class NetworkAttribution:
         return {link.name: host for link in self._topology.links if host in (link.src, link.dst)}
 
     def _split_along_route(self, route: tuple[int, ...], piece: PathSegment) -> Iterator[CauseInterval]:
-        latency = nanoseconds(self._topology.latency(route))
+        latency = to_nanoseconds(self._topology.latency(route))
         entry = min(piece.end, piece.start + latency)
         if entry > piece.start:
             yield CauseInterval(piece.start, entry, BottleneckCause(LATENCY))
@@ -134,7 +134,7 @@ class NetworkAttribution:
         is_between_sites = busiest.src in switches and busiest.dst in switches
         return sizes[0] if is_between_sites or not self._utilisation else None  # emulation measures no links
 
-    def _route(self, src: int, dst: int) -> tuple[int, ...]:
+    def _route_links(self, src: int, dst: int) -> tuple[int, ...]:
         """Return the links that a message crosses; for a multicast, only the sender's uplink."""
         if dst >= 0:
             return self._topology.route(self._topology.host_of(src), self._topology.host_of(dst))

@@ -68,10 +68,10 @@ class _RankTimeline:
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:
-        timed = (_TimedEvent(nanoseconds(event.start), nanoseconds(event.end), event) for event in events)
+        timed = (_TimedEvent(to_nanoseconds(event.start), to_nanoseconds(event.end), event) for event in events)
         self._slots = sorted((slot for slot in timed if slot.end - slot.start > TICK), key=lambda slot: slot.end)
         self.ends = [slot.end for slot in self._slots]
-        self.first_start = nanoseconds(min(event.start for event in events)) if events else math.inf
+        self.first_start = to_nanoseconds(min(event.start for event in events)) if events else math.inf
 
     def last_events(self, time: int) -> list[_TimedEvent]:
         """Return the last event that ended by `time`, or several events in case of a tie."""
@@ -118,7 +118,7 @@ class CriticalPath:
         self._blamed_time: defaultdict[tuple[bool, int], int] = defaultdict(int)
 
     def _add_send(self, rank: int, event: TraceEvent) -> None:
-        piece = PathSegment(nanoseconds(event.start), nanoseconds(event.end), rank, event, event.peer)
+        piece = PathSegment(to_nanoseconds(event.start), to_nanoseconds(event.end), rank, event, event.peer)
         self._send_starts[rank, event.peer, event.name].append(piece.start)
         slowest = self._slowest.setdefault((event.name, piece.start), [])
         if slowest and piece.end > slowest[0].end + TICK:
@@ -128,7 +128,7 @@ class CriticalPath:
 
     def ending_at(self, rank: int, time: float) -> list[PathSegment]:
         """Return the critical path that ends at `rank` at `time` [s], in chronological order and without gaps."""
-        return list(self._walk_back(rank, nanoseconds(time)))[::-1]
+        return list(self._walk_back(rank, to_nanoseconds(time)))[::-1]
 
     def _walk_back(self, rank: int, time: int) -> Iterator[PathSegment]:
         while time > 0:
@@ -203,6 +203,6 @@ class CriticalPath:
         return by_time
 
 
-def nanoseconds(time: float) -> int:
+def to_nanoseconds(time: float) -> int:
     """Convert a time [s] to the timeline's whole nanoseconds."""
     return round(time * 1e9)

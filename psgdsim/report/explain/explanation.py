@@ -21,7 +21,7 @@ from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTab
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
 from psgdsim.report.explain import causes
-from psgdsim.report.explain.critical_path import CriticalPath, PathSegment, nanoseconds
+from psgdsim.report.explain.critical_path import CriticalPath, PathSegment, to_nanoseconds
 from psgdsim.report.scripts import ScriptWait, waits_table
 from psgdsim.report.units import number_text
 
@@ -166,7 +166,7 @@ class Explanation(DisplayableResult):
             raise PsgdsimError("expected the explanation of a run; got that of a what-if, which has no folder")
         return os.fspath(self.folder)
 
-    def _blocks(self) -> Iterator[DisplayBlock]:
+    def _display_blocks(self) -> Iterator[DisplayBlock]:
         length = self.extent() if self.later_rounds else f"{self.rounds} steps in {self.seconds:.4g} s"
         yield f"{self.subject}: {length}" if self.subject else length
         yield from self.tables()
@@ -248,14 +248,14 @@ def explain(record: RunTrace) -> Explanation:
     """Find the bottlenecks of a run."""
     last = _last_step(record)
     ends = _round_ends(record, last)
-    begin = nanoseconds(record.begin)
+    begin = to_nanoseconds(record.begin)
     path = [piece for piece in CriticalPath(record.events).ending_at(*last) if piece.end > begin]
     path[:1] = [first._replace(start=max(begin, first.start)) for first in path[:1]]
     intervals = list(_split_path(record, path))
-    if recoveries := [(nanoseconds(start), nanoseconds(end)) for start, end in record.recoveries]:
+    if recoveries := [(to_nanoseconds(start), to_nanoseconds(end)) for start, end in record.recoveries]:
         intervals = [interval for part in intervals for interval in causes.split_recoveries(part, recoveries)]
     names = _name_causes(intervals, _slow_ranks(record, path))
-    advice = {name: _advice(record, cause, name) for cause, name in names.items()}
+    advice = {name: _cause_advice(record, cause, name) for cause, name in names.items()}
     total, rounds = Counter[str](), defaultdict[int, Counter[str]](Counter)
     for start, end, cause in intervals:
         total[names[cause]] += end - start
@@ -277,7 +277,7 @@ def explain(record: RunTrace) -> Explanation:
 def _split_path(record: RunTrace, path: Iterable[PathSegment]) -> Iterator[causes.CauseInterval]:
     """Split a critical path by cause."""
     times = _gradient_times(record) if record.redundancy > 1 else {}
-    usual = {kernel: nanoseconds(median(chain(*of_ranks.values()))) for kernel, of_ranks in times.items()}
+    usual = {kernel: to_nanoseconds(median(chain(*of_ranks.values()))) for kernel, of_ranks in times.items()}
     for piece in path:
         for part in causes.split_by_cause(piece, record.network, record.relay):
             if part.cause.kind == causes.GRADIENTS and piece.event is not None and piece.event.name in usual:
@@ -295,7 +295,7 @@ def _unexplained_rounds(record: RunTrace, last: StepEnd, num_rounds: int) -> tup
     return (num_later, final.time - last.time) if num_later > 0 else (0, 0.0)
 
 
-def _advice(record: RunTrace, cause: causes.BottleneckCause, name: str) -> str:
+def _cause_advice(record: RunTrace, cause: causes.BottleneckCause, name: str) -> str:
     is_usual_computation = name == causes.GRADIENTS
     return "" if is_usual_computation or cause.kind not in _GOALS else record.advice(_GOALS[cause.kind])
 
@@ -318,7 +318,7 @@ def _round_ends(record: RunTrace, last: StepEnd) -> list[int]:
     ends = defaultdict[int, list[int]](list)
     for step in record.steps:
         if step.time <= last.time:
-            ends[step.rank].append(nanoseconds(step.time))
+            ends[step.rank].append(to_nanoseconds(step.time))
     return ends[max(ends, key=lambda rank: (rank in record.servers, len(ends[rank]), rank == last.rank))]
 
 

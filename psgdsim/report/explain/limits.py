@@ -20,11 +20,11 @@ from psgdsim.report.explain.causes import (
     advice_text,
 )
 from psgdsim.report.explain.explanation import Bound, explain
-from psgdsim.report.explain.records import advisor_of, read_run_trace, stored_network
+from psgdsim.report.explain.records import load_advisor, read_run_trace, stored_network
 from psgdsim.report.explain.timeline import TRACE_FILE
 from psgdsim.report.metrics import worker_seconds
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.results.summary import redundancy_of
+from psgdsim.runs.results.summary import redundancy_factor
 
 MIN_DOMINANT_SHARE: Final = 0.5
 """An estimate without a timeline names a bottleneck only above this fraction of the time."""
@@ -40,12 +40,12 @@ def main_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
         return _traced_bottleneck(run)
     largest = max(_estimate_bottlenecks(run), key=lambda bound: bound.part)
     goal = largest.advice
-    return (goal, largest._replace(advice=_advice(run, goal))) if largest.part > MIN_DOMINANT_SHARE else None
+    return (goal, largest._replace(advice=_goal_advice(run, goal))) if largest.part > MIN_DOMINANT_SHARE else None
 
 
-def _advice(run: StoredRun, goal: str) -> str:
+def _goal_advice(run: StoredRun, goal: str) -> str:
     with suppress(PsgdsimError, OSError):  # scenario.yaml is missing or damaged
-        return advisor_of(run).advice(goal)
+        return load_advisor(run).advice(goal)
     return advice_text(goal)
 
 
@@ -76,7 +76,7 @@ def _estimate_bottlenecks(run: StoredRun) -> list[Bound]:
     summary, seconds = run.summary, worker_seconds(run)
     total = sum(seconds.values()) or 1.0
     transfer, wait, encode = (seconds[name] / total for name in ("transfer", "wait", "encode"))
-    redundant = seconds["compute"] / total * (1 - 1 / redundancy_of(summary))
+    redundant = seconds["compute"] / total * (1 - 1 / redundancy_factor(summary))
     bounds = [Bound("coding", encode, 0, CODE_CHEAPLY), Bound(REDUNDANCY, redundant, 0, COMPUTE_LESS)]
     if not summary["links"]:  # real mode measures none
         return [*bounds, Bound("messages", transfer, 0, SEND_LESS), Bound("slower ranks", wait, 0, SKIP_STRAGGLERS)]

@@ -12,21 +12,21 @@ from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import cli_or_python, setting_advice
-from psgdsim.compat.summaries import engine_of
+from psgdsim.compat.summaries import engine_from_way
 from psgdsim.report.explain.causes import NetworkAttribution
 from psgdsim.report.explain.explanation import RunTrace, StepEnd
 from psgdsim.report.explain.remedies import RemedyAdvisor
 from psgdsim.report.explain.timeline import read_timeline
-from psgdsim.runs.preflight import workload_of
+from psgdsim.runs.preflight import make_workload
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
+from psgdsim.runs.results.identity import AS_WRITTEN, non_default_settings, read_identity
 from psgdsim.runs.results.progress import is_emulated
-from psgdsim.runs.results.summary import redundancy_of
+from psgdsim.runs.results.summary import redundancy_factor
 from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, build_network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import SourceWithObjects, UserObjects
-from psgdsim.scenario.reading.overrides import section_of
+from psgdsim.scenario.reading.overrides import top_level_key
 from psgdsim.scenario.schema import BATCH_TIME_KEYS, NULL_IN_REAL_MODE
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.stored import legacy_overrides, scenario_data
@@ -78,40 +78,42 @@ def read_run_trace(run: StoredRun) -> RunTrace:
         raise PsgdsimError(f"{run.folder}: the run has no timeline; {advice}")
     end, first_server = run.summary["time_s"], run.summary["world_size"]
     servers = range(first_server, first_server + run.summary.get("num_servers", 0))
-    recoveries = _recoveries(run.summary.get("membership"), run.summary.get("restarts", ()))
-    trace = RunTrace(events, steps, None, is_cut, 0.0, end, servers, recoveries, redundancy=redundancy_of(run.summary))
+    recoveries = _recovery_spans(run.summary.get("membership"), run.summary.get("restarts", ()))
+    trace = RunTrace(
+        events, steps, None, is_cut, 0.0, end, servers, recoveries, redundancy=redundancy_factor(run.summary)
+    )
     if run.summary["mode"] == "real":
         if "resumed" in run.summary:
             begin = min(event.start for rank_events in events.values() for event in rank_events)
             trace = replace(trace, begin=begin, steps=[step for step in steps if step.time >= begin])
-        return replace(trace, advice=advisor_of(run).advice, is_full=True, relay=run.summary.get("relay"))
+        return replace(trace, advice=load_advisor(run).advice, is_full=True, relay=run.summary.get("relay"))
     links = dict(zip(run.links["name"].tolist(), run.links["utilisation"].tolist(), strict=True))
     network = stored_network(run, links)
-    trace = replace(trace, network=network, advice=_advisor(run, network).advice)
+    trace = replace(trace, network=network, advice=_make_advisor(run, network).advice)
     return replace(trace, num_steps=run.summary["steps"], is_full=_has_full_trace(run))
 
 
 def _has_full_trace(run: StoredRun) -> bool:
     """Whether a simulated run has recorded all steps, up to the limit on the number of events."""
-    has_values = engine_of(run.summary) != "time only" or run.summary.get("script", {}).get("has_values")
+    has_values = engine_from_way(run.summary) != "time only" or run.summary.get("script", {}).get("has_values")
     return has_values or scenario_data(run.folder).get("trace") == "full"
 
 
-def advisor_of(run: StoredRun) -> RemedyAdvisor:
+def load_advisor(run: StoredRun) -> RemedyAdvisor:
     """Return the advisor for the scenario in a run folder."""
     if run.summary["mode"] == "real" and not is_emulated(run):  # its messages did not take the scenario's network
         views = run.summary.get("membership", {}).get("views", ())
-        return _advisor(run, None, max((view["detect_s"] for view in views), default=0.0))
+        return _make_advisor(run, None, max((view["detect_s"] for view in views), default=0.0))
     utilisation = {name: link["utilisation"] for name, link in run.summary["links"].items()}
-    return _advisor(run, stored_network(run, utilisation))
+    return _make_advisor(run, stored_network(run, utilisation))
 
 
-def _advisor(run: StoredRun, links: NetworkAttribution | None, detect_seconds: float = 0.0) -> RemedyAdvisor:
+def _make_advisor(run: StoredRun, links: NetworkAttribution | None, detect_seconds: float = 0.0) -> RemedyAdvisor:
     step_seconds = (run.summary["time_s"] or 0.0) / max(1, run.summary["steps"])
-    return RemedyAdvisor(scenario_data(run.folder), links, step_seconds, detect_seconds, redundancy_of(run.summary))
+    return RemedyAdvisor(scenario_data(run.folder), links, step_seconds, detect_seconds, redundancy_factor(run.summary))
 
 
-def _recoveries(
+def _recovery_spans(
     membership: Mapping[str, Any] | None, restarts: Iterable[Mapping[str, Any]]
 ) -> list[tuple[float, float]]:
     """Return the start and end [s] of the time lost before each view, or without views in each restart."""
@@ -130,7 +132,7 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
     """
     source = SourceWithObjects(_scenario_as_written(run, changes), objects)
     changed = scenario.read(source, [*legacy_overrides(run.folder), *changes])
-    experiment, outcome = workload_of(changed, "sim").retime(run.folder)
+    experiment, outcome = make_workload(changed, "sim").retime(run.folder)
     if outcome.error is not None:
         raise outcome.error
     if changes:
@@ -142,7 +144,7 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
     is_cut = any(report.dropped_events for report in outcome.reports)
     servers = range(experiment.world_size, experiment.num_ranks)
     membership = None if outcome.membership is None else outcome.membership.summary()
-    recoveries = _recoveries(membership, [restart._asdict() for restart in outcome.restarts or ()])
+    recoveries = _recovery_spans(membership, [restart._asdict() for restart in outcome.restarts or ()])
     num_steps = experiment.num_steps(outcome.rows)
     redundancy = experiment.redundancy
     advisor = RemedyAdvisor(
@@ -171,11 +173,11 @@ def _scenario_as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, An
     identity, file = read_identity(run.folder), run.folder / AS_WRITTEN
     if identity is None or not file.exists():
         stored = scenario.load(run.folder / "scenario.yaml")
-        return {"name": stored.name, **settings_of(stored)}
+        return {"name": stored.name, **non_default_settings(stored)}
     identity.import_plugins()
     data = dict(parse(read_text(file), str(file)).data)
     data |= {key: None for key in NULL_IN_REAL_MODE if key in identity.derived}  # a real run has ignored them
-    keys = set(map(section_of, changes))
+    keys = set(map(top_level_key, changes))
     if "compute" in identity.derived and not keys & {*BATCH_TIME_KEYS, "include"}:
         data["compute"] = identity.derived["compute"]  # a new measurement would only add noise
     return data

@@ -76,7 +76,7 @@ class ScenarioRemedy(NamedTuple):
         return f"{self.text} ({', '.join(self.changes)})"
 
 
-def _remedy(text: str, *changes: str) -> ScenarioRemedy:
+def _make_remedy(text: str, *changes: str) -> ScenarioRemedy:
     return ScenarioRemedy(text, changes)
 
 
@@ -104,12 +104,14 @@ class RemedyAdvisor:
         if self.data.get("script"):
             return advice_text(goal, _SCRIPT_REMEDIES.get(goal, ()))
         if goal not in self._advice_by_goal:
-            remedies = _REMEDIES[goal](self._setup) if goal in _REMEDIES and self._setup is not None else ()
+            remedies = (
+                _REMEDIES[goal](self._advice_context) if goal in _REMEDIES and self._advice_context is not None else ()
+            )
             self._advice_by_goal[goal] = advice_text(goal, list(map(str, remedies)))
         return self._advice_by_goal[goal]
 
     @cached_property
-    def _setup(self) -> _AdviceContext | None:
+    def _advice_context(self) -> _AdviceContext | None:
         with suppress(PsgdsimError):
             return _AdviceContext(self)
         return None
@@ -156,13 +158,13 @@ class _AdviceContext:
 
     def first_valid(self, remedies: Iterable[ScenarioRemedy]) -> Iterator[ScenarioRemedy]:
         """Yield the first remedy with which the scenario is valid, if any."""
-        return islice(filter(self._accepts, remedies), 1)
+        return islice(filter(self._is_valid_remedy, remedies), 1)
 
     def remedy_if_valid(self, text: str, *changes: str) -> Iterator[ScenarioRemedy]:
         """Yield a remedy if the changed scenario is valid."""
         return self.first_valid([ScenarioRemedy(text, changes)])
 
-    def _accepts(self, remedy: ScenarioRemedy) -> bool:
+    def _is_valid_remedy(self, remedy: ScenarioRemedy) -> bool:
         with suppress(PsgdsimError):
             changed = from_dict(self._data, remedy.changes)
             is_same_job = _num_models(changed) == _num_models(self.scenario)
@@ -221,8 +223,8 @@ def _skip_stragglers(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     parameters = setup.parameters
     if "timeout" in parameters and parameters["timeout"] is None and setup.run.step_seconds:
         timeout = f"strategy.timeout={time_text(setup.run.step_seconds / 2)}"
-        with_quorum = _remedy("rounds with a deadline", timeout, "strategy.quorum=0.5")
-        alone = _remedy("rounds with a deadline", timeout)
+        with_quorum = _make_remedy("rounds with a deadline", timeout, "strategy.quorum=0.5")
+        alone = _make_remedy("rounds with a deadline", timeout)
         yield from setup.first_valid([alone, with_quorum])
     if setup.strategy.is_lock_step:
         yield from _suggest_variant(setup, "a backup worker", "parameter_server", sync="backup", backup=1)
@@ -246,7 +248,7 @@ def _compute_less(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
             _lower_parameter("less redundancy, which may send more", "redundancy", round(setup.run.redundancy))
         )
         # The linear code keeps one model at any redundancy.
-        linear = [_remedy(remedy.text, "strategy.code=linear", *remedy.changes) for remedy in lower]
+        linear = [_make_remedy(remedy.text, "strategy.code=linear", *remedy.changes) for remedy in lower]
         yield from setup.first_valid(lower + linear)
     if parameters.get("copies"):
         yield from setup.first_valid(
@@ -263,7 +265,7 @@ def _compute_less(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
 def _lower_parameter(text: str, key: str, value: object, lowest: int = 1) -> Iterator[ScenarioRemedy]:
     """Yield remedies that halve a strategy parameter, then set `lowest`, because codes refuse some values."""
     if isinstance(value, int) and value > lowest:
-        yield from (_remedy(text, f"strategy.{key}={lower}") for lower in (value // 2, lowest))
+        yield from (_make_remedy(text, f"strategy.{key}={lower}") for lower in (value // 2, lowest))
 
 
 def _recover_sooner(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
@@ -301,7 +303,7 @@ def _suggest_codec(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
         return
     codecs = _MODEL_CODECS if updates.sends_models else _UPDATE_CODECS
     text = "a codec for the clients' uploads" if setup.is_federated else "a codec"
-    yield from setup.first_valid(_remedy(text, f"codec={codec}") for codec in codecs)
+    yield from setup.first_valid(_make_remedy(text, f"codec={codec}") for codec in codecs)
 
 
 def _suggest_local_work(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:

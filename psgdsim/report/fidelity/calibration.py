@@ -25,7 +25,7 @@ from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.report.fidelity.cluster import MeasuredCluster, format_quantity, measure_cluster
 from psgdsim.report.fidelity.job.timing import TIMING_OVERRIDES
 from psgdsim.report.fidelity.pairs import Source, folder_for
-from psgdsim.report.fidelity.probe import BURST, ProbeTimings, Quartiles, measure, measure_machines
+from psgdsim.report.fidelity.probe import BURST, ProbeTimings, Quartiles, measure_machines, measure_timings
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.run import run
 from psgdsim.scenario import Scenario
@@ -214,10 +214,10 @@ def calibrate(
     resolved = _calibration_scenario(scenario.read(source, overrides))
     machines = None if hosts is None else find_hosts(hosts)
     with messages_to(announce):
-        return calibrate_on(resolved, machines, None if machines is None else measure_cluster(resolved, machines))
+        return calibrate_hosts(resolved, machines, None if machines is None else measure_cluster(resolved, machines))
 
 
-def calibrate_on(original: Scenario, hosts: HostsFile | None, cluster: MeasuredCluster | None) -> MachineCalibration:
+def calibrate_hosts(original: Scenario, hosts: HostsFile | None, cluster: MeasuredCluster | None) -> MachineCalibration:
     """Time a scenario's work on this machine or on `hosts`; `cluster` has the links of several hosts."""
     resolved = _calibration_scenario(original)
     if hosts is not None and resolved.real.emulate == "none":
@@ -228,7 +228,7 @@ def calibrate_on(original: Scenario, hosts: HostsFile | None, cluster: MeasuredC
     with ensure_fork_server(), folder_for(None) as folder:
         if hosts is not None and cluster is not None:
             return _calibrate_cluster(resolved, where, hosts, cluster, folder)
-        timings = measure(resolved, hosts)
+        timings = measure_timings(resolved, hosts)
         short, real = _short_run(
             resolved, timings, MessageCost.from_timings(timings).together.median, hosts, folder / "run"
         )

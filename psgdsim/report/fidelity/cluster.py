@@ -14,7 +14,7 @@ from psgdsim.base.output.log import log_progress
 from psgdsim.base.units import BANDWIDTH, SIZE, TIME, Dimension
 from psgdsim.core.network_model import ETHERNET_MTU
 from psgdsim.report.fidelity.link_probe import MAX_BURST, HostLink, measure_links, measure_loopback
-from psgdsim.report.fidelity.probing import with_workers
+from psgdsim.report.fidelity.probing import as_worker_host
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Host, HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks
@@ -168,11 +168,11 @@ def _in_order_of_ranks(resolved: Scenario, hosts: HostsFile) -> HostsFile:
     if not hosts.is_pinned:
         return hosts
     spans = [(host, len(list(ranks))) for host, ranks in groupby(place_ranks(resolved, hosts))]
-    ordered = [with_workers(host, num) for host, num in spans]
+    ordered = [as_worker_host(host, num) for host, num in spans]
     if (relay := hosts.relay) is not None:
         index = next((i for i, host in enumerate(ordered) if host.name == relay.name), None)
         if index is None:
-            ordered.append(with_workers(relay, 1).model_copy(update={"role": (RELAY,)}))
+            ordered.append(as_worker_host(relay, 1).model_copy(update={"role": (RELAY,)}))
         else:
             ordered[index] = ordered[index].model_copy(update={"role": (WORKER, RELAY)})
     return replace(hosts, hosts=tuple(ordered))

@@ -93,7 +93,7 @@ class CurveComparison(DisplayableResult):
     @cached_property
     def points(self) -> list[CurvePoint]:
         """Each method at each size."""
-        simulated, real = self._by_method(self.simulated), self._by_method(self.real)
+        simulated, real = self._runs_by_method(self.simulated), self._runs_by_method(self.real)
         methods = list(dict.fromkeys(method for method, _ in simulated))
         units = {method: _baseline_runs(method, real) or _baseline_runs(method, simulated) for method in methods}
         places = sorted(simulated, key=lambda place: (methods.index(place[0]), place[1]))
@@ -102,13 +102,13 @@ class CurveComparison(DisplayableResult):
     @cached_property
     def baseline(self) -> CurvePoint:
         """Plain SGD on one worker, with the model and the batch of the first measured run."""
-        first = list(self._by_method(self.real).items())[:1]
+        first = list(self._runs_by_method(self.real).items())[:1]
         real = [run for _, runs in first for run in added_baselines(runs)]
-        runs = self._by_method(self.simulated)
+        runs = self._runs_by_method(self.simulated)
         simulated = [run for place, _ in first for run in added_baselines(runs.get(place, ()))]
         return _build_point(ADDED_BASELINE_NAME, 1, simulated, real, real)
 
-    def _by_method(self, sweep: SweepResult) -> _Runs:
+    def _runs_by_method(self, sweep: SweepResult) -> _Runs:
         keys = [
             key
             for key in distinguishing_keys(list(self.simulated.settings.values()))
@@ -166,10 +166,10 @@ class CurveComparison(DisplayableResult):
         return self._draw(plt.figure(layout="constrained"), title)
 
     def _draw(self, figure: Figure, title: str | None = None) -> Axes:
-        simulated, measured, errors = map(self._curves, ("simulated_speedup", "measured_speedup", "error"))
+        simulated, measured, errors = map(self._curves_by_method, ("simulated_speedup", "measured_speedup", "error"))
         return plot_prediction(figure, simulated, measured, errors, title)
 
-    def _curves(self, field: str) -> dict[str, dict[int, float]]:
+    def _curves_by_method(self, field: str) -> dict[str, dict[int, float]]:
         curves: dict[str, dict[int, float]] = {}
         for point in self.points:
             if math.isfinite(value := getattr(point, field)):
@@ -186,24 +186,24 @@ class CurveComparison(DisplayableResult):
             [CurvePoint._fields, *replace_nonfinite([self.baseline, *self.points])]
         )
         write_text(self.folder / ERRORS_FILE, text.getvalue())
-        if self._curves("simulated_speedup"):
+        if self._curves_by_method("simulated_speedup"):
             canvas = FigureCanvasAgg(Figure(layout="constrained"))  # pyplot would show it in a notebook
             save_plot(self._draw(canvas.figure), self.folder / PLOT_FILE)
 
-    def _blocks(self) -> Iterator[DisplayBlock]:
+    def _display_blocks(self) -> Iterator[DisplayBlock]:
         head = ("method", "workers", "simulated step", "measured step", "error", "measured speed-up")
         yield TextTable(
             head, list(map(_format_row, [self.baseline, *self.points])), right=range(1, len(head)), num_keys=2
         )
         if self.measured:
-            yield from self._verdict()
+            yield from self._verdict_lines()
         yield from (f"note: {guess}" for guess in self.guesses)
         yield from self.failures
         files = [("picture", self.folder / PLOT_FILE), ("table", self.folder / ERRORS_FILE)]
         files += [("calibration", file) for file in self.calibrations]
         yield TextTable((), [(name, VerbatimText(str(file))) for name, file in files if file.exists()])
 
-    def _verdict(self) -> Iterator[str]:
+    def _verdict_lines(self) -> Iterator[str]:
         worst = max(self.measured, key=lambda point: abs(point.error))
         largest = f"largest {worst.error:+.1%} ({worst.method}, {format_count(worst.world_size, 'worker')})"
         yield f"{format_count(len(self.measured), 'point')} measured: median error {self.median_error:.1%}, {largest}"
@@ -227,7 +227,7 @@ def _build_point(
     method: str, size: int, simulated: Sequence[StoredRun], real: Sequence[StoredRun], alone: Sequence[StoredRun]
 ) -> CurvePoint:
     predicted, measured = _step_seconds(simulated), _step_seconds(real)
-    speedups = (_throughput(runs) / _throughput(alone) for runs in (simulated, real))
+    speedups = (_mean_throughput(runs) / _mean_throughput(alone) for runs in (simulated, real))
     return CurvePoint(method, size, predicted, measured, predicted / measured - 1, *speedups)
 
 
@@ -235,7 +235,7 @@ def _step_seconds(runs: Sequence[StoredRun]) -> float:
     return fmean([run.summary["time_s"] / run.summary["steps"] for run in runs if run.summary["steps"]] or [math.nan])
 
 
-def _throughput(runs: Sequence[StoredRun]) -> float:
+def _mean_throughput(runs: Sequence[StoredRun]) -> float:
     return fmean(list(map(model_throughput, runs)) or [math.nan])
 
 

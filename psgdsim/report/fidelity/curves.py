@@ -12,7 +12,7 @@ from typing import Final
 from psgdsim.base.output.log import log_progress, logger, warn
 from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
-from psgdsim.report.fidelity.calibration import calibrate_on
+from psgdsim.report.fidelity.calibration import calibrate_hosts
 from psgdsim.report.fidelity.cluster import GUESS_PREFIX, MeasuredCluster, measure_cluster
 from psgdsim.report.fidelity.curve_errors import CurveComparison
 from psgdsim.report.results import SweepResult
@@ -20,12 +20,12 @@ from psgdsim.runs import preflight
 from psgdsim.runs.console import console
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.results import write_text
-from psgdsim.runs.results.identity import identify, settings_of
+from psgdsim.runs.results.identity import compute_identity, non_default_settings
 from psgdsim.runs.results.progress import CALIBRATIONS
 from psgdsim.runs.sweeps import baseline, outcome
 from psgdsim.runs.sweeps.executors import use_executor
 from psgdsim.runs.sweeps.plan import ScenarioSource, SweepJob, job_from_settings, mode_in_key, name_jobs, plan
-from psgdsim.runs.sweeps.run import Settings, axes_of, lock_folder, sweep_session
+from psgdsim.runs.sweeps.run import Settings, lock_folder, parse_axes, sweep_session
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks, ranks_fit
@@ -88,7 +88,7 @@ def compare_curves(
     machines = find_hosts(hosts)
     with console(quiet=quiet, announce=announce, progress=None):
         whole = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
-        planned, refused = plan(whole, axes_of(settings, overrides), seeds, "sim")
+        planned, refused = plan(whole, parse_axes(settings, overrides), seeds, "sim")
         for setting, why in refused:
             log_progress(f"left out: {outcome.format_setting(setting)}: {why}")
         whole.log_interpretations()
@@ -161,22 +161,23 @@ class _CalibrationCache:
     def job(self, mode: str, setting: Setting) -> SweepJob:
         """Return the job for a setting, with the calibration included."""
         resolved = job_from_settings(self._source, setting, mode, _NO_EMULATION).resolved
-        changes = [f"include={as_yaml(str(self._file_for(resolved)))}", *_NO_EMULATION]
+        changes = [f"include={as_yaml(str(self._ensure_file(resolved)))}", *_NO_EMULATION]
         if resolved.strategy.build().needs.plain_ring:
             self._has_chunks = True
             changes.append("network={}")
         remaining = {key: value for key, value in setting.items() if not _is_measured(key)}
         return job_from_settings(self._source, remaining, mode, changes)
 
-    def _file_for(self, resolved: Scenario) -> Path:
+    def _ensure_file(self, resolved: Scenario) -> Path:
         identity = replace(
-            identify(resolved, "real"), settings=_workload_settings(resolved) | {"on": self._hosts.document()["hosts"]}
+            compute_identity(resolved, "real"),
+            settings=_workload_settings(resolved) | {"on": self._hosts.document()["hosts"]},
         )
         file = self._folder / f"machine-{identity.key[:8]}.yaml"
         if not file.exists():
             alike = [other for other in self._measurable if _workload_settings(other) == _workload_settings(resolved)]
             typical = sorted(alike, key=lambda other: other.world_size)[len(alike) // 2] if alike else resolved
-            write_text(file, str(calibrate_on(typical, self._hosts, self._cluster)))
+            write_text(file, str(calibrate_hosts(typical, self._hosts, self._measured_cluster)))
         elif file not in self.files:
             logger.info(f"reusing the calibration {file}; remove it to measure again")
         if file not in self.files:
@@ -184,13 +185,13 @@ class _CalibrationCache:
         return file
 
     @cached_property
-    def _cluster(self) -> MeasuredCluster | None:
+    def _measured_cluster(self) -> MeasuredCluster | None:
         return measure_cluster(self._measurable[0], self._hosts)
 
 
 def _workload_settings(resolved: Scenario) -> dict[str, object]:
     """Return the settings that decide how long a sample and a byte take on a machine."""
-    settings = settings_of(resolved)
+    settings = non_default_settings(resolved)
     data = {key: value for key, value in settings["data"].items() if key != "partition"}
     return {
         "model": settings["model"],

@@ -18,7 +18,7 @@ from psgdsim import scenario
 from psgdsim.core import wire
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.report.fidelity.probing import run_probe, serve_probe, with_workers
+from psgdsim.report.fidelity.probing import as_worker_host, run_probe, serve_probe
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 
@@ -94,7 +94,7 @@ class StreamRate(NamedTuple):
     has_stalled: bool
 
 
-async def _request(node: Node, peer: int, up_nbytes: int, down_nbytes: int) -> int:
+async def _request_reply(node: Node, peer: int, up_nbytes: int, down_nbytes: int) -> int:
     """Send `up_nbytes` to a peer or request `down_nbytes`, await the reply, and return the larger frame size."""
     question = np.ones(up_nbytes, np.uint8) if up_nbytes else down_nbytes
     await node.send(peer, question, tag="ask")
@@ -111,7 +111,7 @@ async def _round_trip(node: Node, peer: int) -> float:
     times = []
     for _ in range(PINGS):
         start = node.now
-        await _request(node, peer, 0, 0)
+        await _request_reply(node, peer, 0, 0)
         times.append(node.now - start)
     return statistics.median(times)
 
@@ -120,13 +120,13 @@ async def _measure_rate(node: Node, peers: Sequence[int], round_trip: float, *, 
     """Return the total rate to or from the peers; a stream that stalls is repeated."""
     tries = []
     for _ in range(MAX_TRIES):
-        tries.append(await _stream(node, peers, round_trip, is_upload=is_upload))
+        tries.append(await _measure_stream(node, peers, round_trip, is_upload=is_upload))
         if not tries[-1].has_stalled:
             return tries[-1]
     return max(tries)
 
 
-async def _stream(node: Node, peers: Sequence[int], round_trip: float, *, is_upload: bool) -> StreamRate:
+async def _measure_stream(node: Node, peers: Sequence[int], round_trip: float, *, is_upload: bool) -> StreamRate:
     end = node.now + max(MIN_SECONDS, MIN_ROUND_TRIPS * round_trip)
     arrivals: list[tuple[float, int]] = []
 
@@ -134,7 +134,7 @@ async def _stream(node: Node, peers: Sequence[int], round_trip: float, *, is_upl
         size, largest = CHUNK_NBYTES
         while True:
             start = node.now
-            nbytes = await (_request(node, peer, size, 0) if is_upload else _request(node, peer, 0, size))
+            nbytes = await (_request_reply(node, peer, size, 0) if is_upload else _request_reply(node, peer, 0, size))
             if node.now > end and len(arrivals) >= MIN_CHUNKS * min(len(peers), 4):
                 return
             arrivals.append((node.now, nbytes))
@@ -199,17 +199,17 @@ async def program(node: Node, task: Task) -> None:
 
 def measure_links(resolved: Scenario, hosts: HostsFile) -> dict[str, HostLink]:
     """Return each machine's link, keyed by name; only the scenario's real-mode settings matter."""
-    one_each = replace(hosts, hosts=tuple(with_workers(host, 1) for host in hosts.hosts))
-    return dict(zip((host.name for host in hosts.hosts), _measure(resolved, one_each), strict=True))
+    one_each = replace(hosts, hosts=tuple(as_worker_host(host, 1) for host in hosts.hosts))
+    return dict(zip((host.name for host in hosts.hosts), _probe_links(resolved, one_each), strict=True))
 
 
 def measure_loopback(resolved: Scenario, hosts: HostsFile) -> HostLink | None:
     """Return the link between two ranks of the first machine that has several; None if there is no such machine."""
-    shared = [with_workers(host, 2) for host in hosts.hosts if host.num_slots > 1]
-    return _measure(resolved, replace(hosts, hosts=(shared[0],)))[0] if shared else None
+    shared = [as_worker_host(host, 2) for host in hosts.hosts if host.num_slots > 1]
+    return _probe_links(resolved, replace(hosts, hosts=(shared[0],)))[0] if shared else None
 
 
-def _measure(resolved: Scenario, hosts: HostsFile) -> list[HostLink]:
+def _probe_links(resolved: Scenario, hosts: HostsFile) -> list[HostLink]:
     real = resolved.real.model_dump(mode="json", include={"host", "port", "heartbeat_timeout", "join_timeout"})
     plain = scenario.from_dict(_NO_TRAINING | {"world_size": sum(host.num_slots for host in hosts.hosts), "real": real})
     rows = run_probe(program, [__name__], plain, hosts)

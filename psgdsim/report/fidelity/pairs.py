@@ -45,15 +45,15 @@ class Quantity(NamedTuple):
     @property
     def error(self) -> float:
         """The signed relative error of the prediction; NaN if the measurement is 0 or a target was never reached."""
-        return self._relative(self.predicted - self.measured)
+        return self._relative_error(self.predicted - self.measured)
 
     @property
     def spread(self) -> float:
         """Half the range of the real runs, relative to their median; NaN for a single run."""
         half = (max(self.measurements) - min(self.measurements)) / 2
-        return self._relative(half) if len(self.measurements) > 1 else math.nan
+        return self._relative_error(half) if len(self.measurements) > 1 else math.nan
 
-    def _relative(self, difference: float) -> float:
+    def _relative_error(self, difference: float) -> float:
         if difference == 0:
             return 0.0
         return difference / self.measured if self.measured and math.isfinite(difference) else math.nan
@@ -191,12 +191,12 @@ def _common_accuracy(results: Sequence[StoredRun]) -> float | None:
 def loss_area(one: StoredRun, other: StoredRun) -> float:
     """Return the area between two curves of the workers' mean loss while both run, relative to the second's."""
     times = np.linspace(0.0, min(one.summary["time_s"], other.summary["time_s"]), 1001)
-    first, second = _loss_at(one, times), _loss_at(other, times)
+    first, second = _interpolate_loss(one, times), _interpolate_loss(other, times)
     under = float(np.abs(second).sum())
     return float(np.abs(first - second).sum()) / under if under else math.nan
 
 
-def _loss_at(result: StoredRun, times: np.ndarray) -> np.ndarray:
+def _interpolate_loss(result: StoredRun, times: np.ndarray) -> np.ndarray:
     order = np.argsort(result.steps["time"])
     known = order[np.isfinite(result.steps["loss"][order])]
     ranks, ends, losses = (result.steps[name][known] for name in ("rank", "time", "loss"))

@@ -23,7 +23,7 @@ from psgdsim.core import wire
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.report.fidelity.cluster import MeasuredCluster
-from psgdsim.report.fidelity.probing import run_probe, serve_probe, with_workers
+from psgdsim.report.fidelity.probing import as_worker_host, run_probe, serve_probe
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.topologies.roles import RELAY
@@ -143,7 +143,7 @@ async def _fan_out(node: Node, src: int, dsts: Sequence[int], payload: np.ndarra
         node.record(gap=statistics.fmean(gaps[1:]))  # the first has opened the windows
 
 
-async def _program(node: Node, task: Task, fan: Sequence[int] = ()) -> None:
+async def _timing_program(node: Node, task: Task, fan: Sequence[int] = ()) -> None:
     """Time everything. Between machines, `fan` has a sender and its receivers, and `link_probe` the bandwidths."""
     params = (await node.compute(task.init, 0, None)).params
     ids = np.arange(task.global_rows // node.world_size) % len(task.dataset.train_inputs)
@@ -181,24 +181,26 @@ async def _program(node: Node, task: Task, fan: Sequence[int] = ()) -> None:
     await node.checkpoint(2, [params])
 
 
-def measure(resolved: Scenario, hosts: HostsFile | None) -> ProbeTimings:
+def measure_timings(resolved: Scenario, hosts: HostsFile | None) -> ProbeTimings:
     """Probe a scenario's ranks, at least two; `max_steps` must be the scenario's only stop rule.
 
     Raises:
         PsgdsimError: the run failed.
     """
-    return _parse_timings(run_probe(_program, [__name__], _probe_scenario(resolved, resolved.world_size), hosts)[0])
+    return _parse_timings(
+        run_probe(_timing_program, [__name__], _probe_scenario(resolved, resolved.world_size), hosts)[0]
+    )
 
 
 def measure_machines(resolved: Scenario, cluster: MeasuredCluster) -> tuple[ProbeTimings, MeasuredCluster]:
     """Probe all ranks of a cluster; return the timings, and the cluster with speeds, burst and sample time."""
     used = [host for host in cluster.hosts.hosts if host.role != (RELAY,)]
-    used = [with_workers(host, host.num_slots if len(used) > 1 else max(2, host.num_slots)) for host in used]
+    used = [as_worker_host(host, host.num_slots if len(used) > 1 else max(2, host.num_slots)) for host in used]
     names = [host.name for host in used for _ in range(host.num_slots)]
     fan = cluster.fan_out(names)
     plain = _probe_scenario(scenario.read(resolved, ["data.partition={kind: iid}"]), len(names))
     command = [__name__, *(str(names.index(name)) for name in fan)]
-    rows = run_probe(_program, command, plain, replace(cluster.hosts, hosts=tuple(used)))
+    rows = run_probe(_timing_program, command, plain, replace(cluster.hosts, hosts=tuple(used)))
 
     times = defaultdict[str, list[float]](list)
     for name, row in zip(names, rows, strict=True):
@@ -236,4 +238,4 @@ def _parse_timings(row: Mapping[str, Any]) -> ProbeTimings:
 
 
 if __name__ == "__main__":
-    sys.exit(serve_probe(partial(_program, fan=list(map(int, sys.argv[1:-1]))), sys.argv[-1]))
+    sys.exit(serve_probe(partial(_timing_program, fan=list(map(int, sys.argv[1:-1]))), sys.argv[-1]))

@@ -25,7 +25,7 @@ from psgdsim.topologies.roles import WORKER
 ProbeProgram = Callable[[Node, Task], Coroutine[Any, Any, None]]
 
 
-def with_workers(host: Host, num: int) -> Host:
+def as_worker_host(host: Host, num: int) -> Host:
     """Return a copy of a host that takes `num` workers, whatever its role in the hosts file."""
     return host.model_copy(update={"ranks": num, "role": (WORKER,), "stands_for": ()})
 

@@ -70,7 +70,7 @@ class Cell(NamedTuple):
             "batch_size": rows,
             "optimizer": {"kind": "sgd", "learning_rate": 0.05},
             "strategy": STRATEGIES[self.strategy] | ({"redundancy": redundancy} if is_coded else {}),
-            "topology": self._topology() | {"multicast": "relay" if is_coded else "unicast"},
+            "topology": self._topology_keys() | {"multicast": "relay" if is_coded else "unicast"},
             "network": {"tcp": {"mtu": MTU} if emulate == "kernel" else "none"},
             "compute": {**(STRAGGLING if self.has_stragglers else STEADY), "rows": rows * redundancy},
             "max_steps": 200 // self.workers if is_raw else 10,
@@ -79,7 +79,7 @@ class Cell(NamedTuple):
             "trace": "steps" if is_raw else "full",
         }
 
-    def _topology(self) -> dict[str, Any]:
+    def _topology_keys(self) -> dict[str, Any]:
         if self.network != "wan":
             return {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "200 us"}
         return {
@@ -112,10 +112,10 @@ def compare_cells(
     """Compare one cell after the other; see `compare` for the arguments."""
     with folder_for(out) as folder, ensure_fork_server():
         for cell in chosen:
-            yield cell, _compare(cell, emulate, repeat, folder / cell.name)
+            yield cell, _compare_cell(cell, emulate, repeat, folder / cell.name)
 
 
-def _compare(cell: Cell, emulate: Emulation, repeat: int, folder: Path) -> Comparison:
+def _compare_cell(cell: Cell, emulate: Emulation, repeat: int, folder: Path) -> Comparison:
     if cell.network != "loopback":
         return compare(cell.scenario(emulate), emulate=emulate, repeat=repeat, out=folder)
     # A machine's speed drifts, so calibrations and runs alternate, and the median of each is used.

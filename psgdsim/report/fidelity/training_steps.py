@@ -106,7 +106,7 @@ def _slow_fsdp_measurement(row: _Row) -> Measurement:
     return Measurement(label, float(row["step_s"]), SLOW_FSDP, scenario, batch * SAMPLE_TIME)
 
 
-def _tokens(row: _Row) -> int:
+def _micro_batch_tokens(row: _Row) -> int:
     """Return the tokens of one GPU's micro-batch."""
     return int(row["micro_batch"]) * int(row["context"])
 
@@ -117,7 +117,7 @@ def _seconds_per_token(row: _Row) -> float:
 
 def _flops_measurement(row: _Row) -> Measurement:
     (layers, width), device, context = MPT_SHAPES[row["model"]], row["gpu"].partition("_")[0], int(row["context"])
-    operations = _tokens(row) * (6 * int(row["parameters"]) + 12 * layers * width * context)
+    operations = _micro_batch_tokens(row) * (6 * int(row["parameters"]) + 12 * layers * width * context)
     compute = {"kind": "flops", "device": device, "context": context}
     sheet = DATA_SHEETS[device]  # type: ignore[index]
     return _micro_batch(row, FOUNDRY, compute, operations / (sheet.utilisation * sheet.peak))
@@ -127,7 +127,7 @@ def _scaling_measurements(rows: Sequence[_Row]) -> Iterator[Measurement]:
     for row in rows:
         series = _matching_rows(rows, row, "model", "gpu", "context", "checkpointing", "sharding")
         if (smallest := min(series, key=lambda other: int(other["gpus"])))["gpus"] != row["gpus"]:
-            seconds = _tokens(row) * _seconds_per_token(smallest)
+            seconds = _micro_batch_tokens(row) * _seconds_per_token(smallest)
             measurement = _micro_batch(row, FOUNDRY_SCALING, {"kind": "constant", "time": f"{seconds} s"}, seconds)
             yield measurement._replace(what=f"{measurement.what}, from {smallest['gpus']}")
 
@@ -147,4 +147,4 @@ def _micro_batch(row: _Row, source: str, compute: Mapping[str, Any], perfect: fl
     layers, width = MPT_SHAPES[row["model"]]
     scenario["model"] |= {"dtype": "bfloat16", "layers": layers, "width": width}
     label = f"fsdp micro-batch, mpt {row['model']}, context {row['context']}, {row['gpus']} {row['gpu']}"
-    return Measurement(label, _tokens(row) * _seconds_per_token(row), source, scenario, perfect)
+    return Measurement(label, _micro_batch_tokens(row) * _seconds_per_token(row), source, scenario, perfect)

@@ -53,7 +53,7 @@ def run_headline(summary: Mapping[str, Any], *, is_personal: bool = False) -> It
         yield HeadlineNumber(mean_text("efficiency", Interval(summary["efficiency"], math.nan, 1)), "efficiency")
 
 
-def finalists(table: RankedTable, part: Sequence[int]) -> list[int]:
+def tied_best_rows(table: RankedTable, part: Sequence[int]) -> list[int]:
     """Return the rows of a ranking that are tied with the first row, given the seeds and the evaluation interval.
 
     If the first row has one seed, rows are tied only because of rare evaluations.
@@ -63,7 +63,7 @@ def finalists(table: RankedTable, part: Sequence[int]) -> list[int]:
     return [i for i in part if i == part[0] or table.unresolved[i] or (has_seeds and not table.behind[i])]
 
 
-def verdict(table: RankedTable, part: Sequence[int], names: Sequence[str]) -> str:
+def verdict_text(table: RankedTable, part: Sequence[int], names: Sequence[str]) -> str:
     """Return the result of one ranking in a sentence, given the name of each row of the comparison."""
     first, name = table.rows[part[0]], names[part[0]]
     if has_trade_off(table, part):
@@ -117,7 +117,7 @@ def _multi_seed_verdict(table: RankedTable, part: Sequence[int], names: Sequence
             f"No clear winner: {name} is worse than {format_setting_names(better)}, of which some runs have not "
             "finished."
         )
-    close = [names[i] for i in finalists(table, part)]
+    close = [names[i] for i in tied_best_rows(table, part)]
     return f"The best is {name}." if len(close) == 1 else f"Too close to call: {format_setting_names(close)}."
 
 

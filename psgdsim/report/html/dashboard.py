@@ -54,28 +54,28 @@ class DashboardPages:
         folders, query = index.find_folders(self._root), query or {}
         words = " ".join(query.get("filter", ())).lower().split()
         if path == "/":
-            return self._overview(folders, words)
+            return self._overview_page(folders, words)
         with self._lock:  # one report at a time: the runs need the CPU, too
             if path == OVERLAY_PATH:
-                places = {name: place for name in query.get("run", ()) if (place := _locate(folders, name))}
-                return self._overlay(places) if places else None
+                places = {name: place for name in query.get("run", ()) if (place := _find_folder(folders, name))}
+                return self._overlay_page(places) if places else None
             name = path.removeprefix(RUNS_PATH)
-            if not path.startswith(RUNS_PATH) or (place := _locate(folders, name)) is None:
+            if not path.startswith(RUNS_PATH) or (place := _find_folder(folders, name)) is None:
                 return None
-            return self._details(name, place, "" if name in folders else name.rpartition("/")[0], words)
+            return self._details_page(name, place, "" if name in folders else name.rpartition("/")[0], words)
 
-    def _overview(self, folders: Mapping[str, Path], words: Sequence[str]) -> str:
+    def _overview_page(self, folders: Mapping[str, Path], words: Sequence[str]) -> str:
         name = self._root.resolve().name or "/"
         rows = [_TOOLBAR, "".join(_runs_table(folders, "", words))]
         nothing = "<p>No runs yet. They appear here as soon as they begin.</p>"
         return html_document(name, [f"<h1>{html.escape(name)}</h1>", *(rows if folders else [nothing])], _HEAD)
 
-    def _overlay(self, places: Mapping[str, Path]) -> str:
+    def _overlay_page(self, places: Mapping[str, Path]) -> str:
         curves, empty = list[SeedGroup](), list[str]()
         is_one_folder = len({name.rpartition("/")[0] for name in places}) == 1
         for name, place in places.items():
             try:
-                curves += self._curves(name.rpartition("/")[2] if is_one_folder else name, place)
+                curves += self._load_seed_groups(name.rpartition("/")[2] if is_one_folder else name, place)
             except PsgdsimError:
                 empty.append(name)
         content = ["<nav><a href='/'>All runs</a></nav><h1>Overlay</h1>"]
@@ -85,7 +85,7 @@ class DashboardPages:
             "Overlay", [*content, *(sections.overlay_sections(curves) if curves else ())], _PLOTLY + _HEAD
         )
 
-    def _curves(self, name: str, place: Path) -> list[SeedGroup]:
+    def _load_seed_groups(self, name: str, place: Path) -> list[SeedGroup]:
         """Return a run, or each setting of a sweep; raise `PsgdsimError` if there are no tables yet."""
         if index.is_sweep(place):
             return [
@@ -95,7 +95,7 @@ class DashboardPages:
         _ = run.steps, run.evals
         return [SeedGroup({"": name}, (run,))]
 
-    def _details(self, name: str, place: Path, sweep: str, words: Sequence[str]) -> str:
+    def _details_page(self, name: str, place: Path, sweep: str, words: Sequence[str]) -> str:
         now, title = read_progress(place), name.removeprefix(f"{sweep}/")
         above = {"/": "All runs", **({_run_url(sweep): sweep} if sweep else {})}
         links = (f"<a href='{address}'>{html.escape(text)}</a>" for address, text in above.items())
@@ -114,7 +114,7 @@ class DashboardPages:
         return html_document(title, content, _PLOTLY + _HEAD)
 
 
-def _locate(folders: Mapping[str, Path], name: str) -> Path | None:
+def _find_folder(folders: Mapping[str, Path], name: str) -> Path | None:
     """Return the folder of a listed run or sweep, or of a run in a listed sweep."""
     sweep, _, run = name.rpartition("/")
     return folders.get(name) or (index.sweep_run_folders(folders[sweep]).get(run) if sweep in folders else None)
@@ -151,7 +151,7 @@ def _runs_table(folders: Mapping[str, Path], prefix: str, words: Sequence[str]) 
     ranked = sorted(matches, key=lambda item: (_STATUS_ORDER.get(item[1].status, len(_STATUS_ORDER)), -item[1].changed))
     yield f"<div class='wide'><table class='list'><tr>{''.join(f'<th>{column}</th>' for column in _COLUMNS)}</tr>"
     for name, progress in ranked[:MAX_ROWS]:
-        cells = _cells(name, prefix, progress, settings.get(name, ""))
+        cells = _row_cells(name, prefix, progress, settings.get(name, ""))
         yield f"<tr>{''.join(f'<td>{cell}</td>' for cell in cells)}</tr>"
     yield "</table>"
     if len(ranked) > MAX_ROWS:
@@ -161,7 +161,7 @@ def _runs_table(folders: Mapping[str, Path], prefix: str, words: Sequence[str]) 
     yield "</div>"
 
 
-def _cells(name: str, prefix: str, progress: FolderProgress, settings: str) -> Iterator[str]:
+def _row_cells(name: str, prefix: str, progress: FolderProgress, settings: str) -> Iterator[str]:
     """Yield the HTML of a row's cells, in the order of `_COLUMNS`."""
     box = f"<input type='checkbox' aria-label='Select' value='{quote(os.fsencode(prefix + name))}'>"
     link = f"<a href='{_run_url(prefix + name)}'>{html.escape(name)}</a>"

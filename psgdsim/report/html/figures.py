@@ -16,7 +16,7 @@ from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.core.privacy import EPSILON_COLUMN
 from psgdsim.report import series
 from psgdsim.report.compare.groups import LabelledRun, SeedGroup, group_runs, ungroup_runs
-from psgdsim.report.compare.privacy import BUDGET_KEYS, epsilon_of, has_different_budgets
+from psgdsim.report.compare.privacy import BUDGET_KEYS, has_different_budgets, spent_epsilon
 from psgdsim.report.compare.ranking import GroupRanking
 from psgdsim.report.compare.speedup import models_text
 from psgdsim.report.compare.statistics import Interval, mean_interval
@@ -46,7 +46,7 @@ from psgdsim.report.personal import default_metric
 from psgdsim.report.plots.colours import Style, curve_style, group_styles
 from psgdsim.report.plots.curves import ACTIVITY_COLOURS
 from psgdsim.report.plots.over_setting import SettingResult, curves_over_setting, needs_log_scale
-from psgdsim.report.plots.text import in_words, link_in_words, setting_in_words
+from psgdsim.report.plots.text import keys_in_words, link_in_words, setting_in_words
 from psgdsim.report.units import parse_magnitude
 from psgdsim.runs.results import StoredRun
 
@@ -86,11 +86,11 @@ def run_plots(run: StoredRun) -> Iterator[ReportPlot]:
             with suppress(PsgdsimError):  # an active run may not have written them yet
                 name = metric.removesuffix(STATISTIC_SUFFIXES[1])
                 yield ReportPlot(
-                    f"{escape_markup(in_words(name).capitalize())} of each worker", _workers_figure(run, name)
+                    f"{escape_markup(keys_in_words(name).capitalize())} of each worker", _workers_figure(run, name)
                 )
         elif _metric_varies(run, metric):
             yield ReportPlot(
-                escape_markup(in_words(metric)), _metric_figure([SeedGroup({"": ""}, (run,))], metric, "time")
+                escape_markup(keys_in_words(metric)), _metric_figure([SeedGroup({"": ""}, (run,))], metric, "time")
             )
     ranks, shares = series.activity_shares(run)
     if ranks:
@@ -131,14 +131,15 @@ def comparison_plots(
     """Yield the plots that compare a few settings under one legend; `metric` first, or else accuracy or a loss."""
     firsts = [group.runs[0] for group in seed_groups]
     if metric := metric or default_metric(firsts, first_metric(firsts) or ""):
-        name = METRICS[metric].capitalize() if metric in METRICS else escape_markup(in_words(metric))
+        name = METRICS[metric].capitalize() if metric in METRICS else escape_markup(keys_in_words(metric))
         yield ReportPlot(f"{name} over time", _metric_figure(seed_groups, metric, "time", styles))
         if any(run.summary["bytes"]["total"] for group in seed_groups for run in group.runs):
             yield ReportPlot(f"{name} over bytes", _metric_figure(seed_groups, metric, "bytes", styles))
     for further in _extra_metrics(firsts):
         if further != metric and any(_metric_varies(run, further) for group in seed_groups for run in group.runs):
             yield ReportPlot(
-                f"{escape_markup(in_words(further))} over time", _metric_figure(seed_groups, further, "time", styles)
+                f"{escape_markup(keys_in_words(further))} over time",
+                _metric_figure(seed_groups, further, "time", styles),
             )
     yield ReportPlot("What ranks spend their time on", _breakdown_figure(seed_groups, styles))
 
@@ -160,18 +161,18 @@ def overlay_plots(seed_groups: Sequence[SeedGroup]) -> Iterator[ReportPlot]:
 def epsilon_plots(seed_groups: Sequence[SeedGroup], metric: str | None) -> Iterator[ReportPlot]:
     """Yield a plot of final score over epsilon, if epsilons differ; no noise is a horizontal line."""
     if metric in (None, EPSILON_COLUMN) or not has_different_budgets(
-        epsilon_of(group.runs[0]) for group in seed_groups
+        spent_epsilon(group.runs[0]) for group in seed_groups
     ):
         return
-    label, factor = in_words(metric_label(str(metric))), 100 if str(metric).startswith("test_accuracy") else 1
+    label, factor = keys_in_words(metric_label(str(metric))), 100 if str(metric).startswith("test_accuracy") else 1
     unit = " [%]" if factor > 1 else ""
     figure = new_figure("epsilon", escape_markup(label) + unit, showlegend=False)
     methods = group_runs(ungroup_runs(seed_groups), *BUDGET_KEYS)[:MAX_CURVES]
     styles = group_styles(methods)
-    spent = sorted(filter(math.isfinite, (epsilon_of(group.runs[0]) for group in seed_groups)))
+    spent = sorted(filter(math.isfinite, (spent_epsilon(group.runs[0]) for group in seed_groups)))
     for method in methods:
-        runs = sorted(method.runs, key=epsilon_of)
-        scores = group_pairs((epsilon_of(run), factor * metric_value(run, str(metric))) for run in runs)
+        runs = sorted(method.runs, key=spent_epsilon)
+        scores = group_pairs((spent_epsilon(run), factor * metric_value(run, str(metric))) for run in runs)
         means = {epsilon: mean_interval(values).mean for epsilon, values in scores.items()}
         level, style = means.pop(math.inf, math.nan), styles[method.name]
         figure.add_scatter(x=[*means], y=[*means.values()], **curve_options(style, method.name))
@@ -212,9 +213,15 @@ def swept_key_plots(
         styles = group_styles(group_runs(chosen, key)[:MAX_CURVES], among)
         which = f" (best {len(styles)} of {len(curves)})" if len(styles) < len(curves) else ""
         figure = _swept_key_figure(
-            places, {name: curves[name] for name in styles}, styles, escape_markup(in_words(key)), in_words(label)
+            places,
+            {name: curves[name] for name in styles},
+            styles,
+            escape_markup(keys_in_words(key)),
+            keys_in_words(label),
         )
-        yield ReportPlot(f"Over the {escape_markup(in_words(key))}{which}", figure, styles if len(styles) > 1 else None)
+        yield ReportPlot(
+            f"Over the {escape_markup(keys_in_words(key))}{which}", figure, styles if len(styles) > 1 else None
+        )
 
 
 def _swept_key_figure(
@@ -264,7 +271,7 @@ def _speedup_curves(runs: Sequence[LabelledRun]) -> dict[str, dict[int, Interval
 
 def _speedup_figure(curves: Mapping[str, Mapping[int, Interval]], styles: Mapping[str, Style]) -> Figure:
     sizes = sorted({size for points in curves.values() for size in points})
-    figure = new_figure(in_words("world_size"), "speed-up", showlegend=False)
+    figure = new_figure(keys_in_words("world_size"), "speed-up", showlegend=False)
     figure.add_scatter(
         x=sizes, y=sizes, name="ideal", mode="lines", hoverinfo="skip", line={"color": "#999999", "width": 1}
     )
@@ -291,7 +298,7 @@ def _metric_figure(
 ) -> Figure:
     """Draw the median run of each setting, and the other seeds faintly."""
     title, unit = series.AXIS_LABELS[x], _UNITS[x]
-    name = in_words(metric_label(metric, [group.runs[0] for group in seed_groups]))
+    name = keys_in_words(metric_label(metric, [group.runs[0] for group in seed_groups]))
     factor, label, form = (100, f"{name} [%]", "%{y:.1f} %") if metric == "test_accuracy" else (1, name, "%{y:.4g}")
     figure = new_figure(title, escape_markup(label), showlegend=False)
     ends, styles = [], styles or group_styles(seed_groups)
@@ -318,7 +325,7 @@ def _metric_figure(
 def _workers_figure(run: StoredRun, metric: str) -> Figure:
     """Draw a metric faintly for each worker, together with the statistics over all workers."""
     times, scores, statistics = series.worker_curves(run, metric)
-    figure = new_figure(series.AXIS_LABELS["time"], escape_markup(in_words(metric_label(metric, [run]))))
+    figure = new_figure(series.AXIS_LABELS["time"], escape_markup(keys_in_words(metric_label(metric, [run]))))
     for worker in range(0, scores.shape[1], math.ceil(scores.shape[1] / _MAX_WORKERS)):
         options = {**faint_options("#808080"), "hoverinfo": "name+y", "name": f"worker {worker}"}
         figure.add_scatter(x=times.tolist(), y=scores[:, worker].tolist(), **options)
@@ -332,7 +339,7 @@ def _breakdown_figure(seed_groups: Sequence[SeedGroup], styles: Mapping[str, Sty
     places = list(range(len(seed_groups)))
     figure = new_figure("share of a worker's time [%]", "", barmode="stack")
     figure.update_layout(margin={"t": 75})  # beside long names, the legend would reach under the toolbar
-    for activity, parts in series.breakdown([group.runs for group in seed_groups]).items():
+    for activity, parts in series.time_breakdown([group.runs for group in seed_groups]).items():
         figure.add_bar(
             y=places, x=parts, name=activity, orientation="h", marker={"color": ACTIVITY_COLOURS[activity]},
             hovertext=[escape_markup(group.name) for group in seed_groups], hovertemplate="%{hovertext}<br>%{x:.1f} %",

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, format_count
 from psgdsim.base.grouping import group_pairs
-from psgdsim.report.compare.differences import differences
+from psgdsim.report.compare.differences import differing_settings
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.liveness import is_alive
@@ -132,12 +132,12 @@ def run_labels(folders: Mapping[str, Path], states: Mapping[str, FolderProgress]
     labels: dict[str, str] = {}
     for scenario, names in by_scenario.items():
         shared = [scenario] if len(by_scenario) > 1 else []
-        for name, label in zip(names, _labels([folders[name] for name in names]), strict=True):
+        for name, label in zip(names, _folder_labels([folders[name] for name in names]), strict=True):
             labels[name] = ", ".join(filter(None, [*shared, label]))
     return labels
 
 
-def _labels(folders: Sequence[Path]) -> Sequence[str]:
+def _folder_labels(folders: Sequence[Path]) -> Sequence[str]:
     with suppress(*_READ_ERRORS):
         versions = tuple((folder / "scenario.yaml").stat().st_mtime_ns for folder in folders)
         return _cached_labels(tuple(folders), versions)
@@ -147,7 +147,7 @@ def _labels(folders: Sequence[Path]) -> Sequence[str]:
 @lru_cache(maxsize=64)
 def _cached_labels(folders: tuple[Path, ...], _versions: tuple[int, ...]) -> Sequence[str]:
     """Return the runs' labels, cached: a list refreshes every few seconds and may have thousands of runs."""
-    per_run = differences([load_run(folder) for folder in folders])
+    per_run = differing_settings([load_run(folder) for folder in folders])
     return [SeedGroup(values, ()).name if values else "" for values in per_run]
 
 

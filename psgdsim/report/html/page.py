@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from psgdsim.base.errors import explain_os_error
-from psgdsim.report.compare.groups import Source, folders_in, read_runs
+from psgdsim.report.compare.groups import Source, read_runs, source_folders
 from psgdsim.report.compare.table import resolve_options
 from psgdsim.report.html import scripts, sections
 from psgdsim.report.html.question import ReportOptions
@@ -44,7 +44,7 @@ def save_report(
         PsgdsimError: there is no run that completed.
     """
     question = ReportOptions(*resolve_options(folders, (target, metric, best_of, by)))
-    text, page = page_text(folders_in(folders), question, title), Path(out)
+    text, page = page_text(source_folders(folders), question, title), Path(out)
     with explain_os_error(f"{page}: cannot be written"):
         write_text(page, text)
     return page

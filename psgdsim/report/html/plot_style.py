@@ -39,7 +39,7 @@ def escape_markup(name: str) -> str:
     return html.escape(name, quote=False)
 
 
-def _symbol(style: Style) -> str:
+def _marker_symbol(style: Style) -> str:
     return [*_SYMBOLS][MARKERS.index(style["marker"])]
 
 
@@ -49,7 +49,7 @@ def _is_hollow(style: Style) -> bool:
 
 def legend_symbol(style: Style) -> str:
     """Return the marker and line of a curve, as HTML that plotly also understands."""
-    symbol, line = _SYMBOLS[_symbol(style)][_is_hollow(style)], _LINES[style["linestyle"]][1]
+    symbol, line = _SYMBOLS[_marker_symbol(style)][_is_hollow(style)], _LINES[style["linestyle"]][1]
     return f'<span style="color:{style["color"]}">{symbol}{line}</span>'
 
 
@@ -80,7 +80,10 @@ def curve_options(style: Style, name: str) -> dict[str, Any]:
         "legendgroup": name,
         "mode": "lines+markers",
         "line": {"color": style["color"], "dash": _LINES[style["linestyle"]][0]},
-        "marker": {"symbol": f"{_symbol(style)}-open" if _is_hollow(style) else _symbol(style), "size": 7},
+        "marker": {
+            "symbol": f"{_marker_symbol(style)}-open" if _is_hollow(style) else _marker_symbol(style),
+            "size": 7,
+        },
     }
 
 

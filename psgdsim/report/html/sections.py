@@ -11,18 +11,18 @@ from psgdsim.base.errors import format_count
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.report.compare.brief import shorten_run_labels
-from psgdsim.report.compare.formats import as_cells, footnote
+from psgdsim.report.compare.formats import as_cells, asterisk_footnote
 from psgdsim.report.compare.groups import LabelledRun, LoadedRuns, SeedGroup, group_runs, ungroup_runs, without_keys
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking
 from psgdsim.report.compare.table import RankedTable, compare_runs
-from psgdsim.report.explain.advice import ReportFinding, findings
+from psgdsim.report.explain.advice import ReportFinding, collect_findings
 from psgdsim.report.html import answers, figures
 from psgdsim.report.html.plot_style import MAX_CURVES, legend_symbol
 from psgdsim.report.html.question import ReportOptions, is_condition, split_keys, swept_keys
 from psgdsim.report.metrics import metric_label, require_metric
 from psgdsim.report.personal import is_personal, personal_warnings
 from psgdsim.report.plots.colours import Style, group_styles
-from psgdsim.report.plots.text import in_words, setting_in_words
+from psgdsim.report.plots.text import keys_in_words, setting_in_words
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.scenario.stored import scenario_data
@@ -52,7 +52,7 @@ def run_sections(run: StoredRun, warnings: Sequence[str] = ()) -> Iterator[str]:
         [
             *([ReportFinding(f"The run {summary['status']}: {error['message']}")] if error else []),
             *map(ReportFinding, [*warnings, *personal_warnings([run], None)]),
-            *(findings(group_runs([LabelledRun(run, {})])) if "seconds" in summary else []),
+            *(collect_findings(group_runs([LabelledRun(run, {})])) if "seconds" in summary else []),
         ]
     )
     yield _plots_html(figures.run_plots(run), "h2")
@@ -83,8 +83,8 @@ def _comparison_sections(reading: LoadedRuns, asked: ReportOptions) -> Iterator[
     reading = shorten_run_labels(reading, [*split_keys(asked.best_of or LEARNING_RATE_KEY), *split_keys(asked.by)])
     runs, timed = reading.runs, asked.with_defaults(reading.runs)
     question = timed._replace(target=asked.target, metric=asked.metric)
-    table = _compare(reading, question)
-    by_time = table if timed == question else _compare(reading, timed)
+    table = _rank_runs(reading, question)
+    by_time = table if timed == question else _rank_runs(reading, timed)
     further = None if by_time.by == table.by else by_time
     if further is not None and timed.stops_runs(runs):  # `compare` also advises ranking by this target
         yield "<p>The runs stop at their target, so their final values do not rank them. By the time to the target:</p>"
@@ -93,18 +93,18 @@ def _comparison_sections(reading: LoadedRuns, asked: ReportOptions) -> Iterator[
     ranked = [by_settings[frozenset(row.settings.items())] for row in table.rows]
     guesses = timed.describe_defaults(asked, runs, is_plan=reading.plan is not None)
     about = " ".join([f"{len(runs)} runs of {len(by_settings)} settings.", *_seed_notes(table), *guesses])
-    yield from _headline(table, ranked, question)
+    yield from _headline_html(table, ranked, question)
     yield f"<p class='about'>{html.escape(about)}</p>"
-    yield from _findings_html([*map(ReportFinding, table.remarks), *findings(ranked)])
+    yield from _findings_html([*map(ReportFinding, table.remarks), *collect_findings(ranked)])
     # All plots take their styles from these runs.
     among = ungroup_runs(group_runs(runs), *split_keys(question.best_of), *table.within)
     over = [*figures.epsilon_plots(ranked, table.metric), *_swept_key_plots(reading, timed, by_time, among)]
     yield from _plot_sections(table, ranked, question, over, among)
-    yield from _tables(reading, question, table, further)
+    yield from _ranking_html(reading, question, table, further)
     yield from _scenario_html(ranked[0].runs[0], "Scenario of the first row")
 
 
-def _compare(reading: LoadedRuns, question: ReportOptions) -> RankedTable:
+def _rank_runs(reading: LoadedRuns, question: ReportOptions) -> RankedTable:
     return compare_runs(reading, question.target, question.best_of, metric=question.metric, by=question.by)
 
 
@@ -129,14 +129,14 @@ def _swept_key_plots(
     return list(figures.swept_key_plots(ranking, split_keys(question.best_of), label, among))
 
 
-def _tables(
+def _ranking_html(
     reading: LoadedRuns, question: ReportOptions, table: RankedTable, further: RankedTable | None
 ) -> Iterator[str]:
     """Yield the table behind the verdict, and the `further` table with its additional warnings."""
     heading = "Settings" if question.best_of else "All settings"
     yield f"<h2>{heading}, the best first by {_measure_in_words(table)}</h2>{_table_html(table)}"
     if question.best_of:
-        whole = _compare(reading, question._replace(best_of=None))
+        whole = _rank_runs(reading, question._replace(best_of=None))
         yield f"<details><summary>All {len(whole.rows)} settings</summary>{_table_html(whole)}</details>"
     if further is not None:
         yield f"<h2>For information: by {_measure_in_words(further)}</h2>{_table_html(further)}"
@@ -144,34 +144,36 @@ def _tables(
 
 
 def _measure_in_words(table: RankedTable) -> str:
-    return html.escape(in_words(table.by.removesuffix(" [s]").replace("MB to ", "bytes to ")))
+    return html.escape(keys_in_words(table.by.removesuffix(" [s]").replace("MB to ", "bytes to ")))
 
 
-def _headline(table: RankedTable, ranked: Sequence[SeedGroup], question: ReportOptions) -> Iterator[str]:
+def _headline_html(table: RankedTable, ranked: Sequence[SeedGroup], question: ReportOptions) -> Iterator[str]:
     """Yield the verdict with the headline numbers, or a table with one verdict for each value of `by`."""
     names = [setting_in_words(SeedGroup(without_keys(group.settings, table.within), ()).name) for group in ranked]
     keys = [key for key in swept_keys(ungroup_runs(ranked)) if key not in split_keys(question.best_of)]
     if len(table.parts) > 1:
         numbers = [
-            {label: number for number, label in answers.comparison_headline(table, answers.finalists(table, part))}
+            {label: number for number, label in answers.comparison_headline(table, answers.tied_best_rows(table, part))}
             for part in table.parts
         ]
         labels = list(dict.fromkeys(label for cells in numbers for label in cells))[:2]
-        rows = [_row_html([*map(in_words, table.within), "result", *labels], "th")]
+        rows = [_row_html([*map(keys_in_words, table.within), "result", *labels], "th")]
         for part, cells in zip(table.parts, numbers, strict=True):
             values = [table.rows[part[0]].settings.get(key, "") for key in table.within]
             rows.append(
-                _row_html([*values, answers.verdict(table, part, names), *(cells.get(x, "") for x in labels)], "td")
+                _row_html(
+                    [*values, answers.verdict_text(table, part, names), *(cells.get(x, "") for x in labels)], "td"
+                )
             )
         yield f"<div class='wide'><table class='verdicts'>{''.join(rows)}</table></div>"
     elif answers.has_trade_off(table, table.parts[0]):
-        yield f"<p class='verdict'>{html.escape(answers.verdict(table, table.parts[0], names))}</p>"
+        yield f"<p class='verdict'>{html.escape(answers.verdict_text(table, table.parts[0], names))}</p>"
     elif keys and all(map(is_condition, keys)):
-        yield f"<p class='verdict'>One method, over {html.escape(' and '.join(map(in_words, keys)))}.</p>"
+        yield f"<p class='verdict'>One method, over {html.escape(' and '.join(map(keys_in_words, keys)))}.</p>"
         yield _numbers_html(answers.comparison_headline(table, table.parts[0]))
     else:
-        yield f"<p class='verdict'>{html.escape(answers.verdict(table, table.parts[0], names))}</p>"
-        yield _numbers_html(answers.comparison_headline(table, answers.finalists(table, table.parts[0])))
+        yield f"<p class='verdict'>{html.escape(answers.verdict_text(table, table.parts[0], names))}</p>"
+        yield _numbers_html(answers.comparison_headline(table, answers.tied_best_rows(table, table.parts[0])))
 
 
 def _plot_sections(
@@ -242,7 +244,7 @@ def _scenario_html(run: StoredRun, heading: str) -> Iterator[str]:
 def _table_html(table: RankedTable) -> str:
     head, *rows = as_cells(table)
     parts = (f"<tbody>{''.join(_row_html(rows[i], 'td') for i in part)}</tbody>" for part in table.parts)
-    note = f"<small>{html.escape(footnote(table))}</small>"
+    note = f"<small>{html.escape(asterisk_footnote(table))}</small>"
     return f"<div class='wide'><table><thead>{_row_html(head, 'th')}</thead>{''.join(parts)}</table>{note}</div>"
 
 

@@ -12,7 +12,7 @@ from psgdsim.report.metrics import Quantity, require_epsilon
 from psgdsim.report.plots.colours import Style
 from psgdsim.report.plots.curves import finish, label_logarithmic, label_metric, new_axes
 from psgdsim.report.plots.legends import legend_below
-from psgdsim.report.plots.text import as_label
+from psgdsim.report.plots.text import setting_label
 from psgdsim.report.series import AXIS_LABELS, SeedBand, seed_band
 from psgdsim.report.units import bytes_unit
 
@@ -54,7 +54,7 @@ def plot_bands(
     for name, whole in bands.items():
         curve = SeedBand(*(column[whole.x > 0] for column in whole)) if "x" in log else whole
         every = 1 + (len(curve.x) - 1) // _MAX_MARKERS if len(curve.x) else 1
-        axes.plot(curve.x / size, curve.mean, label=as_label(name), markevery=every, **styles[name])
+        axes.plot(curve.x / size, curve.mean, label=setting_label(name), markevery=every, **styles[name])
         if len(results[name]) > 1:
             axes.fill_between(
                 curve.x / size, curve.low, curve.high, color=styles[name]["color"], alpha=0.2, linewidth=0

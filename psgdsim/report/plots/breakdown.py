@@ -11,7 +11,7 @@ from psgdsim.report import series
 from psgdsim.report.plots.colours import Style, method_styles
 from psgdsim.report.plots.curves import ACTIVITY_COLOURS, finish, new_axes
 from psgdsim.report.plots.legends import legend_below
-from psgdsim.report.plots.text import as_label
+from psgdsim.report.plots.text import setting_label
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -35,13 +35,13 @@ def plot_breakdown(
     """
     axes = new_axes(ax)
     starts = [0.0] * len(results)
-    for activity, parts in series.breakdown(results.values()).items():
+    for activity, parts in series.time_breakdown(results.values()).items():
         axes.barh(
             range(len(results)), parts, left=starts, height=0.7, label=activity, color=ACTIVITY_COLOURS[activity],
             hatch=_HATCHES[activity], edgecolor="white", linewidth=0.6,
         )  # fmt: skip
         starts = [start + part for start, part in zip(starts, parts, strict=True)]
-    axes.set_yticks(range(len(results)), [as_label(name) for name in results])
+    axes.set_yticks(range(len(results)), [setting_label(name) for name in results])
     axes.set(xlim=(0, 100), ylim=(len(results) - 0.4, -0.6), xlabel="share of a worker's time [%]")
     if ax is None:
         figure: Any = axes.figure
@@ -78,7 +78,7 @@ def plot_staleness(
     for i, (name, shares) in enumerate(histograms.items()):
         places = [age + width * (i + 0.5) - 0.4 for age in shares]
         axes.bar(
-            places, list(shares.values()), width, label=as_label(name), color=styles[name]["color"],
+            places, list(shares.values()), width, label=setting_label(name), color=styles[name]["color"],
             hatch=_PATTERNS[[*styles].index(name) % len(_PATTERNS)], edgecolor="white", linewidth=0,
         )  # fmt: skip
     axes.set(xlabel="staleness of a gradient [updates]", ylabel="share of the gradients [%]")

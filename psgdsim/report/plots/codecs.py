@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from psgdsim.report.plots.colours import Style, method_styles
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.legends import legend_below
-from psgdsim.report.plots.text import as_label
+from psgdsim.report.plots.text import setting_label
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -28,7 +28,7 @@ def plot_codecs(points: Mapping[str, tuple[float, float]], *, ax: Axes | None = 
     styles = method_styles(points)
     for name, (bits, error) in points.items():
         style: Style = styles[name] | {"linestyle": "none", "markersize": 8}
-        axes.plot([bits], [max(error, least)], label=as_label(name), **style)
+        axes.plot([bits], [max(error, least)], label=setting_label(name), **style)
     axes.set_xscale("log", base=2)
     axes.set(yscale="log", xlabel="bits per value", ylabel="relative error")
     axes.xaxis.set_major_formatter("{x:g}")

@@ -19,7 +19,7 @@ from psgdsim.report import metrics
 from psgdsim.report.plots.colours import COLOURS, Style, method_styles
 from psgdsim.report.plots.legends import is_unnamed, legend_below, mark_clipped_intervals
 from psgdsim.report.plots.presence import draw_presence
-from psgdsim.report.plots.text import as_label, escape_label, in_words, with_ranges
+from psgdsim.report.plots.text import collapse_ranges, escape_label, keys_in_words, setting_label
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
 from psgdsim.report.units import axis_time_unit
 from psgdsim.runs.results.provenance import provenance_warnings
@@ -71,7 +71,7 @@ def plot_speedup(
     axes.plot(sizes, sizes, color=_GREY, linewidth=1, zorder=1)
     axes.axhline(1, color="0.8", linewidth=1, zorder=0)
     for name, curve in curves.items():
-        axes.plot(list(curve), list(curve.values()), label=as_label(name), **styles[name])
+        axes.plot(list(curve), list(curve.values()), label=setting_label(name), **styles[name])
         _draw_band(axes, curve, (margins or {}).get(name, {}), styles[name]["color"])
     _draw_measured(axes, measured, curves, styles)
     axes.set_xscale("log", base=2)
@@ -80,8 +80,8 @@ def plot_speedup(
     axes.set_xticks(ticks, [str(size) for size in ticks])
     axes.minorticks_off()
     axes.yaxis.set_major_formatter(lambda value, _: _format_ratio(value))
-    axes.set(xlabel=in_words("world_size"), ylabel="speed-up over one worker")
-    _clip_bands(axes, {**measured, **curves}, margins or {}, _colours(styles))
+    axes.set(xlabel=keys_in_words("world_size"), ylabel="speed-up over one worker")
+    _clip_bands(axes, {**measured, **curves}, margins or {}, _colours_by_name(styles))
     ends = {name: (max(curve), curve[max(curve)]) for name, curve in curves.items()}
     ends = {name: end for name, end in ends.items() if end[1] > 0 and not is_unnamed([*curves])}
     # Names at the ends would cover longer curves, outgrow the axes, or leave the mark of a cut unexplained.
@@ -89,14 +89,16 @@ def plot_speedup(
     if has_legend or has_short_curve or len(ends) > _MAX_NAMES or len(axes.lines) > len(curves) + 2:
         ends = {}
         legend_below(axes, owns_figure=ax is None)
-    _label_curve_ends(axes, {"ideal": (sizes[-1], float(sizes[-1])), **ends}, {"ideal": _GREY, **_colours(styles)})
+    _label_curve_ends(
+        axes, {"ideal": (sizes[-1], float(sizes[-1])), **ends}, {"ideal": _GREY, **_colours_by_name(styles)}
+    )
     return finish(axes, title)
 
 
 def _draw_measured(axes: Axes, measured: _Curves, curves: _Curves, styles: Mapping[str, Style]) -> None:
     """Draw the points of real runs; only settings without a simulated curve get a separate legend entry."""
     for name, points in measured.items():
-        label = None if name in curves else f"{as_label(name)}, real"
+        label = None if name in curves else f"{setting_label(name)}, real"
         axes.plot(list(points), list(points.values()), color=styles[name]["color"], label=label, **MEASURED_STYLE)
     if measured:
         axes.plot([], [], color="black", label="measured in real mode", **MEASURED_STYLE)
@@ -187,7 +189,9 @@ def _plot_metric(
     ends, styles = {}, method_styles(results, results.values())
     for name, result in results.items():
         xs, values = metrics.metric_over(result, metric, x)
-        axes.plot(xs, values, label=as_label(name), markevery=0.05 if len(xs) > MAX_POINTS else None, **styles[name])
+        axes.plot(
+            xs, values, label=setting_label(name), markevery=0.05 if len(xs) > MAX_POINTS else None, **styles[name]
+        )
         if len(xs):
             ends[name] = (float(xs[-1]), float(values[-1]))
     axes.set_xlabel(AXIS_LABELS[x])
@@ -195,13 +199,13 @@ def _plot_metric(
     if legend:
         legend_below(axes, owns_figure=ax is None)
     else:
-        _label_curve_ends(axes, ends, _colours(styles))
+        _label_curve_ends(axes, ends, _colours_by_name(styles))
     return axes
 
 
 def label_metric(axes: Axes, metric: str, runs: Sequence[StoredRun]) -> None:
     """Label the y axis of a metric's curves."""
-    axes.set_ylabel(escape_label(in_words(metrics.metric_label(metric, runs))))
+    axes.set_ylabel(escape_label(keys_in_words(metrics.metric_label(metric, runs))))
     if metric == "test_accuracy":
         axes.yaxis.set_major_formatter(lambda share, _: f"{100 * share:.4g}%")
 
@@ -331,7 +335,7 @@ def _name_disturbances(axes: Axes, events: Sequence[Mapping[str, Any]], micros: 
     letter = 0.6 * size * right / (axes.bbox.width * 72 / axes.figure.dpi)
     next_starts: dict[tuple[int, bool], float] = {}
     for event in sorted(events, key=lambda event: -event["ts"]):
-        start, row, text = event["ts"] / micros, event["pid"], with_ranges(event["name"])
+        start, row, text = event["ts"] / micros, event["pid"], collapse_ranges(event["name"])
         if start >= right:
             continue
         is_fault = event["cat"] == "fault"
@@ -360,7 +364,7 @@ def new_axes(ax: Axes | None) -> Axes:
     return plt.subplots(layout="constrained")[1]
 
 
-def _colours(styles: Mapping[str, Style]) -> dict[str, str]:
+def _colours_by_name(styles: Mapping[str, Style]) -> dict[str, str]:
     return {name: style["color"] for name, style in styles.items()}
 
 
@@ -376,13 +380,13 @@ def _label_curve_ends(axes: Axes, ends: Mapping[str, tuple[float, float]], colou
     placed: list[tuple[float, float, float]] = []
     for name in sorted(points, key=lambda name: float(points[name][1])):
         left, middle = map(float, points[name])
-        right, height = left + 0.65 * size * len(as_label(name)), middle
+        right, height = left + 0.65 * size * len(setting_label(name)), middle
         for other_left, other_right, other_height in sorted(placed, key=lambda box: box[2]):
             if left < other_right and other_left < right and height < other_height + 1.25 * size:
                 height = other_height + 1.25 * size
         placed.append((left, right, height))
         axes.annotate(
-            as_label(name),
+            setting_label(name),
             ends[name],
             xytext=(7, height - middle),
             textcoords="offset points",

@@ -20,9 +20,9 @@ from psgdsim.report.compare.groups import (
     LoadedRuns,
     SeedGroup,
     Source,
-    folders_in,
     group_runs,
     read_named_runs,
+    source_folders,
     ungroup_runs,
     without_keys,
 )
@@ -110,7 +110,7 @@ def plot(
     Raises:
         PsgdsimError: there is no such kind, or the runs do not suit the kind.
     """
-    sources = folders_in(folders)
+    sources = source_folders(folders)
     if kind is None and len(sources) > 1 and isinstance(sources[-1], str) and _is_kind(sources[-1]):
         kind = str(sources.pop())  # as in `runs.plot("speedup")`
     if kind is None and ax is None:

@@ -19,7 +19,7 @@ from psgdsim.report.plots.bands import plot_bands
 from psgdsim.report.plots.breakdown import plot_breakdown, plot_staleness
 from psgdsim.report.plots.colours import group_styles
 from psgdsim.report.plots.curves import plot_timeline
-from psgdsim.report.plots.over_setting import curves_over_setting, plot_throughput, throughput
+from psgdsim.report.plots.over_setting import curves_over_setting, mean_throughput, plot_throughput
 from psgdsim.report.plots.scaling import mode_specific_keys, plot_scaling, scaling_numbers
 from psgdsim.report.plots.targets import default_over, plot_target, time_to_target
 from psgdsim.report.plots.utilisation import plot_utilisation
@@ -104,14 +104,14 @@ def _has_point(group: SeedGroup, curve: str, point: Mapping[str, Any], omitted: 
     return is_there and SeedGroup(without_keys(group.settings, [*omitted, *point]), ()).name == curve
 
 
-def _by_setting(runs: Sequence[LabelledRun]) -> dict[str, Sequence[StoredRun]]:
+def _runs_by_setting(runs: Sequence[LabelledRun]) -> dict[str, Sequence[StoredRun]]:
     return {group.name: group.runs for group in group_runs(runs)}
 
 
 def _curve_runs(runs: Sequence[LabelledRun], request: PlotOptions) -> dict[str, Sequence[StoredRun]]:
     if request.has_bands:
-        return _by_setting(runs)
-    return {name: [middle_run(seeds, str(request.metric))] for name, seeds in _by_setting(runs).items()}
+        return _runs_by_setting(runs)
+    return {name: [middle_run(seeds, str(request.metric))] for name, seeds in _runs_by_setting(runs).items()}
 
 
 def _draw_curves(runs: Sequence[LabelledRun], request: PlotOptions, title: str | None, ax: Axes | None) -> Axes:
@@ -149,11 +149,11 @@ def _draw_target(runs: Sequence[LabelledRun], request: PlotOptions, title: str |
 
 def _over_setting_numbers(runs: Sequence[LabelledRun], request: PlotOptions) -> PlotPoints:
     """Yield the times to the target, or the throughputs if there is none."""
-    column, over, measure = "samples_per_s", request.over or WORLD_SIZE, throughput
+    column, over, measure = "samples_per_s", request.over or WORLD_SIZE, mean_throughput
     if request.target is not None:
         column, over = "time_s", default_over(runs, request.over) or ""
         measure = partial(time_to_target, target=request.target, metric=str(request.metric))
-    lines = {name: {"": measure(stats)} for name, stats in _by_setting(runs).items()}
+    lines = {name: {"": measure(stats)} for name, stats in _runs_by_setting(runs).items()}
     for name, curve in (curves_over_setting(runs, over, measure)[1] if over else lines).items():
         for value, (seeds, ended) in curve.items():
             numbers = {column: seeds.mean, "margin": seeds.margin, "runs": seeds.num, "missed": len(ended)}
@@ -161,12 +161,12 @@ def _over_setting_numbers(runs: Sequence[LabelledRun], request: PlotOptions) -> 
 
 
 def _breakdown_numbers(runs: Sequence[LabelledRun], _: PlotOptions) -> PlotPoints:
-    for name, seeds in _by_setting(runs).items():
-        yield name, {f"{activity}_percent": parts[0] for activity, parts in series.breakdown([seeds]).items()}
+    for name, seeds in _runs_by_setting(runs).items():
+        yield name, {f"{activity}_percent": parts[0] for activity, parts in series.time_breakdown([seeds]).items()}
 
 
 def _staleness_numbers(runs: Sequence[LabelledRun], _: PlotOptions) -> PlotPoints:
-    for name, seeds in _by_setting(runs).items():
+    for name, seeds in _runs_by_setting(runs).items():
         yield from (
             (name, {"staleness": age, "percent": share}) for age, share in series.staleness_shares(seeds).items()
         )
@@ -179,11 +179,11 @@ def _single_run(runs: Sequence[LabelledRun]) -> StoredRun:
 
 
 def _draw_breakdown(runs: Sequence[LabelledRun], _: PlotOptions, title: str | None, ax: Axes | None) -> Axes:
-    return plot_breakdown(_by_setting(runs), title=title, ax=ax)
+    return plot_breakdown(_runs_by_setting(runs), title=title, ax=ax)
 
 
 def _draw_staleness(runs: Sequence[LabelledRun], request: PlotOptions, title: str | None, ax: Axes | None) -> Axes:
-    return plot_staleness(_by_setting(runs), title=title, ax=ax, styles=group_styles(group_runs(request.runs)))
+    return plot_staleness(_runs_by_setting(runs), title=title, ax=ax, styles=group_styles(group_runs(request.runs)))
 
 
 def _single_run_kind(draw: Callable[..., Axes]) -> PlotKind:

@@ -37,7 +37,7 @@ class DrawnCable:
     lane: int = 0
 
 
-def cables(topology: Topology) -> list[DrawnCable]:
+def drawn_cables(topology: Topology) -> list[DrawnCable]:
     """Return the cables between hosts and switches, omitting loopbacks and links without named ends.
 
     A link that both directions share comes back as one cable, too.
@@ -69,7 +69,7 @@ def node_positions(topology: Topology) -> dict[str, Point]:
     Grids are drawn as grids, other networks without switches as a circle; hosts around switches that are all joined
     to each other as stars, other networks in levels with the hosts at the bottom.
     """
-    near = _neighbours(topology)
+    near = _adjacency_lists(topology)
     if shared_media(topology):
         row = {host: (float(i), 0.0) for i, host in enumerate(topology.hosts)}
         return {**row, **dict.fromkeys(topology.switches, ((len(row) - 1) / 2, 1.0))}
@@ -79,15 +79,15 @@ def node_positions(topology: Topology) -> dict[str, Point]:
             if len(topology.grid) in (2, 3)
             else _circle_layout(topology.hosts, len(topology.hosts) / 6)
         )
-    levels = _levels(topology, near)
+    levels = _nodes_by_level(topology, near)
     if len(levels) == 2 and len(levels[1]) != 2:
         return _star_layout(levels, near)
     return _layered_layout(levels, near)
 
 
-def _neighbours(topology: Topology) -> Mapping[str, list[str]]:
+def _adjacency_lists(topology: Topology) -> Mapping[str, list[str]]:
     near: dict[str, list[str]] = defaultdict(list)
-    for cable in cables(topology):
+    for cable in drawn_cables(topology):
         near[cable.src].append(cable.dst)
         near[cable.dst].append(cable.src)
     return near
@@ -111,7 +111,7 @@ def _circle_layout(names: Sequence[str], radius: float) -> dict[str, Point]:
     return dict(zip(names, points, strict=True))
 
 
-def _levels(topology: Topology, near: Mapping[str, list[str]]) -> list[list[str]]:
+def _nodes_by_level(topology: Topology, near: Mapping[str, list[str]]) -> list[list[str]]:
     """Group the nodes by distance from the nearest host; level 0 has the hosts."""
     level = dict.fromkeys(topology.hosts, 0)
     queue = deque(topology.hosts)

@@ -13,7 +13,7 @@ from psgdsim.report.compare.statistics import Interval, mean_interval, model_thr
 from psgdsim.report.plots.colours import group_styles
 from psgdsim.report.plots.curves import finish, label_logarithmic, new_axes
 from psgdsim.report.plots.legends import legend_below, mark_clipped_intervals
-from psgdsim.report.plots.text import as_label, escape_label, in_words
+from psgdsim.report.plots.text import escape_label, keys_in_words, setting_label
 from psgdsim.report.units import parse_magnitude
 from psgdsim.runs.results import StoredRun
 
@@ -47,7 +47,7 @@ class SettingResult(NamedTuple):
         return [number for number in (self.mean.mean, *self.ended) if number > 0]
 
 
-def throughput(runs: Sequence[StoredRun]) -> SettingResult:
+def mean_throughput(runs: Sequence[StoredRun]) -> SettingResult:
     """Return the training samples per second of the runs of one setting."""
     return SettingResult(mean_interval(list(map(model_throughput, runs))))
 
@@ -57,7 +57,7 @@ def plot_throughput(
 ) -> Axes:
     """Draw the training samples per second over the values of a setting."""
     axes = new_axes(ax)
-    draw_over_setting(runs, key, throughput, "training samples per second", axes, among)
+    draw_over_setting(runs, key, mean_throughput, "training samples per second", axes, among)
     legend_below(axes, owns_figure=ax is None)
     return finish(axes, title)
 
@@ -88,7 +88,7 @@ def draw_over_setting(
     mark_clipped_intervals(
         axes, [(place, stats.mean, stats.spread, styles[name]["color"]) for name, place, stats in points]
     )
-    axes.set(xlabel=escape_label(in_words(key)), ylabel=label)
+    axes.set(xlabel=escape_label(keys_in_words(key)), ylabel=label)
 
 
 def curves_over_setting(
@@ -114,7 +114,7 @@ def needs_log_scale(numbers: Collection[float]) -> bool:
 def _draw_curve(axes: Axes, curve: Mapping[float, SettingResult], name: str, style: Mapping[str, Any]) -> None:
     means = [reach.mean.mean for reach in curve.values()]
     spreads = [reach.mean.spread for reach in curve.values()]
-    axes.plot([*curve], means, label=as_label(name), **style)
+    axes.plot([*curve], means, label=setting_label(name), **style)
     axes.errorbar([*curve], means, spreads, capsize=3, fmt="none", ecolor=style["color"], elinewidth=1, alpha=0.5)
     late = [(place, time) for place, reach in curve.items() for time in reach.ended]
     axes.plot(

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.report.plots.legends import merge_legends
-from psgdsim.report.plots.text import as_label
+from psgdsim.report.plots.text import setting_label
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -43,7 +43,7 @@ def draw(
     with mpl.rc_context({"font.size": _FONT_SIZE, "legend.fontsize": _FONT_SIZE - 1} if size else {}):
         panels = _new_panels(figure, kind, len(parts), size)
         for axes, (label, runs) in zip(panels, parts.items(), strict=True):
-            kind.draw(runs, request, as_label(label) or title, axes)
+            kind.draw(runs, request, setting_label(label) or title, axes)
             if size:
                 _shrink_for_paper(axes)
         if title and "" not in parts:

@@ -11,7 +11,7 @@ from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import WORLD_SIZE, LabelledRun, SeedGroup, group_runs, without_keys
 from psgdsim.report.plots.colours import group_styles
 from psgdsim.report.plots.curves import plot_speedup
-from psgdsim.report.plots.text import as_label
+from psgdsim.report.plots.text import setting_label
 from psgdsim.runs.results.progress import num_models
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ def _label_lines(
         yield f"speed-up of {'all models together' if all_models else 'one model'} over one worker"
     names = dict.fromkeys(group.name for group in units.values())
     if has_curves or speedup.ADDED_BASELINE_NAME in names:
-        yield f"baseline: {as_label('; '.join(names))}"
+        yield f"baseline: {setting_label('; '.join(names))}"
 
 
 def scaling_numbers(

@@ -16,7 +16,7 @@ from psgdsim.report.plots.colours import Style, group_styles
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.legends import legend_below, mark_clipped_intervals
 from psgdsim.report.plots.over_setting import MISSED_STYLE, SettingResult, draw_over_setting
-from psgdsim.report.plots.text import as_label, escape_label, in_words
+from psgdsim.report.plots.text import escape_label, keys_in_words, setting_label
 from psgdsim.runs.results import StoredRun
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def plot_target(
         raise PsgdsimError("target: expected runs that are evaluated by their test accuracy; some are not")
     require_metric([run.result for run in runs], metric, cli_or_python("--y train_loss", 'y="train_loss"'))
     owner = metric_label_suffix(run.result.summary for run in runs)
-    label = escape_label(f"time to a {in_words(metric_label(metric))} of {target:.4g}{owner} [s]")
+    label = escape_label(f"time to a {keys_in_words(metric_label(metric))} of {target:.4g}{owner} [s]")
     axes, over = new_axes(ax), default_over(runs, over)
     if over is None:
         results = {group.name: time_to_target(group.runs, target, metric) for group in group_runs(runs)}
@@ -80,7 +80,7 @@ def _draw_lines(axes: Axes, results: Mapping[str, SettingResult], styles: Mappin
         style = {key: styles[name][key] for key in ("color", "marker")}
         axes.errorbar(reach.mean.mean, row, xerr=margin, capsize=4, **style)
         axes.plot(reach.ended, [row] * len(reach.ended), marker=">", color="black", **MISSED_STYLE)
-    axes.set_yticks(range(len(ranked)), [as_label(name) for name, _ in ranked])
+    axes.set_yticks(range(len(ranked)), [setting_label(name) for name, _ in ranked])
     axes.set_ylim(len(ranked) - 0.5, -0.5)
     axes.set_xlim(left=0)
     axes.set_xlabel(label)

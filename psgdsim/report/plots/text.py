@@ -22,15 +22,15 @@ _METHOD_TITLES: Final = {method.kind: method.title for method in METHODS if meth
 _PART: Final = re.compile(r"\{kind: (\w+)(?:, ([^{}]*))?\}")
 
 
-def in_words(name: str) -> str:
+def keys_in_words(name: str) -> str:
     """Spell out the scenario keys and metric names in a text as plain words.
 
     Only the most common keys are shortened. The others keep their whole path, so that no two look alike.
 
     Example:
-        >>> in_words("topology.bandwidth"), in_words("test_loss ≤ 2.5"), in_words("world_size")
+        >>> keys_in_words("topology.bandwidth"), keys_in_words("test_loss ≤ 2.5"), keys_in_words("world_size")
         ('bandwidth', 'test loss ≤ 2.5', 'number of workers')
-        >>> in_words("strategy.outer_optimizer.learning_rate"), in_words("codec.kind")
+        >>> keys_in_words("strategy.outer_optimizer.learning_rate"), keys_in_words("codec.kind")
         ('strategy outer optimizer learning rate', 'codec')
     """
 
@@ -54,20 +54,20 @@ def setting_in_words(name: str) -> str:
     text = round_long_decimals(name)
     while _PART.search(text):  # the innermost parts first
         text = _PART.sub(_part_in_words, text)
-    return _pairs_in_words(_without_wrapper(text))
+    return _pairs_in_words(_simplify_codec_name(text))
 
 
 def _part_in_words(part: re.Match[str]) -> str:
     kind, parameters = part.groups()
     whole = f"{kind}, {parameters}"
-    if (short := _without_wrapper(whole)) != whole:
+    if (short := _simplify_codec_name(whole)) != whole:
         return short
     if not parameters:
         return _METHOD_TITLES.get(kind, kind)
     return _pairs_in_words(whole).replace(", ", " (", 1) + ")"
 
 
-def _without_wrapper(text: str) -> str:
+def _simplify_codec_name(text: str) -> str:
     """Name error feedback after the wrapped codec, and a cast after the target type."""
     text = re.sub(r"\berror_feedback, codec: ([^,(]+(\(.*\))?)", r"\1 with error feedback", text)
     return re.sub(r"\bcast, dtype: ", "", text)
@@ -75,8 +75,8 @@ def _without_wrapper(text: str) -> str:
 
 def _pairs_in_words(text: str) -> str:
     """Put the keys and the kinds of a list into words."""
-    text = re.sub(r"(^|, )(\w+)=", lambda match: f"{match[1]}{in_words(match[2])} = ", text)
-    text = re.sub(r", ([a-z_\d]+): ", lambda match: f", {in_words(match[1])} = ", text)
+    text = re.sub(r"(^|, )(\w+)=", lambda match: f"{match[1]}{keys_in_words(match[2])} = ", text)
+    text = re.sub(r", ([a-z_\d]+): ", lambda match: f", {keys_in_words(match[1])} = ", text)
     return ", ".join(_METHOD_TITLES.get(item, item) for item in text.split(", "))
 
 
@@ -90,11 +90,11 @@ def link_in_words(name: str) -> str:
     return re.sub(r"\.(up|down)$", r" \1link", name)
 
 
-def with_ranges(name: str) -> str:
+def collapse_ranges(name: str) -> str:
     """Return a name in which lists of three or more consecutive numbers are ranges.
 
     Example:
-        >>> with_ranges("without 1, 2, 4, 5, 6")
+        >>> collapse_ranges("without 1, 2, 4, 5, 6")
         'without 1, 2, 4-6'
     """
 
@@ -106,7 +106,7 @@ def with_ranges(name: str) -> str:
     return re.sub(r"(?<= )\d+(, \d+)+\b", shortened, name)
 
 
-def as_label(name: str) -> str:
+def setting_label(name: str) -> str:
     """Return the name of a setting in words, escaped for matplotlib."""
     return escape_label(setting_in_words(name))
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from psgdsim.base.errors import format_count
 from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.report.plots.colours import COLOURS, STYLES
-from psgdsim.report.plots.network_layout import DrawnCable, Point, cables, node_positions, shared_media
+from psgdsim.report.plots.network_layout import DrawnCable, Point, drawn_cables, node_positions, shared_media
 from psgdsim.report.plots.text import escape_label
 from psgdsim.topologies.base import Topology
 
@@ -52,7 +52,7 @@ class RouteRow:
         return f"{self.src} -> {self.dst}: {' > '.join(self.path)}  ({format_link(self.bandwidth, self.latency)})"
 
 
-def routes(topology: Topology, pairs: Iterable[tuple[int, int]]) -> list[RouteRow]:
+def route_rows(topology: Topology, pairs: Iterable[tuple[int, int]]) -> list[RouteRow]:
     """Return the routes between pairs of ranks, `(src, dst)`."""
     rows = []
     for src, dst in pairs:
@@ -94,7 +94,7 @@ def plot_topology(
     Returns:
         The axes.
     """
-    axes = _axes(ax)
+    axes = _ensure_axes(ax)
     topology = topology.by_host
     points = node_positions(topology)
     _draw_cables(axes, topology, points)
@@ -112,7 +112,7 @@ def plot_topology(
     return axes
 
 
-def _axes(ax: Axes | None) -> Axes:
+def _ensure_axes(ax: Axes | None) -> Axes:
     if ax is not None:
         return ax
     from matplotlib.figure import Figure
@@ -125,7 +125,7 @@ def _draw_cables(axes: Axes, topology: Topology, points: Mapping[str, Point]) ->
     from matplotlib.collections import LineCollection
 
     kinds: dict[tuple[float, float], list[DrawnCable]] = defaultdict(list)
-    for cable in cables(topology):
+    for cable in drawn_cables(topology):
         kinds[cable.bandwidth, cable.latency].append(cable)
     for i, (kind, group) in enumerate(sorted(kinds.items(), key=lambda item: -len(item[1]))):
         style: dict[str, Any] = {
@@ -246,7 +246,7 @@ def _draw_switches(axes: Axes, topology: Topology, points: Mapping[str, Point]) 
 def _label_switch(axes: Axes, topology: Topology, name: str, points: Mapping[str, Point]) -> None:
     """Label a switch on the side away from the attached hosts; above the switch by default."""
     x, y = points[name]
-    ends = [points[cable.src] for cable in cables(topology) if cable.dst == name and cable.src in topology.hosts]
+    ends = [points[cable.src] for cable in drawn_cables(topology) if cable.dst == name and cable.src in topology.hosts]
     right, up = (sum(end[axis] - here for end in ends) / max(1, len(ends)) for axis, here in ((0, x), (1, y)))
     side = "left" if right < 0 else "right"
     axes.annotate(

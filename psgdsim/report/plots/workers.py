@@ -8,7 +8,7 @@ from psgdsim.report.metrics import metric_label
 from psgdsim.report.plots.colours import COLOURS, curve_style
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.legends import legend_below
-from psgdsim.report.plots.text import escape_label, in_words
+from psgdsim.report.plots.text import escape_label, keys_in_words
 from psgdsim.report.series import AXIS_LABELS, worker_curves
 
 if TYPE_CHECKING:
@@ -48,6 +48,6 @@ def plot_workers(
             style["color"] = "black"
         axes.plot(times, values, label=name, markevery=1 + len(times) // 20, **style)
     axes.set_xlabel(AXIS_LABELS["time"])
-    axes.set_ylabel(escape_label(in_words(metric_label(metric, [result]))))
+    axes.set_ylabel(escape_label(keys_in_words(metric_label(metric, [result]))))
     legend_below(axes, owns_figure=ax is None)
     return finish(axes, title)

@@ -32,7 +32,7 @@ class ConsoleCallbacks(NamedTuple):
     say: Listener
 
 
-def _ignore(_line: str) -> None:
+def _discard_line(_line: str) -> None:
     """Discard a message, so that `logging` does not print it either."""
 
 
@@ -47,12 +47,12 @@ def console(
     """Show the messages and the progress of a block; see `psgdsim.run` for the arguments."""
     _check_callbacks(announce, progress)
     check_silenced_codes()
-    say = _ignore if quiet or announce is not None or is_printed() else print_message
+    say = _discard_line if quiet or announce is not None or is_printed() else print_message
     if progress is None:  # a caller with callbacks has a display of their own
         progress = announce is None and stage is None and is_interactive()
     with ExitStack() as stack:
         line = stack.enter_context(ProgressLine()) if progress is True and not quiet else None
-        stack.enter_context(messages_to(say, on_progress=_ignore if line is None else line.show))
+        stack.enter_context(messages_to(say, on_progress=_discard_line if line is None else line.show))
         stack.enter_context(messages_to(announce))
         if line is not None:
             yield ConsoleCallbacks(line, stage or line.enter, say)

@@ -7,7 +7,7 @@ import sys
 import threading
 from typing import Any, Protocol
 
-from psgdsim.base.output.display import as_code
+from psgdsim.base.output.display import as_html_pre
 
 
 class LineDisplay(Protocol):
@@ -53,7 +53,7 @@ class NotebookLine:
 
     def write(self, line: str) -> None:
         """Replace the line."""
-        self._handle.update({"text/plain": line, "text/html": as_code(line)}, raw=True)
+        self._handle.update({"text/plain": line, "text/html": as_html_pre(line)}, raw=True)
 
     def close(self) -> None:
         """Remove the line: an output without content takes no room."""

@@ -47,13 +47,13 @@ class DelayLine:
         self._packets: list[tuple[float, int, bytes]] = []  # a heap, ordered by due time
         self._numbers = itertools.count()
         self._lag, self._is_open = LagMonitor(on_late), True
-        self._thread = threading.Thread(target=self._serve, name="delay line", daemon=True)
+        self._thread = threading.Thread(target=self._forward_loop, name="delay line", daemon=True)
 
     def start(self) -> None:
         """Start serving; the device must be up."""
         self._thread.start()
 
-    def _serve(self) -> None:
+    def _forward_loop(self) -> None:
         packets, start = self._packets, time.perf_counter()
         while self._is_open:
             wait = packets[0][0] - time.perf_counter() if packets else _LONGEST_WAIT

@@ -43,12 +43,12 @@ Routes = Mapping[tuple[int, int], Sequence[int]]
 """The links between two processes; the relay has the number after the last rank."""
 
 
-def address_of(number: int) -> IPv4Address:
+def process_address(number: int) -> IPv4Address:
     """Return the address of a rank, or of the relay."""
     return IPv4Address(COORDINATOR_ADDRESS) + 1 + number
 
 
-def routes_of(topology: Topology, num_ranks: int) -> Routes:
+def process_routes(topology: Topology, num_ranks: int) -> Routes:
     """Return the routes between all processes of a run.
 
     Raises:
@@ -80,8 +80,8 @@ def routing_commands(topology: Topology, routes: Routes) -> Iterator[str]:
         for entrance, exit_ in hops:
             if (src, in_device) not in tables:
                 tables[src, in_device] = _FIRST_TABLE + len(tables)
-                yield f"rule add priority 1 from {address_of(src)} iif {in_device} table {tables[src, in_device]}"
-            yield f"route add {address_of(dst)} dev {entrance} table {tables[src, in_device]}"
+                yield f"rule add priority 1 from {process_address(src)} iif {in_device} table {tables[src, in_device]}"
+            yield f"route add {process_address(dst)} dev {entrance} table {tables[src, in_device]}"
             in_device = exit_
 
 
@@ -107,7 +107,7 @@ class KernelLinks:
     def __init__(
         self, topology: Topology, num_ranks: int, closing: contextlib.ExitStack, on_late: Callable[[str], None]
     ) -> None:
-        routes = routes_of(topology, num_ranks)
+        routes = process_routes(topology, num_ranks)
         self.router, *self._namespaces = (
             closing.enter_context(contextlib.closing(NetworkNamespace())) for _ in range(num_ranks + 2)
         )
@@ -115,12 +115,14 @@ class KernelLinks:
         self.router.set("ipv4/ip_forward", 1)
         for name in ("all/rp_filter", "default/rp_filter", "all/send_redirects", "default/send_redirects"):
             self.router.set(f"ipv4/conf/{name}", 0)
-        latencies = {(address_of(src), address_of(dst)): topology.latency(way) for (src, dst), way in routes.items()}
+        latencies = {
+            (process_address(src), process_address(dst)): topology.latency(way) for (src, dst), way in routes.items()
+        }
         with self.router.entered():
             line = closing.enter_context(contextlib.closing(DelayLine(_DELAY, latencies, on_late)))
         self.router.run("ip", [*self._device_commands(), *routing_commands(topology, routes)])
         for number, namespace in enumerate(self._namespaces):
-            add_address = f"address add {address_of(number)} dev eth0"
+            add_address = f"address add {process_address(number)} dev eth0"
             namespace.run(
                 "ip", ["link set lo up", "link set eth0 arp off up", add_address, "route add default dev eth0"]
             )
@@ -137,7 +139,7 @@ class KernelLinks:
         for number, namespace in enumerate(self._namespaces):
             yield f"{_veth_command(f'rank{number}', 'eth0')} netns {namespace.path}"
             yield f"link set rank{number} arp off up"
-            yield f"route add {address_of(number)} dev rank{number}"
+            yield f"route add {process_address(number)} dev rank{number}"
 
     def variables(self, number: int) -> dict[str, str]:
         """Return the environment variables that put a process into its namespace."""

@@ -52,7 +52,7 @@ def check_packages() -> GpuCheckResult:
     return GpuCheckResult("CUDA packages", "fails", cuda_packages.describe_clash(clashing), advice)
 
 
-def trials_on(device: str, engine: str) -> list[GpuTrial]:
+def device_trials(device: str, engine: str) -> list[GpuTrial]:
     """Return the trials of both libraries: simulated, in real mode, and with an engine; then the collectives."""
     setups = dict.fromkeys([("sim", "tcp"), ("real", "tcp"), ("real", engine)])
     models = [GpuTrial(library, mode, device, backend) for mode, backend in setups for library in ("jax", "PyTorch")]
@@ -102,13 +102,13 @@ def _trial_result(trial: GpuTrial, run: Future[TrainedParams], reference: Future
         return compare(trial, run.result(), expected)
     except PsgdsimError as error:
         library = trial.library if isinstance(error, UnusableDeviceError) else None
-        return GpuCheckResult(trial.name, "fails", str(error), _advice(trial, library))
+        return GpuCheckResult(trial.name, "fails", str(error), _failure_advice(trial, library))
 
 
 def compare(trial: GpuTrial, actual: TrainedParams, expected: TrainedParams | None) -> GpuCheckResult:
     """Return the result of a completed trial; a trial without a reference is self-checking."""
     if trial.device != "cpu" and "cpu" in actual.devices:
-        return GpuCheckResult(trial.name, "fails", "it has computed on the CPU", _advice(trial, "jax"))
+        return GpuCheckResult(trial.name, "fails", "it has computed on the CPU", _failure_advice(trial, "jax"))
     where = ", ".join(actual.devices)
     if expected is None:
         return GpuCheckResult(trial.name, "works", f"on {where}, exact at odd lengths")
@@ -127,7 +127,7 @@ def _relative_difference(params: Params, expected: Params) -> float:
     return float(np.abs(actual - reference).max() / np.abs(reference).max())
 
 
-def _advice(trial: GpuTrial, library_without_gpu: str | None) -> str:
+def _failure_advice(trial: GpuTrial, library_without_gpu: str | None) -> str:
     """Return the likeliest fix for a trial that has failed."""
     if cuda_packages.clashing_packages():
         return "repair the CUDA packages first"

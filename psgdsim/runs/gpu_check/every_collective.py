@@ -36,7 +36,7 @@ def every_collective() -> Strategy:
         state = await node.compute(task.init, 0, None)
         for step in task.steps():
             for length in LENGTHS:
-                for case in _cases(node.rank, node.world_size, length):
+                for case in _build_cases(node.rank, node.world_size, length):
                     await _check_case(node, case, length)
             if not await node.checkpoint(step, [state.params]):
                 return
@@ -44,13 +44,13 @@ def every_collective() -> Strategy:
     return Strategy(worker)
 
 
-def _cases(rank: int, world_size: int, length: int) -> list[_CollectiveCase]:
+def _build_cases(rank: int, world_size: int, length: int) -> list[_CollectiveCase]:
     """Return a rank's test cases; the values are small integers, whose sums are exact in any order."""
     matrices = np.arange(world_size * world_size * length, dtype=np.float32).reshape(world_size, world_size, length)
     vectors = matrices[:, -1]
     local, total = vectors[rank], vectors.sum(axis=0)
     start, stop = chunk_offsets(length, world_size)[rank : rank + 2]
-    payloads = [_payload(vector) for vector in vectors]
+    payloads = [_unaligned_payload(vector) for vector in vectors]
     return [
         *(_CollectiveCase(all_reduce, local, total) for all_reduce in _all_reduces(world_size)),
         _CollectiveCase(collectives.ring_reduce_scatter, local, total[start:stop]),
@@ -60,8 +60,8 @@ def _cases(rank: int, world_size: int, length: int) -> list[_CollectiveCase]:
         _CollectiveCase(collectives.all_gather, payloads[rank], payloads),
         _CollectiveCase(collectives.broadcast, payloads[rank], payloads[0]),
         _CollectiveCase(collectives.scatter_broadcast, local, vectors[0]),
-        _CollectiveCase(gather_stacked, payloads[rank], _payload(vectors)),
-        _CollectiveCase(swap_stacked, _payload(matrices[rank]), _payload(matrices[:, rank])),
+        _CollectiveCase(gather_stacked, payloads[rank], _unaligned_payload(vectors)),
+        _CollectiveCase(swap_stacked, _unaligned_payload(matrices[rank]), _unaligned_payload(matrices[:, rank])),
     ]
 
 
@@ -78,12 +78,12 @@ def _all_reduces(world_size: int) -> list[Callable[..., Awaitable[Any]]]:
     ]
 
 
-def _payload(values: Array) -> Payload:
+def _unaligned_payload(values: Array) -> Payload:
     """Return floats after an odd number of bytes, as a codec might."""
     return (values % 100).astype(np.uint8), values
 
 
-def _on_device(payload: Payload) -> Payload:
+def _copy_to_device(payload: Payload) -> Payload:
     return jax.tree.map(jnp.array, payload)
 
 
@@ -94,7 +94,7 @@ def _are_equal(result: Payload, expected: Payload) -> bool:
 
 async def _check_case(node: Node, case: _CollectiveCase, length: int) -> None:
     name = getattr(case.collective, "func", case.collective).__name__
-    contribution = await node.compute(Kernel("to device", _on_device), case.contribution)
+    contribution = await node.compute(Kernel("to device", _copy_to_device), case.contribution)
     result = await case.collective(node, contribution, tag=name)
     if not await node.compute(Kernel(f"check {name}", _are_equal), result, case.expected):
         raise ProgramError(f"{name} gives a wrong result for a length of {length}")

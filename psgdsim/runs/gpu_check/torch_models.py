@@ -8,10 +8,10 @@ from psgdsim.models.pytorch.modules import from_torch
 from psgdsim.models.pytorch.tensors import torch
 
 
-def _network() -> Any:
+def _small_cnn() -> Any:
     nn = torch.nn
     return nn.Sequential(nn.Conv2d(1, 8, 3), nn.Tanh(), nn.Flatten(), nn.Linear(8 * 6 * 6, 10))
 
 
-on_cpu = from_torch(_network, device="cpu")
-on_cuda = from_torch(_network, device="cuda")
+on_cpu = from_torch(_small_cnn, device="cpu")
+on_cuda = from_torch(_small_cnn, device="cuda")

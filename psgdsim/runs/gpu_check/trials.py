@@ -19,7 +19,7 @@ from psgdsim.base.system.lifetime import end_with_parent
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.types import Params
 from psgdsim.models.pytorch.tensors import torch
-from psgdsim.real.launchers.devices import environments
+from psgdsim.real.launchers.devices import device_environments
 from psgdsim.runs.results import load_run
 
 TIMEOUT: Final = 180.0
@@ -106,7 +106,7 @@ def train(trial: GpuTrial, folder: Path) -> TrainedParams:
     """
     folder.mkdir()
     (folder / _SCENARIO_FILE).write_text(json.dumps(trial.scenario()), encoding="utf-8")
-    variables = _FULL_PRECISION | (environments(["cpu"], 1)[0] if trial.device == "cpu" else {})
+    variables = _FULL_PRECISION | (device_environments(["cpu"], 1)[0] if trial.device == "cpu" else {})
     log = folder / "output.txt"
     with log.open("wb") as output:  # a pipe would stay open as long as any rank lives
         streams: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}

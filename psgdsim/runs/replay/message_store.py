@@ -33,7 +33,7 @@ class MessageStore:
     def take(self, src: int, dst: int, tag: str, group: int, checksum: int) -> Message | None:
         """Take the message with this checksum and multicast group (0 for unicast); None if not yet sent."""
         frames = self._frames.get((src, dst, tag), [])
-        frame = next((frame for frame in frames if _checksum(frame, group) == checksum), None)
+        frame = next((frame for frame in frames if _frame_checksum(frame, group) == checksum), None)
         if frame is None:
             return None
         frames.remove(frame)
@@ -48,7 +48,7 @@ class MessageStore:
         ]
 
 
-def _checksum(frame: bytes, group: int) -> int:
+def _frame_checksum(frame: bytes, group: int) -> int:
     header = wire.parse_header(frame[: wire.HEADER_NBYTES], len(frame))
     if not group:
         return header.checksum

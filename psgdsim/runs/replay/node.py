@@ -165,7 +165,7 @@ class ReplayNode(Node):
         entry = self.next_entry
         assert entry is not None
         if entry.call == "end":
-            self._end(entry)
+            self._verify_and_end(entry)
             return True
         task = self.waiting.get(entry.number)
         if task is None or task.pending.call != entry.call:
@@ -177,12 +177,12 @@ class ReplayNode(Node):
                 return False
             entry.answer = message
         self.next_entry = next(self._entries, None)
-        self._resume(self.waiting.pop(entry.number), entry)
+        self._resume_task(self.waiting.pop(entry.number), entry)
         if self._divergence is not None:  # even if the program has caught it
             raise self._divergence
         return True
 
-    def _resume(self, task: ReplayTask, entry: RecordEntry) -> None:
+    def _resume_task(self, task: ReplayTask, entry: RecordEntry) -> None:
         """Run a coroutine until it waits again."""
         if entry.call == "start" and entry.error is not None:
             task.close()
@@ -203,7 +203,7 @@ class ReplayNode(Node):
             if not isinstance(task.pending, AwaitedCall):
                 raise ProgramError(f"{self.name} awaits something that is not its node's, and so is in no record")
 
-    def _end(self, entry: RecordEntry) -> None:
+    def _verify_and_end(self, entry: RecordEntry) -> None:
         if mismatch := hash_mismatch(self.models[0] if len(self.models) == 1 else self.models, entry.answer):
             raise Divergence(f"the replay diverges in the final parameters of {self.name}, {mismatch}")
         self.next_entry, self.has_ended = None, True

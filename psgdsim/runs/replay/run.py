@@ -26,7 +26,7 @@ from psgdsim.runs.replay.node import ReplayNode
 from psgdsim.runs.replay.views import ProcessSnapshot, snapshot_process
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.identity import read_identity
-from psgdsim.runs.results.summary import versions
+from psgdsim.runs.results.summary import software_versions
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.stored import legacy_overrides
 
@@ -114,7 +114,7 @@ def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Repla
 
 def _recorded_experiment(run: StoredRun) -> Experiment:
     """Return the recorded experiment, starting at the first step of the record."""
-    files = record_format.files(run.folder)
+    files = record_format.record_files(run.folder)
     if not files:
         how = cli_or_python(
             "of `psgdsim run FILE --mode real --record`", 'with mode="real", overrides="real.record=order"'
@@ -148,7 +148,7 @@ def _open_nodes(run: StoredRun, experiment: Experiment, store: MessageStore) -> 
     """Create a node for each process, and close the nodes' programs on exit."""
     nodes = []
     try:
-        for (rank, incarnation), path in record_format.files(run.folder).items():
+        for (rank, incarnation), path in record_format.record_files(run.folder).items():
             entries = record_format.read(path)
             next(entries, None)  # `begin`
             nodes.append(ReplayNode(experiment, rank, incarnation, entries, store))
@@ -213,7 +213,7 @@ def _check_end(first: ReplayNode, stuck_reason: str, run: StoredRun, until: int 
 
 def _divergence_causes(run: StoredRun, experiment: Experiment) -> str:
     """Return the possible causes of a divergence."""
-    then, now = run.summary.get("versions", {}), versions()
+    then, now = run.summary.get("versions", {}), software_versions()
     lines = ["a replay needs the run's scenario, data and code, and a machine that rounds alike"]
     lines += [f"{name} was {then[name]}, and is {now[name]}" for name in now if then.get(name, now[name]) != now[name]]
     if experiment.scenario.real.record != "hashes":

@@ -47,10 +47,10 @@ class ProcessSnapshot(NamedTuple):
 def snapshot_process(node: ReplayNode) -> ProcessSnapshot:
     """Return a snapshot of a process."""
     waits = [_describe_wait(task) for task in node.waiting.values() if task.pending.call != "start"]
-    return ProcessSnapshot(node.rank, node.incarnation, _status(node), node.step, snapshot(node.state), waits)
+    return ProcessSnapshot(node.rank, node.incarnation, _node_status_text(node), node.step, snapshot(node.state), waits)
 
 
-def _status(node: ReplayNode) -> str:
+def _node_status_text(node: ReplayNode) -> str:
     if node.error is not None:
         return f"failed: {format_error(node.error)}"
     if node.next_entry is None:

@@ -74,7 +74,7 @@ def write_outcome(
         The error for each file that could not be written, by file name.
     """
     missing: dict[str, OSError] = {}
-    for name, write in _writers(summary, outcome, log, meaning or ModelMetadata()).items():
+    for name, write in _file_writers(summary, outcome, log, meaning or ModelMetadata()).items():
         try:
             write(folder / name)
         except OSError as error:
@@ -92,7 +92,7 @@ def write_outcome(
     return missing
 
 
-def _writers(
+def _file_writers(
     summary: dict[str, Any], outcome: Outcome, log: Iterable[str], before: ModelMetadata
 ) -> dict[str, Callable[[Path], None]]:
     """Return a writer for each file except the summary, in writing order."""

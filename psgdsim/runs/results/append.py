@@ -39,11 +39,13 @@ class AppendOnlyFile:
     def flush(self) -> None:
         """Pass the buffered lines to the operating system."""
         try:
-            self.error = None if not self._buffer or (self._has_disk_space() and self._append()) else errno.ENOSPC
+            self.error = (
+                None if not self._buffer or (self._has_disk_space() and self._try_write_buffer()) else errno.ENOSPC
+            )
         except OSError as error:
             self.error = error.errno
 
-    def _append(self) -> bool:
+    def _try_write_buffer(self) -> bool:
         """Write all buffered lines or none; return whether the lines fitted."""
         written = os.write(self._handle, self._buffer)
         if written < len(self._buffer):

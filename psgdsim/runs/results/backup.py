@@ -61,12 +61,12 @@ def back_up_results(folder: Path) -> None:
     if backup.exists():
         if (folder / SUMMARY).exists() or not _is_backup(backup):
             raise PsgdsimError(f"{backup}: resume keeps the earlier results under this name; rename it")
-        _clear(folder, spared=SETTINGS_FILES)
+        _remove_results(folder, spared=SETTINGS_FILES)
         return
     backup.mkdir()
     (backup / _MOVING_MARKER).touch()
     try:
-        _move(folder, backup, RESULT_FILES)
+        _move_files(folder, backup, RESULT_FILES)
     except PermissionError as error:
         _restore(folder)
         raise PsgdsimError(f"{error.filename}: resume cannot replace it: {error.strerror}") from None
@@ -103,20 +103,20 @@ def commit_or_restore(folder: Path) -> Path:
     if not new and not (folder / "live").exists():  # the attempt was rejected
         _restore(folder)
     elif old and _loses_progress(old, new):
-        _remove(folder / FAILED_FOLDER)
+        _remove_folder(folder / FAILED_FOLDER)
         (folder / FAILED_FOLDER).mkdir(exist_ok=True)
-        _move(folder, folder / FAILED_FOLDER, RESULT_FILES)
+        _move_files(folder, folder / FAILED_FOLDER, RESULT_FILES)
         _restore(folder)
         return folder / FAILED_FOLDER
     elif new.get("status") == "completed":
         # `recover` repeats this as long as `before/` exists.
         for name in (LAST_COMPLETED, FAILED_FOLDER, BACKUP_FOLDER):
-            _remove(folder / name)
+            _remove_folder(folder / name)
     else:
         if old.get("status") == "completed":
             (folder / LAST_COMPLETED).mkdir(exist_ok=True)
-            _move(backup, folder / LAST_COMPLETED, RESULT_FILES[::-1])
-        _remove(backup)
+            _move_files(backup, folder / LAST_COMPLETED, RESULT_FILES[::-1])
+        _remove_folder(backup)
     return folder
 
 
@@ -136,29 +136,29 @@ def read_summary(folder: Path) -> dict[str, Any]:
 def _restore(folder: Path) -> None:
     backup = folder / BACKUP_FOLDER
     if not (backup / _MOVING_MARKER).exists():
-        _clear(folder)
+        _remove_results(folder)
         (backup / _MOVING_MARKER).touch()
-    _move(backup, folder, RESULT_FILES[::-1])
-    _remove(backup)
+    _move_files(backup, folder, RESULT_FILES[::-1])
+    _remove_folder(backup)
 
 
-def _move(source: Path, target: Path, names: tuple[str, ...]) -> None:
+def _move_files(source: Path, target: Path, names: tuple[str, ...]) -> None:
     for name in names:
         if (source / name).exists():
             files.remove(target / name)
             files.replace(source / name, target / name)
 
 
-def _remove(folder: Path) -> None:
+def _remove_folder(folder: Path) -> None:
     """Remove a folder of results, unless the folder also contains user files."""
     with suppress(OSError):
-        _clear(folder)
+        _remove_results(folder)
         files.remove(folder / _BACKUP_MARKER)
         files.remove(folder / _MOVING_MARKER)
         folder.rmdir()
 
 
-def _clear(folder: Path, spared: tuple[str, ...] = ()) -> None:
+def _remove_results(folder: Path, spared: tuple[str, ...] = ()) -> None:
     for name in RESULT_FILES:
         if name not in spared:
             files.remove(folder / name)

@@ -23,13 +23,13 @@ from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.output.log import warn
 from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.compat.summaries import FIRST_VERSION
-from psgdsim.real.launchers.torchrun import job_of
+from psgdsim.real.launchers.torchrun import job_from_env
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.file_digests import content_hash, has_changed
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_plugin
 from psgdsim.scenario.parts.local_code import code_digest, is_local
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, input_files, plugin_folders
-from psgdsim.scenario.reading.objects import object_modules, objects_of
+from psgdsim.scenario.reading.objects import object_modules, scenario_objects
 from psgdsim.scenario.reading.user_parts import local_parts
 from psgdsim.scenario.schema import NO_EFFECT_KEYS
 from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_model
@@ -76,12 +76,12 @@ class RunIdentity:
     @property
     def key(self) -> str:
         """A hash of everything except the device, which is known only on the machine that computes."""
-        return _hash([self.settings, self.inputs, self.mode])
+        return _json_hash([self.settings, self.inputs, self.mode])
 
     @property
     def fingerprint(self) -> str:
         """A hash of the key and the device."""
-        return _hash([self.key, self.device])
+        return _json_hash([self.key, self.device])
 
     def write(self, folder: Path) -> None:
         """Write `fingerprint.json` to a run folder."""
@@ -137,13 +137,13 @@ class RunIdentity:
                     import_plugin(module, Path(folder), has_objects=True)
 
 
-def identify(scenario: Scenario, mode: str) -> RunIdentity:
+def compute_identity(scenario: Scenario, mode: str) -> RunIdentity:
     """Read all inputs of a run that is about to start, and return the run's identity."""
     inputs = {name: content_hash(files) for name, files in input_files(scenario).items()}
-    inputs |= {f"{OBJECT_PREFIX}{key}": obj.digest for key, obj in objects_of(scenario).items()}
+    inputs |= {f"{OBJECT_PREFIX}{key}": obj.digest for key, obj in scenario_objects(scenario).items()}
     inputs |= {f"{LOCAL_PART_PREFIX}{part.family} {part.name!r}": code_digest(part) for part in local_parts(scenario)}
-    job = job_of(os.environ)
-    return RunIdentity(settings_of(scenario), inputs, mode, plugin_folders=plugin_folders(scenario), job=job)
+    job = job_from_env(os.environ)
+    return RunIdentity(non_default_settings(scenario), inputs, mode, plugin_folders=plugin_folders(scenario), job=job)
 
 
 def read_identity(folder: Path) -> RunIdentity | None:
@@ -167,7 +167,7 @@ def device_kinds(devices: Iterable[str]) -> str:
     )
 
 
-def settings_of(scenario: Scenario) -> dict[str, Any]:
+def non_default_settings(scenario: Scenario) -> dict[str, Any]:
     """Return a scenario as plain data, omitting default values and keys that have no effect."""
     settings = _without_defaults(scenario, scenario.model_dump(mode="json"))
     return {key: value for key, value in settings.items() if key not in NO_EFFECT_KEYS}
@@ -196,6 +196,6 @@ def _changed_fields(model: type[BaseModel], values: Mapping[str, Any], data: Map
     return changed
 
 
-def _hash(data: Any) -> str:
+def _json_hash(data: Any) -> str:
     """Return a hash of plain data; key order matters because the first pattern of a `layers` codec wins."""
     return hashlib.sha256(json.dumps(data).encode()).hexdigest()

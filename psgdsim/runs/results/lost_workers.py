@@ -30,12 +30,12 @@ def lost_workers(experiment: Experiment, outcome: Outcome, steps: int) -> dict[s
 
 
 def times_entry(downtime: WorkerDowntime) -> LossEntry:
-    """Return the part of an entry that `downtimes_of` reads."""
+    """Return the part of an entry that `read_downtimes` reads."""
     back = downtime.end if math.isfinite(downtime.end) else None
     return {"ranks": [downtime.rank], "lost_at_s": downtime.start, "back_at_s": back}
 
 
-def downtimes_of(summary: Mapping[str, Any]) -> list[WorkerDowntime]:
+def read_downtimes(summary: Mapping[str, Any]) -> list[WorkerDowntime]:
     """Return the downtimes in a summary; an elastic run has views instead."""
     return [
         WorkerDowntime(
@@ -46,7 +46,7 @@ def downtimes_of(summary: Mapping[str, Any]) -> list[WorkerDowntime]:
     ]
 
 
-def _entry(ranks: Sequence[int], before: int, last: int, *, is_back: bool) -> LossEntry:
+def _missed_rounds_entry(ranks: Sequence[int], before: int, last: int, *, is_back: bool) -> LossEntry:
     """Describe ranks that have missed the rounds after `before`, up to `last`."""
     return {"ranks": list(ranks), "after_round": before, "missed_rounds": max(0, last - before), "is_back": is_back}
 
@@ -57,7 +57,7 @@ def _entries_from_views(experiment: Experiment, history: ViewHistory, *, is_comp
     last_step = history.last_commit if is_completed else experiment.task.schedule.last_step
     rounds = _rounds_until(experiment, steps, last_step)
     for gap in gaps:
-        yield _entry(gap.ranks, rounds[gap.before], rounds[gap.last], is_back=gap.is_back)
+        yield _missed_rounds_entry(gap.ranks, rounds[gap.before], rounds[gap.last], is_back=gap.is_back)
 
 
 def _rounds_until(experiment: Experiment, steps: Collection[int], last_step: float) -> dict[int, int]:
@@ -82,7 +82,7 @@ def _entries_from_downtimes(experiment: Experiment, outcome: Outcome, steps: int
     ended = _steps_until((row for row in outcome.rows if row["rank"] in ranks), times) | {math.inf: steps}
     for downtime in sorted(downtimes, key=lambda downtime: (downtime.start, downtime.rank)):
         is_back = math.isfinite(downtime.end)
-        entry = _entry([downtime.rank], ended[downtime.start], ended[downtime.end], is_back=is_back)
+        entry = _missed_rounds_entry([downtime.rank], ended[downtime.start], ended[downtime.end], is_back=is_back)
         yield entry | times_entry(downtime)
 
 

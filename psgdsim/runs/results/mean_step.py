@@ -21,7 +21,7 @@ def mean_step(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str,
     """Return the summary entries; empty unless a model without values completed at least one step."""
     if not experiment.has_sized_model or outcome.error is not None or not (steps and outcome.time):
         return {}
-    from psgdsim.sim.step_time import utilisation
+    from psgdsim.sim.step_time import worker_utilisation
 
     basis: StepTimeBasis = "disturbed"
     seconds = None
@@ -30,7 +30,7 @@ def mean_step(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str,
         basis = "short" if seconds is None else "steady"
     if seconds is None:
         seconds = outcome.time / steps
-    return {"step_s": seconds, "step_basis": basis, "utilisation": utilisation(experiment, outcome, seconds)}
+    return {"step_s": seconds, "step_basis": basis, "utilisation": worker_utilisation(experiment, outcome, seconds)}
 
 
 def _steady_seconds(experiment: Experiment, outcome: Outcome, steps: int) -> float | None:

@@ -22,10 +22,10 @@ _STATE_PREFIX: Final = "state/"
 
 def local_parameters(personal: PersonalParams) -> PersonalParams:
     """Return the local parameters of the clients that have any."""
-    return {client: params for client, saved in personal.items() if (params := _without_state(saved))}
+    return {client: params for client, saved in personal.items() if (params := _drop_worker_state(saved))}
 
 
-def _without_state(saved: dict[str, Any]) -> dict[str, Any]:
+def _drop_worker_state(saved: dict[str, Any]) -> dict[str, Any]:
     return {name: array for name, array in saved.items() if name != WORKER_STATE}
 
 

@@ -120,7 +120,7 @@ def num_models(run: StoredRun) -> int:
     return int(run.summary.get("num_models", former_num_models(run.summary)))
 
 
-def samples_of(run: StoredRun) -> float | None:
+def trained_samples(run: StoredRun) -> float | None:
     """Return a run's training samples, summed over all models; None if an old run folder lacks the count."""
     summary = run.summary
     if "samples" in summary:

@@ -37,7 +37,7 @@ def has_modelled_bytes(run: StoredRun) -> bool:
     return bool(read_remarks(run.summary, "modelled-bytes"))
 
 
-def versions_of(run: StoredRun) -> list[str]:
+def psgdsim_versions(run: StoredRun) -> list[str]:
     """Return the distinct psgdsim versions that began and ended a run; empty if unknown."""
     identity = read_identity(run.folder)
     versions = [identity and identity.version, run.summary.get("versions", {}).get("psgdsim")]
@@ -46,7 +46,7 @@ def versions_of(run: StoredRun) -> list[str]:
 
 def is_outdated(run: StoredRun) -> bool:
     """Whether any part of a run was computed before the last correction of results."""
-    return any(is_older_version(version, LAST_CORRECTION) for version in versions_of(run))
+    return any(is_older_version(version, LAST_CORRECTION) for version in psgdsim_versions(run))
 
 
 def is_older_version(version: str, other: str) -> bool:
@@ -61,7 +61,7 @@ def _version_numbers(version: str) -> list[int]:
 def _version_label(run: StoredRun) -> str:
     if is_of_early_release(run.summary):
         return EARLY_RELEASE
-    return " resumed with ".join(versions_of(run))
+    return " resumed with ".join(psgdsim_versions(run))
 
 
 def count_versions(runs: Iterable[StoredRun]) -> str:
@@ -72,7 +72,7 @@ def count_versions(runs: Iterable[StoredRun]) -> str:
 
 def mixed_versions_warning(runs: Iterable[StoredRun]) -> str | None:
     """Return a warning if the runs come from several psgdsim versions, otherwise None."""
-    known = [(run, versions) for run in runs if (versions := versions_of(run))]
+    known = [(run, versions) for run in runs if (versions := psgdsim_versions(run))]
     if len({(version, is_of_early_release(run.summary)) for run, versions in known for version in versions}) < 2:
         return None
     mix = f"the runs mix versions of psgdsim: {count_versions(run for run, _ in known)}"

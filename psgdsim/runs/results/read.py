@@ -174,11 +174,11 @@ class StoredRun:
         Raises:
             PsgdsimError: there is no such client, or no client has kept a state.
         """
-        from psgdsim.models.pytorch.worker_state import unpacked
+        from psgdsim.models.pytorch.worker_state import unpack_state
 
         rank = self._client_rank(client)
         saved = self._require_personal("a federated strategy, whose train function fills worker.state").get(rank, {})
-        return unpacked(saved[WORKER_STATE]) if WORKER_STATE in saved else {}
+        return unpack_state(saved[WORKER_STATE]) if WORKER_STATE in saved else {}
 
     def _client_rank(self, client: int | str) -> int:
         """Return the rank of a client that is given by rank or by name."""
@@ -197,13 +197,13 @@ class StoredRun:
     def _require_personal(self, needed: str) -> PersonalParams:
         """Return the content of `personal.npz`; `needed` names the required setting if the file is missing."""
         try:
-            return self._personal
+            return self._personal_params
         except FileNotFoundError:
             expected = f"a completed run of psgdsim 0.5.0 or later with {needed}"
             raise MissingFile(f"{self.folder / personal.FILE}: no such file; expected {expected}") from None
 
     @cached_property
-    def _personal(self) -> PersonalParams:
+    def _personal_params(self) -> PersonalParams:
         return personal.read(self.folder / personal.FILE)
 
     def module(self, *, model: Model | None = None, data: Data | None = None, client: int | str | None = None) -> Any:
@@ -228,7 +228,7 @@ class StoredRun:
         from psgdsim.runs.results.trained import rebuild_module
 
         params = self.params if client is None else self.client_params(client)
-        return rebuild_module(self.folder, params, objects_for(self, model, data))
+        return rebuild_module(self.folder, params, merge_user_objects(self, model, data))
 
     def to_pandas(self) -> dict[str, pd.DataFrame]:
         """Return the available tables as data frames, by name: `steps`, `evals`, `links` and so on.
@@ -286,7 +286,7 @@ class StoredRun:
         return MissingFile(f"{self.folder / name}: no such file: {reasons.get(status, f'the run has {status}')}")
 
 
-def objects_for(run: object, model: Model | None, data: Data | None) -> UserObjects:
+def merge_user_objects(run: object, model: Model | None, data: Data | None) -> UserObjects:
     """Return the model and data objects of a call; a `StoredRun` supplies its objects as defaults."""
     from psgdsim.scenario.reading.objects import wrap_objects
 

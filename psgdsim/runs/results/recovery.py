@@ -16,7 +16,7 @@ from psgdsim.runs.results.read import StoredRun, load_run
 from psgdsim.scenario.stored import scenario_data
 
 
-def reopen(folder: Path) -> StoredRun:
+def reopen_run(folder: Path) -> StoredRun:
     """Open an inactive run, after completing any clean-up that the run's process left undone.
 
     Raises:

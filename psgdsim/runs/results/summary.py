@@ -107,7 +107,7 @@ def summarize(
     for report in outcome.reports:
         staleness.update(report.staleness if report.rank < scenario.world_size else {})
     summary: dict[str, Any] = {
-        "status": _status(outcome.error),
+        "status": _status_from_error(outcome.error),
         **initial_entries(experiment, mode, steps, used_gradients(outcome, scenario.world_size)),
         **_engine_entries(outcome),
         "data": describe_dataset(experiment.task.dataset),
@@ -128,7 +128,7 @@ def summarize(
         "staleness": experiment.strategy.staleness(staleness),
         **_recovery_entries(experiment, outcome, steps, samples),
         **lost_workers(experiment, outcome, steps),
-        "versions": versions(),
+        "versions": software_versions(),
     }
     if experiment.task.model.facts.is_language and (loss := summary["final"]["test_loss"]) is not None:
         summary["final"]["test_perplexity"] = math.exp(min(loss, MAX_LOSS))
@@ -221,7 +221,7 @@ def _privacy_entries(experiment: Experiment, steps: int | None) -> dict[str, Any
     return {"privacy": entries | {"epsilon": None if steps is None else accountant.epsilon(steps)} | earlier}
 
 
-def _status(error: Exception | None) -> RunStatus:
+def _status_from_error(error: Exception | None) -> RunStatus:
     if error is None:
         return "completed"
     return "stopped" if isinstance(error, Interrupted) else "failed"
@@ -300,7 +300,7 @@ def _ring_comparison(experiment: Experiment, summary: Mapping[str, Any]) -> dict
     return {"versus_ring": comparison}
 
 
-def redundancy_of(summary: Mapping[str, Any]) -> float:
+def redundancy_factor(summary: Mapping[str, Any]) -> float:
     """Return the mean number of workers that computed each sample of a run; 1 if not in the summary."""
     return float(summary.get("versus_ring", {}).get("computation_ratio", 1))
 
@@ -311,7 +311,7 @@ def _busiest_links(outcome: Outcome) -> dict[str, Any]:
     return {link.name: {"nbytes": link.nbytes, "utilisation": link.utilisation} for link in busiest if link.nbytes}
 
 
-def versions() -> dict[str, str]:
+def software_versions() -> dict[str, str]:
     """Return the versions that a result may depend on."""
     names = ("jax", "jaxlib", "numpy", "optax", "simpy")
     installed = {name: metadata.version(name) for name in names}

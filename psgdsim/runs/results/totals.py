@@ -45,7 +45,7 @@ class RunTotals(NamedTuple):
             control_nbytes=entries.get("bytes", {}).get("control_total", 0),
             restarts=[RestartRecord(**restart) for restart in entries.get("restarts", ())],
             views=[_parse_view(view) for view in views],
-            downtimes=lost_workers.downtimes_of(entries),
+            downtimes=lost_workers.read_downtimes(entries),
         )
 
     def up_to_step(self, step: int) -> RunTotals:

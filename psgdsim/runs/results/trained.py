@@ -21,8 +21,8 @@ from psgdsim.scenario.experiment import build
 from psgdsim.scenario.file_digests import content_hash, has_changed
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, input_files
-from psgdsim.scenario.reading.objects import SourceWithObjects, UserObjects, objects_of
-from psgdsim.scenario.reading.overrides import assignments_of
+from psgdsim.scenario.reading.objects import SourceWithObjects, UserObjects, scenario_objects
+from psgdsim.scenario.reading.overrides import to_assignments
 from psgdsim.scenario.stored import legacy_overrides
 
 
@@ -38,7 +38,7 @@ def requested_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:
     stored, identity = stored_scenario(folder, objects), read_identity(folder)
     if identity is None or "compute" not in identity.derived:
         return stored
-    return scenario.read(stored, assignments_of({"compute": identity.settings["compute"]}))
+    return scenario.read(stored, to_assignments({"compute": identity.settings["compute"]}))
 
 
 def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False) -> Task:
@@ -51,7 +51,7 @@ def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False
         for line in identity.changed_parts():
             warn("changed-input", f"{folder}: {line}")
         _check_inputs(folder, identity, resolved, needs_data=needs_data)
-    for key, obj in objects_of(resolved).items():
+    for key, obj in scenario_objects(resolved).items():
         if identity is not None and has_changed(identity.inputs, f"{OBJECT_PREFIX}{key}", obj.digest):
             warn("changed-input", f"{folder}: {OBJECT_PREFIX}{key} has changed since the run began")
     return build(resolved, is_timed=False, trained=stored_metadata(folder) or run_metadata(folder)).task

@@ -14,7 +14,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, Experiment, build
 from psgdsim.scenario.fields import Evaluation
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.script import backend_of, script_of
+from psgdsim.scenario.script import script_backend, script_section
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scripts.record import ScriptRecord, SourceLine
 
@@ -44,7 +44,7 @@ def _timing_scenario(scenario: Scenario, num_steps: int | None) -> Scenario:
     """Return a scenario in which each rank has one sample, and only a number of steps ends the run."""
     ends = {"max_steps": num_steps, "max_time": None, "target": None, "target_accuracy": None}
     samples = {"batch_size": 1, "global_batch_size": None, "evaluate": Evaluation(every=None)}
-    script = script_of(scenario).model_copy(update={"backend": backend_of(scenario)})
+    script = script_section(scenario).model_copy(update={"backend": script_backend(scenario)})
     return scenario.model_copy(update={**ends, **samples, "script": script})
 
 
@@ -59,12 +59,12 @@ def simulate(
         # The clock cannot stop by itself: a rank may need a message of its peer's next step.
         ends = step_ends(simulate_step_times(scenario, record, num_steps))
         num_steps = next((step for step, time in ends.items() if horizon(time) >= scenario.max_time), num_steps)
-    return _simulate(scenario, record, num_steps, progress)
+    return _simulate_record(scenario, record, num_steps, progress)
 
 
 def simulate_step_times(scenario: Scenario, record: ScriptRecord, num_steps: int) -> Outcome:
     """Simulate only the timing of a record's first steps; raise `Interrupted` after a signal."""
-    outcome = _simulate(scenario.model_copy(update={"trace": "steps"}), record, num_steps, None).outcome
+    outcome = _simulate_record(scenario.model_copy(update={"trace": "steps"}), record, num_steps, None).outcome
     if isinstance(outcome.error, Interrupted):
         raise outcome.error
     return outcome
@@ -78,7 +78,7 @@ def step_ends(outcome: Outcome) -> dict[int, float]:
     return dict(sorted(ends.items()))
 
 
-def _simulate(
+def _simulate_record(
     scenario: Scenario, record: ScriptRecord, num_steps: int, progress: ProgressCallback | None
 ) -> TimedRecord:
     from psgdsim.scripts.timing import gloo, nccl
@@ -87,14 +87,14 @@ def _simulate(
     from psgdsim.sim.fast_paths import has_fluid_messages
     from psgdsim.sim.run import run_sim
 
-    chunk = script_of(scenario).chunk
-    is_gloo = backend_of(scenario) == "gloo"
+    chunk = script_section(scenario).chunk
+    is_gloo = script_backend(scenario) == "gloo"
     if is_gloo and scenario.world_size <= gloo.MAX_EXACT_MEMBERS:
-        scenario = _without_pauses(scenario)
-    work = ScriptComputeTimes(record, _device(scenario, record))
+        scenario = _without_tcp_pauses(scenario)
+    work = ScriptComputeTimes(record, _timing_device(scenario, record))
     experiment = _build_experiment(_with_known_compute(_timing_scenario(scenario, num_steps), work.usual_step_time))
     is_fluid = has_fluid_messages(experiment)
-    backend = gloo.gloo() if is_gloo else nccl.nccl(chunk, is_fluid=is_fluid)
+    backend = gloo.gloo_library() if is_gloo else nccl.nccl_library(chunk, is_fluid=is_fluid)
     replay = ScriptReplay(record, num_steps, work, backend)
     experiment = replace(experiment, strategy=replay.strategy())
     outcome = run_sim(experiment, progress)
@@ -104,7 +104,7 @@ def _simulate(
     )
 
 
-def _without_pauses(scenario: Scenario) -> Scenario:
+def _without_tcp_pauses(scenario: Scenario) -> Scenario:
     """Remove `tcp.pause_every`, which stands for the waits that gloo's own messages already have."""
     tcp = scenario.network.tcp_model
     if tcp is None:
@@ -113,14 +113,14 @@ def _without_pauses(scenario: Scenario) -> Scenario:
     return scenario.model_copy(update={"network": network})
 
 
-def _device(scenario: Scenario, record: ScriptRecord) -> Accelerator | None:
+def _timing_device(scenario: Scenario, record: ScriptRecord) -> Accelerator | None:
     """Return the device that sets the absolute or relative compute times; None for measured times."""
     compute = scenario.compute.build()
     if compute.is_measured:
         if not record.has_values or any(rank.device not in ("cpu", "") for rank in record.ranks):
             raise ScenarioError("compute: expected flops or a given time, as only a CPU's times are measured")
         return None
-    ratio = FLOPS_PER_BYTE_OF_CPU if backend_of(scenario) == "gloo" else FLOPS_PER_BYTE
+    ratio = FLOPS_PER_BYTE_OF_CPU if script_backend(scenario) == "gloo" else FLOPS_PER_BYTE
     return compute.device or Accelerator.model_construct(rate=ratio, memory_bandwidth=1, memory=None, launch_time=0)
 
 

@@ -13,7 +13,7 @@ from psgdsim.core.trace import Outcome, RankReport
 from psgdsim.runs.script_runs import clock
 from psgdsim.runs.script_runs.clock import TimedRecord
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.script import script_of
+from psgdsim.scenario.script import script_section
 from psgdsim.scripts.record import RankRecord, ScriptRecord, SourceLine
 
 
@@ -37,7 +37,7 @@ def measured_timing(scenario: Scenario, record: ScriptRecord, num_steps: int) ->
 def _count_bytes(scenario: Scenario, record: ScriptRecord, steps: list[int]) -> TimedRecord:
     """Simulate the given steps to count the bytes sent, which the back end does not report."""
     is_on_cpu = all(recorded.device in ("cpu", "") for recorded in record.ranks)
-    script = script_of(scenario).model_copy(update={"backend": "gloo" if is_on_cpu else "nccl"})
+    script = script_section(scenario).model_copy(update={"backend": "gloo" if is_on_cpu else "nccl"})
     compute = Scenario.model_fields["compute"].default
     plain = scenario.model_copy(update={"script": script, "compute": compute, "trace": "steps", "max_time": None})
     ranks = [structs.replace(recorded, steps=[recorded.steps[i] for i in steps]) for recorded in record.ranks]

@@ -11,7 +11,7 @@ from psgdsim.runs.script_runs.clock import TimedRecord
 from psgdsim.runs.script_runs.stop_rules import unknown_target_warning
 from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.script import backend_of
+from psgdsim.scenario.script import script_backend
 from psgdsim.scripts import tables
 from psgdsim.scripts.record import Call, ScriptRecord, flatten_entries
 
@@ -48,7 +48,7 @@ def run_notes(scenario: Scenario, record: ScriptRecord, timed: TimedRecord, mode
 
 
 def _timing_notes(scenario: Scenario, timed: TimedRecord) -> Iterator[str]:
-    library = {"nccl": "NCCL on GPUs", "gloo": "gloo on CPUs"}[backend_of(scenario)]
+    library = {"nccl": "NCCL on GPUs", "gloo": "gloo on CPUs"}[script_backend(scenario)]
     yield f"script: its calls are timed as with {library} (script.backend); {REAL_CLOCKS_NOTE}"
     compute, seconds = scenario.compute.build(), timed.experiment.compute.mean
     if compute.is_measured:
@@ -64,7 +64,7 @@ def _timing_notes(scenario: Scenario, timed: TimedRecord) -> Iterator[str]:
 
 
 def _metric_name_notes(record: ScriptRecord) -> Iterator[str]:
-    columns = {name: tables.column_of(name) for name in tables.logged_names(record)}
+    columns = {name: tables.metric_column(name) for name in tables.logged_names(record)}
     if moved := [f"{name} is in {column}" for name, column in columns.items() if column != name]:
         yield f"psgdsim.log: psgdsim uses some of these names too; in evals.csv, {', '.join(moved)}"
 

@@ -13,7 +13,7 @@ from psgdsim.runs.script_runs.measured import measured_timing
 from psgdsim.runs.script_runs.stop_rules import RunEnd, eval_interval, find_end
 from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.script import backend_of, script_of
+from psgdsim.scenario.script import script_backend, script_section
 from psgdsim.scripts import tables
 from psgdsim.scripts.record import ScriptRecord
 
@@ -62,7 +62,7 @@ def _add_values(outcome: Outcome, scenario: Scenario, record: ScriptRecord, ends
         for row in report.rows:
             losses = tables.loss_columns(steps[row["step"] - 1]) if record.has_values else {}
             row |= {"samples": samples.get(report.rank, 0), **losses}
-    rows = tables.evaluations(record, max(ends), eval_interval(scenario)) if ends else []
+    rows = tables.eval_rows(record, max(ends), eval_interval(scenario)) if ends else []
     outcome.evals = [{"time": ends.get(row["step"], 0.0), **row} for row in rows]
 
 
@@ -72,7 +72,7 @@ def _add_values(outcome: Outcome, scenario: Scenario, record: ScriptRecord, ends
 def summary_entries(scenario: Scenario, record: ScriptRecord, timed: TimedRecord, end: RunEnd) -> dict[str, Any]:
     """Return the entries of `summary.json` that come from the record instead of the placeholder parts."""
     outcome = timed.outcome
-    goals = tables.goals_of(record)
+    goals = tables.logged_goals(record)
     entries: dict[str, Any] = {
         "samples": end.step * samples_per_step(scenario, record),
         "final": tables.latest_values(outcome.evals, [*STANDARD_GOALS, *goals]),
@@ -92,10 +92,10 @@ def _script_entry(scenario: Scenario, record: ScriptRecord, timed: TimedRecord) 
         for line, seconds in timed.wait_seconds.most_common(MAX_WAIT_LINES)
     ]
     return {
-        "name": script_of(scenario).name,
+        "name": script_section(scenario).name,
         "has_values": record.has_values,
         "torch": record.torch,
-        "backend": backend_of(timed.experiment.scenario),
+        "backend": script_backend(timed.experiment.scenario),
         "distinct_ranks": len(record.ranks),
         "peak_nbytes": max(peaks, default=None),
         "capacity": round(device.memory) if device and device.memory else None,

@@ -24,7 +24,7 @@ from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import Host, HostsFile
 from psgdsim.scenario.experiment import placed_topology
 from psgdsim.scenario.fields import RealMode
-from psgdsim.scenario.script import script_of
+from psgdsim.scenario.script import script_section
 from psgdsim.scripts.processes import PlaceRank, RankPlacement
 
 NOT_PACED_NOTE: Final = "real.emulate: the links are the scenario's, but a script computes at this machine's own speed"
@@ -41,7 +41,7 @@ _ONLY_SOCKETS: Final = {
 """Within one machine, NCCL would bypass emulated links."""
 
 LoginCommand = Callable[[Host, str], Sequence[str]]
-"""Returns the command that runs a module on a machine, after reading `ssh.preamble`."""
+"""Returns the command that runs a module on a machine, after reading the result of `ssh.encode_environment`."""
 
 
 def place_ranks(
@@ -70,7 +70,7 @@ def _place_locally(scenario: Scenario, closing: ExitStack) -> PlaceRank:
     clients = closing.enter_context(connected_agents([local_login()]))
     _check_surveys({}, await_surveys(clients))
     [client] = clients.values()
-    per_node = script_of(scenario).nproc_per_node or scenario.world_size
+    per_node = script_section(scenario).nproc_per_node or scenario.world_size
 
     def place_rank(rank: int) -> RankPlacement:
         node, local_rank = divmod(rank, per_node)
@@ -82,7 +82,7 @@ def _place_locally(scenario: Scenario, closing: ExitStack) -> PlaceRank:
 
 def _place_in_namespaces(scenario: Scenario, closing: ExitStack, notes: list[Diagnostic]) -> PlaceRank:
     """Place each rank in a network namespace of this machine; the scenario's links join the namespaces."""
-    from psgdsim.runs.emulation.kernel_links import KernelLinks, address_of
+    from psgdsim.runs.emulation.kernel_links import KernelLinks, process_address
 
     notes.append(Diagnostic("emulation-differs", NOT_PACED_NOTE))
     topology = placed_topology(scenario).build(scenario.world_size)
@@ -96,7 +96,7 @@ def _place_in_namespaces(scenario: Scenario, closing: ExitStack, notes: list[Dia
     def place_rank(rank: int) -> RankPlacement:
         local = place_locally(rank)
         namespace = links.variables(rank)[namespaces.NAMESPACE_VARIABLE]
-        variables = {**local.variables, **_ONLY_SOCKETS, "MASTER_ADDR": str(address_of(0))}
+        variables = {**local.variables, **_ONLY_SOCKETS, "MASTER_ADDR": str(process_address(0))}
         return local._replace(variables=variables, wrapper=["-m", namespaces.__name__, namespace, sys.executable])
 
     return place_rank
@@ -106,12 +106,14 @@ def _place_on_hosts(
     scenario: Scenario, places: Sequence[Host], command: LoginCommand, closing: ExitStack, notes: list[Diagnostic]
 ) -> PlaceRank:
     """Place the ranks on machines, after verifying that every machine has the same script as this machine."""
-    script = script_of(scenario)
+    script = script_section(scenario)
     expected = inputs.expected_script_digests(scenario)
     logins = []
     for host in {host.name: host for host in places}.values():
         request = SurveyRequest(script.model_dump(include={"path", "module", "args"}), list(expected), host.devices)
-        logins.append(AgentLogin(host, command(host, agent.__name__), ssh.preamble(host.environment), None, request))
+        logins.append(
+            AgentLogin(host, command(host, agent.__name__), ssh.encode_environment(host.environment), None, request)
+        )
     clients = closing.enter_context(connected_agents(logins))
     surveys = await_surveys(clients)
     notes += _check_surveys(expected, surveys)

@@ -24,13 +24,13 @@ class RunEnd(NamedTuple):
     key: str
 
 
-def _target(scenario: Scenario) -> StopTarget | None:
+def _stop_target(scenario: Scenario) -> StopTarget | None:
     if scenario.target_accuracy is not None:
         return StopTarget(MetricCriterion("test_accuracy", "max"), scenario.target_accuracy)
     spec = scenario.target
     if spec is None:
         return None
-    return StopTarget(MetricCriterion(spec.metric, tables.goal_of(spec.metric)), spec.value, spec.patience)
+    return StopTarget(MetricCriterion(spec.metric, tables.guess_goal(spec.metric)), spec.value, spec.patience)
 
 
 def eval_interval(scenario: Scenario) -> int | None:
@@ -53,12 +53,12 @@ def find_end(scenario: Scenario, record: ScriptRecord, mode: Mode) -> RunEnd:
 
 
 def _end_at_target(scenario: Scenario, record: ScriptRecord) -> list[RunEnd]:
-    target = _target(scenario)
+    target = _stop_target(scenario)
     if target is None:
         return []
     schedule = Schedule(1, math.inf, evaluate_every=1, target=target)
     every = eval_interval(scenario)
-    rows = tables.evaluations(record, record.num_steps, every)
+    rows = tables.eval_rows(record, record.num_steps, every)
     uses_step_loss = target.criterion.metric == "train_loss" and "train_loss" not in tables.logged_names(record)
     if uses_step_loss and every is not None:
         rows = [row for row in rows if row["step"] % every == 0]  # the last one moves while the script runs
@@ -74,7 +74,7 @@ def _end_at_target(scenario: Scenario, record: ScriptRecord) -> list[RunEnd]:
 
 def unknown_target_warning(scenario: Scenario, evals: Sequence[Mapping[str, Any]]) -> str | None:
     """Warn of a target whose metric the script has never logged."""
-    target = _target(scenario)
+    target = _stop_target(scenario)
     names = {name for row in evals for name, value in row.items() if value is not None} - {"time", "step", "model"}
     if target is None or (metric := target.criterion.metric) in names:
         return None

@@ -17,7 +17,7 @@ from psgdsim.base.system.platforms import require_unix
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.emulation import limits
 from psgdsim.runs.folder import RunStart
-from psgdsim.runs.results.identity import settings_of
+from psgdsim.runs.results.identity import non_default_settings
 from psgdsim.runs.results.live import LiveResultsWriter
 from psgdsim.runs.results.summary import summarize
 from psgdsim.runs.script_runs import clock
@@ -31,7 +31,7 @@ from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.fields import RealMode
 from psgdsim.scenario.reading import script_files
-from psgdsim.scenario.script import execution_settings, script_of
+from psgdsim.scenario.script import execution_settings, script_section
 from psgdsim.scenario.stored import scenario_data
 from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.scripts import record as records
@@ -69,7 +69,7 @@ class ScriptWorkload(Workload):
 
     def __init__(self, scenario: Scenario, mode: Mode) -> None:
         super().__init__(scenario, mode)
-        self._script = script_of(scenario)
+        self._script = script_section(scenario)
         self._summary_entries: dict[str, Any] = {}
 
     def check(self, *, has_hosts: bool = False, is_for_slurm: bool = False) -> None:
@@ -156,7 +156,7 @@ class ScriptWorkload(Workload):
 
     def value_settings(self) -> dict[str, Any]:
         """Return the settings of the script's execution, and the stop rules."""
-        settings = settings_of(self.scenario)
+        settings = non_default_settings(self.scenario)
         return execution_settings(self.scenario.model_dump(mode="json")) | {
             name: settings.get(name) for name in _STOP_RULES
         }
@@ -170,7 +170,7 @@ def _comparable_settings(data: Mapping[str, Any]) -> dict[str, Any]:
 
 def _check_real_mode(resolved: Scenario, *, has_hosts: bool) -> None:
     """Refuse the features of real mode that need psgdsim's own messages."""
-    script = script_of(resolved)
+    script = script_section(resolved)
     if script.record is not None or not script.values:
         key = "record" if script.values else "values"
         raise ScenarioError(f"script.{key}: real mode runs the script, with values: use {sim_mode_advice()}")
@@ -195,7 +195,7 @@ def _check_real_mode(resolved: Scenario, *, has_hosts: bool) -> None:
 
 def _earlier_record(resolved: Scenario, start: RunStart) -> _RecordResult | None:
     """Return the record named by the scenario, or made by another run of the same sweep."""
-    if (path := script_of(resolved).record) is not None:
+    if (path := script_section(resolved).record) is not None:
         return _RecordResult(records.read(Path(path)), source=path)
     if (source := start.reused_run.source) is not None:
         with suppress(ScenarioError):  # it is damaged
@@ -206,7 +206,7 @@ def _earlier_record(resolved: Scenario, start: RunStart) -> _RecordResult | None
 def _record_script(
     resolved: Scenario, mode: Mode, machines: HostsFile | None, live: LiveResultsWriter
 ) -> _RecordResult:
-    script = script_of(resolved)
+    script = script_section(resolved)
     engine: ScriptEngine = "own"
     if mode != "real":
         engine = "gloo" if script.values else "fake"
@@ -229,7 +229,7 @@ class _RecordingMonitor:
     """A callback that shows a script's progress, saves the record periodically, and decides when to stop."""
 
     def __init__(self, resolved: Scenario, mode: Mode, live: LiveResultsWriter) -> None:
-        self._name = script_of(resolved).name
+        self._name = script_section(resolved).name
         self._total_suffix = "" if resolved.max_steps is None else f"/{resolved.max_steps}"
         self._live = live
         self._should_stop = StopCondition(resolved, mode)
@@ -240,14 +240,14 @@ class _RecordingMonitor:
         now = time.monotonic()
         if now > self._shown_at + PROGRESS_INTERVAL:
             self._shown_at = now
-            self._show(record)
+            self._show_progress(record)
         if now > self._saved_at + SAVE_INTERVAL and record.has_values:
             self._saved_at = now
             with suppress(OSError):  # a full disk is reported with the results
                 records.write(record, self._live.run_folder)
         return self._should_stop(record)
 
-    def _show(self, record: ScriptRecord) -> None:
+    def _show_progress(self, record: ScriptRecord) -> None:
         loss = tables.mean_loss(record, [record.num_steps])
         suffix = "" if loss is None else f", loss {loss:.4f}"
         self._live.enter_stage(

@@ -56,17 +56,17 @@ class _ProcessWorkerFactory:
     def add(self, lock: IO[str]) -> SweepWorker:
         """Create a worker."""
         self._num += 1
-        return ProcessWorker(self._prefix, lock, partial(self._variables, self._num - 1))
+        return ProcessWorker(self._prefix, lock, partial(self._device_environment, self._num - 1))
 
-    def _variables(self, number: int, job: SweepJob, mode: str) -> dict[str, str]:
+    def _device_environment(self, number: int, job: SweepJob, mode: str) -> dict[str, str]:
         if self._prefix or mode == "real":  # Slurm assigns the GPU, or a real run does so for each rank
-            return devices.environments(None, 1)[0]
-        flags = devices.kernel_flags(job.resolved, is_real=False) if devices.gpus() else []
-        return devices.environments([], self._num, flags)[number]
+            return devices.device_environments(None, 1)[0]
+        flags = devices.kernel_flags(job.resolved, is_real=False) if devices.usable_gpus() else []
+        return devices.device_environments([], self._num, flags)[number]
 
 
 def _num_local_workers() -> int:
-    num_gpus = len(devices.gpus())
+    num_gpus = len(devices.usable_gpus())
     return min(num_cores(), WORKERS_PER_GPU * num_gpus) if num_gpus and devices.has_cuda() else num_cores()
 
 

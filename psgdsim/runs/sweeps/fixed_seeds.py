@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.reading.user_parts import specs_of
+from psgdsim.scenario.reading.user_parts import all_part_specs
 
 
 def fixed_seed_notes(scenarios: Sequence[Scenario]) -> Iterator[str]:
@@ -23,7 +23,7 @@ def fixed_seed_notes(scenarios: Sequence[Scenario]) -> Iterator[str]:
 
 
 def _seeds_of_parts(scenario: Scenario) -> Iterator[tuple[str, int]]:
-    for spec in specs_of(scenario):
+    for spec in all_part_specs(scenario):
         for key, value in spec.parameters.items():
             is_seed = key.rpartition("_")[2] == "seed" and isinstance(value, int)
             if is_seed and not (spec is scenario.strategy and key in spec.build().needs.idle_keys):

@@ -31,7 +31,7 @@ def next_job(hosts: HostsFile, waiting: Iterable[SweepJob], running: Iterable[Sw
         return None
     names = {host.name for host in place_ranks(scenario.loads(job.text), free)}
     group = replace(free, hosts=tuple(host for host in free.hosts if host.name in names or host is hosts.relay))
-    return job._replace(hosts=group, text=_with_ports(job.text))
+    return job._replace(hosts=group, text=_with_port_range(job.text))
 
 
 def estimate_concurrency(hosts: HostsFile, jobs: Sequence[SweepJob]) -> float:
@@ -41,7 +41,7 @@ def estimate_concurrency(hosts: HostsFile, jobs: Sequence[SweepJob]) -> float:
     return sum(host.num_slots for host in hosts.hosts) / fmean(job.num_ranks for job in jobs)
 
 
-def _with_ports(text: str) -> str:
+def _with_port_range(text: str) -> str:
     """Give the coordinator the same port range as the ranks, because all coordinators run on this machine."""
     data = json.loads(text)
     port = data["real"]["port"]

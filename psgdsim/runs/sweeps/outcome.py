@@ -51,7 +51,9 @@ def left_out_line(names: Sequence[str]) -> str:
 
 def failure_lines(result: StoredSweep) -> Iterator[str]:
     """Yield a line for each kind of error."""
-    errors = [(row["folder"], row["error"].partition("\n")[0]) for row in _rows(result) if row["status"] == "failed"]
+    errors = [
+        (row["folder"], row["error"].partition("\n")[0]) for row in _status_rows(result) if row["status"] == "failed"
+    ]
     if len(errors) == len(result.settings) > 1:
         name, error = errors[0]
         return iter([f"all {len(errors)} runs failed; the first, {name}: {error}"])
@@ -67,7 +69,7 @@ def warning_lines(result: StoredSweep) -> Iterator[str]:
     return _group_messages(messages, "warning in", "run", "each run's log.txt has its own")
 
 
-def _rows(result: StoredSweep) -> Iterator[dict[str, str]]:
+def _status_rows(result: StoredSweep) -> Iterator[dict[str, str]]:
     columns = {name: result.table[name].tolist() for name in ("folder", "status", "error") if name in result.table}
     for cells in zip(*columns.values(), strict=True):
         yield {"error": "", **dict(zip(columns, map(str, cells), strict=True))}

@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError, first_line
-from psgdsim.runs.preflight import workload_of
-from psgdsim.runs.results.identity import identify, settings_of
+from psgdsim.runs.preflight import make_workload
+from psgdsim.runs.results.identity import compute_identity, non_default_settings
 from psgdsim.runs.reused_run import ReusedRun, values_key
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
@@ -28,7 +28,7 @@ from psgdsim.scenario.sweep import (
     combinations,
     distinguishing_keys,
     is_label,
-    labels_of,
+    label_keys,
 )
 from psgdsim.scenario.sweep_section import Sweep
 
@@ -76,7 +76,7 @@ class SweepJob(NamedTuple):
 
     def changed_input_error(self) -> str | None:
         """Return an error message if an input has changed since the sweep was planned, else None."""
-        now = identify(self.resolved, "").inputs if self.inputs else {}
+        now = compute_identity(self.resolved, "").inputs if self.inputs else {}
         file = next((name for name, digest in self.inputs.items() if now.get(name) != digest), None)
         return None if file is None else f"{file} has changed since the sweep began; repeat the sweep"
 
@@ -119,7 +119,7 @@ def plan(
         ScenarioError: there are too many combinations, or none is valid.
     """
     check_seeds(seeds)
-    section, settings = _combinations(source, axes)
+    section, settings = _expand_sweep(source, axes)
     num = len(settings) * (seeds or section.seeds)
     if num > MAX_SETTINGS:
         raise ScenarioError(f"sweep: expected at most {MAX_SETTINGS} runs; got {num}")
@@ -148,7 +148,7 @@ def validate(
     Raises:
         ScenarioError: no combination is valid.
     """
-    section, settings = _combinations(source, axes)
+    section, settings = _expand_sweep(source, axes)
     valid, refused = [], []
     for setting in settings[:limit]:
         try:
@@ -162,11 +162,11 @@ def validate(
 
 def is_sweep(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> bool:
     """Return whether a scenario has a `sweep` section, or any axis has several values."""
-    section, settings = _combinations(source, axes)
+    section, settings = _expand_sweep(source, axes)
     return len(settings) > 1 or section != Sweep()
 
 
-def _combinations(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> tuple[Sweep, list[Setting]]:
+def _expand_sweep(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> tuple[Sweep, list[Setting]]:
     section_axes = {key: [",".join(values)] for key, values in axes.items() if key.partition(".")[0] == "sweep"}
     section = _sweep_section(source, {**axes, **section_axes})
     return section, list(
@@ -195,7 +195,7 @@ def _sweep_section(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) ->
     if labels := set(filter(is_label, axes)):
         with contextlib.suppress(ScenarioError):
             section = _read_section(source, {key: values for key, values in axes.items() if key not in labels})
-            if labels <= labels_of(section):
+            if labels <= label_keys(section):
                 return section
     return _read_section(source, axes)
 
@@ -221,18 +221,18 @@ def _all_invalid_error(reasons: Iterable[str]) -> ScenarioError:
 def _seeded_jobs(
     resolved: Scenario, written: str, setting: Setting, seeds: Iterable[int], mode: str
 ) -> Iterator[SweepJob]:
-    data, identity = resolved.model_dump(mode="json"), identify(resolved, mode)
-    shares_values = mode == "sim" and workload_of(resolved, "sim").can_share_values()
+    data, identity = resolved.model_dump(mode="json"), compute_identity(resolved, mode)
+    shares_values = mode == "sim" and make_workload(resolved, "sim").can_share_values()
     for number in seeds:
         seed = resolved.seed + number
         text = json.dumps({**data, "seed": seed}, ensure_ascii=False)
         seeded = resolved.model_copy(update={"seed": seed})
-        key = replace(identity, settings=settings_of(seeded)).key
+        key = replace(identity, settings=non_default_settings(seeded)).key
         job = SweepJob(
             "", {**setting, "seed": str(seed)}, text, key, identity.inputs, resolved.num_ranks, seeded, written
         )
         if shares_values:
-            job = job._replace(values_key=values_key(workload_of(seeded, "sim").value_settings(), identity))
+            job = job._replace(values_key=values_key(make_workload(seeded, "sim").value_settings(), identity))
         yield job
 
 

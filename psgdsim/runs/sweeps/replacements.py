@@ -35,14 +35,14 @@ def replacement_notes(source: SourceWithObjects, variants: Iterable[SweepVariant
     except ScenarioError:  # it is complete only with the sweep's settings
         return []
     losses: dict[tuple[str, tuple[str, ...]], dict[str, None]] = {}
-    for key, variant in _replacements(base, variants):
+    for key, variant in _replaced_parts(base, variants):
         if lost := _lost_keys(key, base, variant):
             labels = [value for name, value in variant.settings.items() if is_label(name)]
             losses.setdefault((key, lost), {})[", ".join(labels) or variant.settings[key]] = None
     return [_format_note([*names], key, lost) for (key, lost), names in losses.items()][:MAX_NAMED]
 
 
-def _replacements(base: SweepVariant, variants: Iterable[SweepVariant]) -> Iterator[tuple[str, SweepVariant]]:
+def _replaced_parts(base: SweepVariant, variants: Iterable[SweepVariant]) -> Iterator[tuple[str, SweepVariant]]:
     """Yield the key of each replaced part with its variant, once for all values of the other keys."""
     data, seen = base.resolved.model_dump(mode="json"), set()
     for variant in variants:

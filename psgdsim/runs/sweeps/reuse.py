@@ -16,7 +16,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.xla.plugins import has_accelerator_plugin
 from psgdsim.compat.sweeps import LegacySweepRun
 from psgdsim.runs.results import backup, load_run
-from psgdsim.runs.results.identity import RunIdentity, device_kinds, identify, read_identity
+from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity
 from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
 from psgdsim.runs.sweeps.table import RECORD_FILE, SweepRecord, read_records
 from psgdsim.scenario.file_digests import file_hash
@@ -106,7 +106,7 @@ def _key_of_old_run(record: SweepRecord, planned: Sequence[SweepJob], mode: str)
     resolved = scenario.from_dict(settings)
     if old.has_newer_files(settings, input_files(resolved)):
         return None
-    return replace(identify(resolved, mode), mode=key_mode).key
+    return replace(compute_identity(resolved, mode), mode=key_mode).key
 
 
 def matches_local_device(folder: Path, identity: RunIdentity) -> bool:

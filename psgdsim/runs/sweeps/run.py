@@ -64,9 +64,9 @@ from psgdsim.runs.sweeps.workers import SweepWorker, run_all
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, wrap_objects
-from psgdsim.scenario.reading.overrides import Overrides, assignments_of
+from psgdsim.scenario.reading.overrides import Overrides, to_assignments
 from psgdsim.scenario.sweep import read_assignments, split_values
-from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
+from psgdsim.scenario.yaml.writer import as_yaml, to_builtin_types
 
 LOCK_FILE: Final = ".lock"
 
@@ -139,7 +139,7 @@ def sweep(
     machines = None if hosts is None else _read_hosts(hosts, mode, executor)
     with console(quiet=quiet, announce=announce, progress=progress) as callbacks, use_executor(executor) as requested:
         full_source = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
-        axes = axes_of(settings, overrides)
+        axes = parse_axes(settings, overrides)
         planned, refused = plan(full_source, axes, seeds, mode, machines)
         folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)
         for setting, reason in refused:
@@ -167,13 +167,13 @@ def sweep(
     return result
 
 
-def axes_of(settings: Settings | None, overrides: Overrides) -> dict[str, list[str]]:
+def parse_axes(settings: Settings | None, overrides: Overrides) -> dict[str, list[str]]:
     """Return the values of each key as YAML; an override is an axis with one value."""
     if isinstance(settings, list | tuple) and all(isinstance(setting, Mapping) for setting in settings):
         settings = {"sweep.settings": [settings]} if settings else {}
     if not isinstance(settings, Mapping | None):
         raise ScenarioError(f'settings: expected a mapping such as {{"world_size": [2, 4]}}; got {settings!r}')
-    fixed = read_assignments(assignments_of(overrides), "overrides")
+    fixed = read_assignments(to_assignments(overrides), "overrides")
     swept = {key: _yaml_values(key, values) for key, values in (settings or {}).items()}
     if empty := [key for key, values in swept.items() if not values]:
         raise ScenarioError(f"{empty[0]}: expected at least one value; got none")
@@ -278,9 +278,9 @@ def _acquire_lock(file: TextIO, folder: Path) -> None:
 def _yaml_values(key: str, values: str | Iterable[Any]) -> list[str]:
     if isinstance(values, str):
         return split_values(values, key)
-    plain = without_numpy(values)
+    plain = to_builtin_types(values)
     is_several = isinstance(plain, Iterable) and not isinstance(plain, Mapping)
-    return [as_yaml(without_numpy(value)) for value in (plain if is_several else [plain])]
+    return [as_yaml(to_builtin_types(value)) for value in (plain if is_several else [plain])]
 
 
 class _ReusableRuns(NamedTuple):

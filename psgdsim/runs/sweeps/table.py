@@ -95,7 +95,7 @@ class SweepTableWriter:
 
     def add(self, record: SweepRecord) -> None:
         """Add a run; writes are throttled to avoid slowing down thousands of short runs."""
-        self._rows[record.folder.name] = row_of(record)
+        self._rows[record.folder.name] = summary_row(record)
         self._is_dirty = True
         self.write_if_due()
 
@@ -109,13 +109,13 @@ class SweepTableWriter:
         started, self._is_dirty = time.monotonic(), False
         columns, rows = [*self._keys, *RESULT_COLUMNS], [row for row in self._rows.values() if row is not None]
         text = dicts_to_csv(columns, rows)
-        self._replace(self._folder / TABLE_FILE, lambda path: write_text(path, text))
+        self._write_or_warn(self._folder / TABLE_FILE, lambda path: write_text(path, text))
         parquet = (self._folder / TABLE_FILE).with_suffix(".parquet")
-        self._replace(parquet, lambda path: write_parquet(path, text, text_columns(columns)))
+        self._write_or_warn(parquet, lambda path: write_parquet(path, text, text_columns(columns)))
         ended = time.monotonic()
         self._next_write = ended + max(MIN_WRITE_INTERVAL, 20 * (ended - started))
 
-    def _replace(self, path: Path, write: Callable[[Path], None]) -> None:
+    def _write_or_warn(self, path: Path, write: Callable[[Path], None]) -> None:
         if write_or_copy(path, write) != path and path not in self._locked_files:
             self._locked_files.add(path)
             warn(
@@ -243,7 +243,7 @@ def added_baselines(runs: Iterable[StoredRun]) -> list[StoredRun]:
     return [run for run in load_existing_runs(dict.fromkeys(folders)) if run.summary["status"] == "completed"]
 
 
-def row_of(record: SweepRecord) -> dict[str, Any]:
+def summary_row(record: SweepRecord) -> dict[str, Any]:
     """Return the row of a run: settings, status and main metrics."""
     summary = read_summary(record.folder)
     final = summary.get("final") or {}

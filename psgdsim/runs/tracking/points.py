@@ -40,7 +40,7 @@ def points(run: StoredRun, *, has_bytes: bool = True) -> list[MetricPoint]:
     places = progress.model_steps(run, steps, times)
     columns = {"time_s": times, **({"bytes": progress.cumulative_bytes(run, steps, times)} if has_bytes else {})}
     columns |= {name: progress.step_means(run, name, places, len(steps)) for name in sorted(progress.step_metrics(run))}
-    evaluations = dict(_evaluations(run.evals))
+    evaluations = dict(_metrics_by_step(run.evals))
     series: list[MetricPoint] = []
     for step, *values in zip(steps.tolist(), *(column.tolist() for column in columns.values()), strict=True):
         point = {"step": step, **dict(zip(columns, values, strict=True)), **evaluations.get(step, {})}
@@ -48,7 +48,7 @@ def points(run: StoredRun, *, has_bytes: bool = True) -> list[MetricPoint]:
     return series
 
 
-def _evaluations(evals: Mapping[str, np.ndarray]) -> Iterator[tuple[int, dict[str, float]]]:
+def _metrics_by_step(evals: Mapping[str, np.ndarray]) -> Iterator[tuple[int, dict[str, float]]]:
     """Yield each step that was evaluated, with the metrics of the best model."""
     rows = (dict(zip(evals, row, strict=True)) for row in zip(*(c.tolist() for c in evals.values()), strict=True))
     for step, models in groupby(rows, itemgetter("step")):

@@ -11,7 +11,7 @@ from psgdsim.codecs.purity import check_purity
 from psgdsim.codecs.shapes import check_functions
 from psgdsim.core.task import Task
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.spec import PartSpec, specs_in
+from psgdsim.scenario.spec import PartSpec, iter_specs
 
 
 def check_codecs(scenario: Scenario, task: Task, params: Params) -> None:
@@ -27,8 +27,8 @@ def check_codecs(scenario: Scenario, task: Task, params: Params) -> None:
 
 
 def _outermost_codecs(spec: PartSpec) -> Iterator[PartSpec]:
-    codecs = [nested for nested in specs_in([spec]) if nested.part.family == "codec"]
-    inner = {id(nested) for codec in codecs for nested in specs_in(list(codec.parameters.values()))}
+    codecs = [nested for nested in iter_specs([spec]) if nested.part.family == "codec"]
+    inner = {id(nested) for codec in codecs for nested in iter_specs(list(codec.parameters.values()))}
     return (nested for nested in codecs if id(nested) not in inner)
 
 
@@ -38,7 +38,7 @@ def _as_scenario_error(scenario: Scenario, spec: PartSpec) -> Iterator[None]:
         yield
     except CodecError as error:
         user_kinds = [
-            nested.kind for nested in specs_in([spec]) if not nested.part.is_built_in and nested.kind != spec.kind
+            nested.kind for nested in iter_specs([spec]) if not nested.part.is_built_in and nested.kind != spec.kind
         ]
         inside = f" with {', '.join(map(repr, dict.fromkeys(user_kinds)))}" if user_kinds else ""
         raise ScenarioError(f"scenario {scenario.name!r}: codec {spec.kind!r}{inside}: {error}") from None

@@ -33,7 +33,7 @@ def custom_round_obstacle(scenario: Scenario, dataset: Dataset) -> str | None:
     return next((reason for reason, holds in reasons.items() if holds), None)
 
 
-def optimizer_of(scenario: Scenario, model: Model, dataset: Dataset) -> Optimizer:
+def build_optimizer(scenario: Scenario, model: Model, dataset: Dataset) -> Optimizer:
     """Return the scenario's optimizer, the model's translated one, or a holder for custom training state."""
     written: Optimizer = scenario.optimizer.build()
     prepared, clip_norm = model.setup.prepared, scenario.optimizer.parameters.get("clip_norm")

@@ -97,7 +97,7 @@ def _align_inputs(data: Dataset, scale: ColumnScale | None) -> Dataset:
         )
         return data
     source.guess("the inputs have the order and the scale that the initial weights were trained with")
-    train, test = (_rescale(split, current, scale) for split in (data.train_inputs, data.test_inputs))
+    train, test = (_rescale_columns(split, current, scale) for split in (data.train_inputs, data.test_inputs))
     return replace(data, train_inputs=train, test_inputs=test, input_scale=scale)
 
 
@@ -112,13 +112,13 @@ def _align_target(data: Dataset, start: ModelMetadata) -> Dataset:
     if current is None or current.names != scale.names:
         return data
     source.guess("the target has the scale that the initial weights were trained with")
-    train, test = (_rescale(split, current, scale) for split in (data.train_targets, data.test_targets))
+    train, test = (_rescale_columns(split, current, scale) for split in (data.train_targets, data.test_targets))
     return replace(data, train_targets=train, test_targets=test, target_scale=scale)
 
 
-def _rescale(rows: Any, old: ColumnScale, new: ColumnScale) -> Any:
+def _rescale_columns(rows: Any, old: ColumnScale, new: ColumnScale) -> Any:
     if isinstance(rows, StreamedRows):
-        return StreamedRows(lambda ids: _rescale(rows[ids], old, new), np.arange(len(rows)))
+        return StreamedRows(lambda ids: _rescale_columns(rows[ids], old, new), np.arange(len(rows)))
     places = {name: place for place, name in enumerate(old.names)}
     order = [places[name] for name in new.names]
     factor = np.take(old.spreads, order) / new.spreads

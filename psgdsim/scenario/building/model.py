@@ -63,7 +63,7 @@ def _with_pinned_tokenizer(scenario: Scenario) -> DataSpec:
         raise _model_error(scenario, error) from None
 
 
-def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
+def build_partition(scenario: Scenario, dataset: Dataset) -> Partition:
     """Return the scenario's partition; per-worker data, or user groups under privacy, replace the default."""
     spec = scenario.data.partition
     requested: Partition = spec.build()
@@ -142,7 +142,7 @@ def _answer_length(data: Dataset) -> float:
     return data.answer_length or sum(int((targets[part] >= 0).sum()) for part in parts) / len(targets)
 
 
-def _with_masks(model: Model, dataset: Dataset) -> Model:
+def _with_masked_loss(model: Model, dataset: Dataset) -> Model:
     if model.loss is not layers.token_loss:
         raise ValueError(
             "expected a language model that can leave out targets: transformer, hugging_face, or a module with "
@@ -154,7 +154,7 @@ def _with_masks(model: Model, dataset: Dataset) -> Model:
 
 def _adapt_to_data(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
     model = _prepare_model(scenario, _as_text_classifier(model, dataset), dataset)
-    return _with_masks(model, dataset) if dataset.has_masks and model.own_loss is None else model
+    return _with_masked_loss(model, dataset) if dataset.has_masks and model.own_loss is None else model
 
 
 def _prepare_model(scenario: Scenario, model: Model, dataset: Dataset) -> Model:

@@ -29,16 +29,20 @@ def with_accountant(scenario: Scenario, budget: PrivacyBudget | None, task: Task
 
 def ends_at_epsilon(scenario: Scenario) -> bool:
     """Whether a scenario's `target` is a privacy budget, rather than a goal for the models."""
-    return scenario.target is not None and scenario.target.metric == EPSILON_COLUMN and _budget(scenario) is not None
+    return (
+        scenario.target is not None
+        and scenario.target.metric == EPSILON_COLUMN
+        and _privacy_budget(scenario) is not None
+    )
 
 
 def noise_depends_on_rounds(scenario: Scenario) -> bool:
     """Whether the noise follows from the number of rounds, so that a shorter run is not the start of a longer one."""
-    budget = _budget(scenario)
+    budget = _privacy_budget(scenario)
     return budget is not None and budget.noise is None
 
 
-def _budget(scenario: Scenario) -> PrivacyBudget | None:
+def _privacy_budget(scenario: Scenario) -> PrivacyBudget | None:
     return scenario.strategy.build().updates.privacy  # type: ignore[no-any-return]
 
 

@@ -52,15 +52,15 @@ class LargeModel:
 
     def widening(self, small: Task) -> float:
         """Return the width of the large model's trained matrices divided by the small model's."""
-        width = self.width if self.tuning is None else width_of(self.task(small))
-        return width / width_of(small)
+        width = self.width if self.tuning is None else model_width(self.task(small))
+        return width / model_width(small)
 
     def compression(self, small: Task) -> tuple[float, float] | None:
         """Return the compression ratios of the small and the large model; None without a codec."""
         if small.codec.is_identity:
             return None
         try:
-            return _compression(small), _compression(self.task(small))
+            return _compression_ratio(small), _compression_ratio(self.task(small))
         except (CodecError, ZeroDivisionError):
             return None
 
@@ -72,11 +72,11 @@ class LargeModel:
         return entry
 
 
-def _compression(task: Task) -> float:
+def _compression_ratio(task: Task) -> float:
     return 1 / size_ratio(adapt_to_layout(task.codec, task.model.layout), task.backward.shapes)
 
 
-def width_of(task: Task) -> int:
+def model_width(task: Task) -> int:
     """Return the width of a model: the highest rank that any weight matrix can have."""
     shapes = (leaf.shape for leaf in jax.tree.leaves(task.backward.shapes))
     return max((min(matrix_shape(shape)) for shape in shapes if len(shape) > 1), default=1)

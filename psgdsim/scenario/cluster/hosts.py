@@ -131,7 +131,7 @@ def _read_line(line: re.Match[str]) -> dict[str, Any]:
     return {"name": name, "ranks": 1, **host}
 
 
-def _with_port(host: Mapping[str, Any]) -> Mapping[str, Any]:
+def _split_off_port(host: Mapping[str, Any]) -> Mapping[str, Any]:
     """Move the port of `address: node1:2222` to the key `port`."""
     key = "address" if "address" in host else "name"
     text = host.get(key)
@@ -225,7 +225,7 @@ class Host(Settings):
             raise custom_error("expected", "expected a host, such as node1 or {name: node1, ranks: 2}")
         if "ranks" in value and "stands_for" in value:
             raise custom_error("expected", "expected either ranks or stands_for")
-        return _with_port(value)
+        return _split_off_port(value)
 
     @model_validator(mode="after")
     def _has_one_rule_for_ranks(self) -> Host:
@@ -332,7 +332,7 @@ def load_hosts(path: str | os.PathLike[str]) -> HostsFile:
         document.data = {"hosts": document.data}
         for marks in (document.values, document.keys):
             marks |= {("hosts", *place): mark for place, mark in marks.items()}
-    hosts = _validate(document, adds_up=lines is not None)
+    hosts = _parse_hosts(document, adds_up=lines is not None)
     return HostsFile(str(path), hosts, tuple(itertools.islice(_ambiguity_notes(document.data["hosts"]), 1)))
 
 
@@ -368,7 +368,7 @@ def _read_lines(text: str, source: str) -> YamlDocument | None:
     return YamlDocument(source, text, {"hosts": entries}, marks)
 
 
-def _validate(document: YamlDocument, *, adds_up: bool) -> tuple[Host, ...]:
+def _parse_hosts(document: YamlDocument, *, adds_up: bool) -> tuple[Host, ...]:
     """Return the machines of a document; `adds_up` says whether a repeated host gets the ranks of all its entries."""
     try:
         entries = _Content.model_validate(document.data).hosts

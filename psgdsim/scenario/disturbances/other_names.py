@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from psgdsim.base.parts.aliases import AliasTarget, FamilyAliases, RejectedAlias, as_list
+from psgdsim.base.parts.aliases import AliasTarget, FamilyAliases, RejectedAlias, int_to_list_alias
 
 FAULT_NAMES: Final = FamilyAliases(
     {
@@ -30,7 +30,7 @@ FAULT_NAMES: Final = FamilyAliases(
     usage_line="faults: [$value]",
 )
 
-RANKS_ALIASES: Final[dict[str, AliasTarget]] = {"ranks": as_list("ranks"), "rank worker": "ranks"}
+RANKS_ALIASES: Final[dict[str, AliasTarget]] = {"ranks": int_to_list_alias("ranks"), "rank worker": "ranks"}
 """For a fault that has a list of ranks."""
 
 CHANGE_NAMES: Final = FamilyAliases(

@@ -88,7 +88,7 @@ def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool 
             with (
                 _unregister_on_error(),
                 edits.recording_import(module),
-                _as_library(module) if has_objects else nullcontext(),
+                _import_scope(module) if has_objects else nullcontext(),
             ):
                 importlib.import_module(module)
     except PsgdsimError:
@@ -117,7 +117,7 @@ def _unregister_on_error() -> Iterator[None]:
 
 
 @contextmanager
-def _as_library(module: str) -> Iterator[None]:
+def _import_scope(module: str) -> Iterator[None]:
     token, arguments, sys.argv = _importing.set(module), sys.argv, [module]
     try:
         yield

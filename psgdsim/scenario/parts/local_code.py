@@ -47,7 +47,7 @@ def is_local(part: RegisteredPart) -> bool:
     """Whether no import would register a part; the kind of an object is not registered at all."""
     if part.is_built_in or not part.name.isidentifier():
         return False
-    return part.origin is None or edits.spec_of(part.home) is not part.origin or edits.is_file_missing(part.home)
+    return part.origin is None or edits.imported_spec(part.home) is not part.origin or edits.is_file_missing(part.home)
 
 
 def code_digest(part: RegisteredPart) -> str:

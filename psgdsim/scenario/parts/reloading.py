@@ -65,19 +65,19 @@ def _modules_to_check(parts: Collection[RegisteredPart], settings: object) -> se
 
     Other modules are skipped, because checking a module reads all files of the package.
     """
-    words = _words(settings) if parts else set()
+    words = _words_in_repr(settings) if parts else set()
     named = {part.home for part in parts if part.name in words}
     others = {part.home for part in parts} - named
     return named | set(filter(edits.is_file_edited, others))
 
 
-def _words(settings: object) -> set[str]:
+def _words_in_repr(settings: object) -> set[str]:
     return set(re.findall(r"\w+", repr(settings)))
 
 
 def _is_stale_part(part: RegisteredPart) -> bool:
     """Whether the user has reloaded a part's module, and the reload did not register the part."""
-    spec = edits.spec_of(part.home)
+    spec = edits.imported_spec(part.home)
     return spec is not None and spec is not part.origin and not getattr(spec, "_initializing", False)
 
 
@@ -114,19 +114,19 @@ def import_dropped(fresh: Collection[str], settings: object) -> list[str]:
 def _is_needed(dropped: _DroppedModule, settings: object) -> bool:
     """Whether a scenario names a part of a dropped module that no other code has registered since."""
     missing = {part.name for part in dropped.parts if part.name not in FAMILY_BY_NAME[part.family]}
-    return bool(missing) and not missing.isdisjoint(_words(settings))
+    return bool(missing) and not missing.isdisjoint(_words_in_repr(settings))
 
 
 def _finish_reload(fresh: Collection[str]) -> None:
     """Rebind the modules that were imported again, and log them, except helpers that a function imported."""
     back = {name: _dropped.pop(name) for name in list(_dropped) if name in sys.modules}
     for name, dropped in back.items():
-        _rebind(dropped.module, sys.modules[name])
+        _rebind_in_main(dropped.module, sys.modules[name])
     if tops := {top_level_name(name) for name, dropped in back.items() if dropped.parts or name in fresh}:
         logger.info(f"reloaded after an edit: {', '.join(sorted(tops))}")
 
 
-def _rebind(old: ModuleType, new: ModuleType) -> None:
+def _rebind_in_main(old: ModuleType, new: ModuleType) -> None:
     """Let the variables of the notebook or script refer to a module's new version, as after `importlib.reload`."""
     variables = vars(sys.modules["__main__"])
     variables.update({name: new for name, value in variables.items() if value is old})

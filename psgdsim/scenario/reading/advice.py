@@ -18,9 +18,9 @@ from psgdsim.scenario.reading.keys import (
     family_at,
     find_part,
     key_schema_at,
-    keys_at,
     keys_of_part,
     part_at,
+    schema_at_path,
     suggested_names_at,
     value_at,
 )
@@ -88,17 +88,17 @@ def _valid_locations(path: KeyPath, data: Any) -> Iterator[KeyPath]:
     Only standard keys count, because another name may mean something else here, as `num_workers` does in a fault.
     """
     inside = list(_nested_paths(path[:-1], data))
-    below = [(*inner, key) for inner in inside if (key := _match_standard_key(path[-1], keys_at(inner, data)))]
+    below = [(*inner, key) for inner in inside if (key := _match_standard_key(path[-1], schema_at_path(inner, data)))]
     yield from below
-    at_top = _match_standard_key(path[-1], keys_at((), data))
+    at_top = _match_standard_key(path[-1], schema_at_path((), data))
     if at_top not in (None, "name") and not below and not _is_family_key(path, data):
         yield (str(at_top),)
 
 
 def _nested_paths(path: KeyPath, data: Any) -> Iterator[KeyPath]:
     """Yield the paths of the sections and specs in a mapping, and of further nested specs."""
-    for name in keys_at(path, data).slots:
-        if keys_at((*path, name), data).slots:
+    for name in schema_at_path(path, data).slots:
+        if schema_at_path((*path, name), data).slots:
             yield (*path, name)
             yield from _nested_paths((*path, name), data) if part_at((*path, name), data) else ()
 
@@ -113,7 +113,7 @@ def _is_family_key(path: KeyPath, data: Any) -> bool:
 
 def _misspelt_key(name: object, path: KeyPath, data: Any) -> str | None:
     """Return the standard key of which `name` is a typo, directly or through an alias."""
-    keys, valid = keys_at(path, data), suggested_names_at(path, data)
+    keys, valid = schema_at_path(path, data), suggested_names_at(path, data)
     aliases = {other: key for other, meaning in keys.meanings.items() if isinstance(key := meaning, str)}
     match = correct_typo(name, valid) or aliases.get(correct_typo(name, aliases) or "")
     return match if match is not None and match.partition(".")[0] in valid else None
@@ -163,7 +163,9 @@ def unknown_kind_advice(path: KeyPath, data: Any) -> str | None:
     unknown, valid = f"no {family.name} is called {format_value(kind)}", ", ".join(part.name for part in family)
     for other in FAMILIES.values():
         if other.names.usage_line and other is not family and (part := find_part(other, kind)):
-            line = Template(other.names.usage_line).substitute(value=f"{{kind: {_spelling(other, kind, part)}}}")
+            line = Template(other.names.usage_line).substitute(
+                value=f"{{kind: {_kind_display_name(other, kind, part)}}}"
+            )
             return f"{unknown}; that is a kind of {other.name}: write `{line}` at the top level"
     if spec := next(_specs_with_choice(family, kind), None):
         return f"{unknown}; that is a choice within a {family.name}: write `{spec}` instead"
@@ -185,7 +187,7 @@ def _specs_with_choice(family: PartRegistry, word: str) -> Iterator[str]:
             )
 
 
-def _spelling(family: PartRegistry, kind: str, part: RegisteredPart) -> str:
+def _kind_display_name(family: PartRegistry, kind: str, part: RegisteredPart) -> str:
     return kind.lower() if isinstance(family.resolve_kind(kind), PartPreset) else part.name
 
 

@@ -98,9 +98,9 @@ def convert_errors(details: Iterable[ErrorDetails], data: Any) -> list[ScenarioP
     """Convert pydantic's errors about a raw document to problems with psgdsim's wording."""
     alternatives: dict[KeyPath, list[tuple[ErrorDetails, Any]]] = {}
     for detail in details:
-        path, value = _locate(detail, data)
+        path, value = _locate_error(detail, data)
         alternatives.setdefault(path, []).append((detail, value))
-    problems = [_problem_at(path, group, data) for path, group in alternatives.items()]
+    problems = [_errors_to_problem(path, group, data) for path, group in alternatives.items()]
     meant = {(problem.path[:-1], problem.message.partition("?")[0]) for problem in problems if problem.is_key}
     return [  # a key that is only misspelt is not missing as well
         problem
@@ -109,7 +109,7 @@ def convert_errors(details: Iterable[ErrorDetails], data: Any) -> list[ScenarioP
     ]
 
 
-def _locate(detail: ErrorDetails, data: Any) -> tuple[KeyPath, Any]:
+def _locate_error(detail: ErrorDetails, data: Any) -> tuple[KeyPath, Any]:
     """Return a problem's path in the document, without pydantic's own labels, and the value there."""
     path: list[str | int] = []
     value = data
@@ -123,7 +123,7 @@ def _locate(detail: ErrorDetails, data: Any) -> tuple[KeyPath, Any]:
     return tuple(path), value
 
 
-def _problem_at(path: KeyPath, group: list[tuple[ErrorDetails, Any]], data: Any) -> ScenarioProblem:
+def _errors_to_problem(path: KeyPath, group: list[tuple[ErrorDetails, Any]], data: Any) -> ScenarioProblem:
     """Return the problem at one path; the alternatives of a union are joined by "or"."""
     detail, _ = group[0]
     kind = detail["type"]
@@ -147,7 +147,7 @@ def _value_message(path: KeyPath, group: list[tuple[ErrorDetails, Any]], data: A
         return f"expected one of {', '.join(valid)}; got{got} {_typo_hint(value, valid)}".rstrip("; ")
     if kind not in _EXPECTED and kind != "expected":
         return detail["msg"]
-    expected = " or ".join(dict.fromkeys(_expectation(error) for error, _ in group))
+    expected = " or ".join(dict.fromkeys(_expected_text(error) for error, _ in group))
     if expected == _EXPECTED["model_type"] and (names := suggested_names_at(path, data)):
         expected += f" of {', '.join(names)}"
     is_grid = kind in {"int_type", "float_type"} and isinstance(value, list) and key_schema_at(path, data) is not None
@@ -164,7 +164,7 @@ def _typo_hint(value: Any, valid: list[str]) -> str:
     return "" if meant is None else f"did you mean {meant!r}?"
 
 
-def _expectation(detail: ErrorDetails) -> str:
+def _expected_text(detail: ErrorDetails) -> str:
     template = _EXPECTED.get(detail["type"])
     if template is None:
         return detail["msg"].removeprefix("expected ")

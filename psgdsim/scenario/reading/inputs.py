@@ -14,7 +14,7 @@ from psgdsim.data.reading.files import is_visible
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.file_digests import FilesByName, name_input_files
 from psgdsim.scenario.reading import script_files
-from psgdsim.scenario.reading.user_parts import specs_of, unlisted_modules
+from psgdsim.scenario.reading.user_parts import all_part_specs, unlisted_modules
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import DataSpec, PartSpec
 
@@ -30,19 +30,19 @@ def input_files(scenario: Scenario) -> dict[str, FilesByName]:
     """Return the files of each input, keyed by the path as written, by `script PATH` or by `plugin NAME`."""
     paths = data_files(scenario)
     if scenario.script is not None:
-        paths |= script_files.files_of(scenario.script)
+        paths |= script_files.script_input_files(scenario.script)
     return dict(sorted(paths.items())) | plugin_files(scenario)
 
 
 def data_files(scenario: Scenario) -> dict[str, FilesByName]:
     """Return the files of each input that is no code, keyed by the path as written in the scenario."""
-    paths = {path: _files_at(path) for spec in specs_of(scenario) for path in _path_parameters(spec)}
+    paths = {path: _find_files(path) for spec in all_part_specs(scenario) for path in _path_parameters(spec)}
     return paths | {name: name_input_files(name, files) for name, files in model_files(scenario).items()}
 
 
 def plugin_files(scenario: Scenario) -> dict[str, FilesByName]:
     """Return the source files of each plugin, keyed by `plugin NAME`."""
-    specs = specs_of(scenario)
+    specs = all_part_specs(scenario)
     modules = set(map(top_level_name, (*scenario.plugins, *(spec.part.module for spec in specs))))
     sources = {module: source_files(module) for module in modules - {"psgdsim", "__main__"}}
     covered = {file for files in sources.values() for file in files.values()}
@@ -75,18 +75,18 @@ def _is_named_file(text: str) -> bool:
     return any(map(str.isalnum, text)) and os.path.exists(text)  # noqa: PTH110 - any text, without an error
 
 
-def _files_at(text: str) -> FilesByName:
+def _find_files(text: str) -> FilesByName:
     """Return the regular files at a path or pattern. Pipes are excluded because they can be read only once."""
     path = os.path.expanduser(text)  # noqa: PTH111 - likewise
     if os.path.isdir(path):  # noqa: PTH112 - likewise
-        return {file.relative_to(path).as_posix(): file for file in _walk(Path(path))}
+        return {file.relative_to(path).as_posix(): file for file in _walk_files(Path(path))}
     if os.path.isfile(path):  # noqa: PTH113 - likewise
         return {"": Path(path)}
     matches = [] if "\0" in path else map(Path, glob.glob(path))  # noqa: PTH207 - the pattern may be absolute
     return {file.name: file for file in matches if file.is_file()}
 
 
-def _walk(top: Path) -> Iterator[Path]:
+def _walk_files(top: Path) -> Iterator[Path]:
     seen = set[Path]()
     for folder, below, names in os.walk(top, followlinks=True):
         place = Path(folder).resolve()

@@ -101,7 +101,7 @@ def _unwrap_optional(hint: Any) -> Any:
 
 def _mapping_schema(fields: Mapping[str, FieldInfo], owner: object, shared: FamilyAliases) -> MappingSchema:
     """Build the schema of `fields`. The owner's keys and aliases override the family's aliases."""
-    family_aliases = [(name, meaning) for name, meaning in iter_aliases(shared.keys) if _applies(meaning, fields)]
+    family_aliases = [(name, meaning) for name, meaning in iter_aliases(shared.keys) if _alias_applies(meaning, fields)]
     declared = [*family_aliases, *zip(fields, fields, strict=True), *iter_aliases(aliases_of(owner).keys)]
     return MappingSchema(
         {name: _key_schema(info) for name, info in fields.items()},
@@ -110,13 +110,13 @@ def _mapping_schema(fields: Mapping[str, FieldInfo], owner: object, shared: Fami
     )
 
 
-def _applies(meaning: AliasTarget, fields: Mapping[str, FieldInfo]) -> bool:
+def _alias_applies(meaning: AliasTarget, fields: Mapping[str, FieldInfo]) -> bool:
     key = aliased_key(meaning)
     return key is None or key.partition(".")[0] in fields
 
 
 def _key_schema(info: FieldInfo) -> KeySchema:
-    inside = list(_types_in(Annotated[(info.annotation, None, *info.metadata)]))
+    inside = list(_nested_types(Annotated[(info.annotation, None, *info.metadata)]))
     family = next((hint.family for hint in inside if isinstance(hint, SpecOf)), None)
     sections = (
         hint for hint in inside if isinstance(hint, type) and (issubclass(hint, Settings) or is_typeddict(hint))
@@ -147,15 +147,15 @@ def _is_mixed(inside: list[Any]) -> bool:
     return len(collections) > 1 or any(len(members) - (NoneType in members) > 1 for members in unions)
 
 
-def _types_in(annotation: Any) -> Iterator[Any]:
+def _nested_types(annotation: Any) -> Iterator[Any]:
     """Yield an annotation, and all nested types and markers."""
     yield annotation
     if get_origin(annotation) is not Literal:
         for hint in annotation.metadata if isinstance(annotation, FieldInfo) else get_args(annotation):
-            yield from _types_in(hint)
+            yield from _nested_types(hint)
 
 
-def keys_at(path: KeyPath, data: Any) -> MappingSchema:
+def schema_at_path(path: KeyPath, data: Any) -> MappingSchema:
     """Return the keys of the mapping that belongs at a path; none if that is unknown.
 
     Args:
@@ -173,7 +173,7 @@ def keys_at(path: KeyPath, data: Any) -> MappingSchema:
 
 def key_schema_at(path: KeyPath, data: Any) -> KeySchema | None:
     """Return the schema of the key at a path; None if the key is not standard."""
-    return keys_at(path[:-1], data).slots.get(str(path[-1])) if path else None
+    return schema_at_path(path[:-1], data).slots.get(str(path[-1])) if path else None
 
 
 def _item_schema_at(path: KeyPath, data: Any) -> KeySchema | None:
@@ -232,13 +232,13 @@ def child_at(value: Any, part: str | int) -> Any:
     return ABSENT
 
 
-def names_at(path: KeyPath, data: Any) -> list[str]:
+def key_names_at(path: KeyPath, data: Any) -> list[str]:
     """Return the standard keys of the mapping at a path."""
-    names = list(keys_at(path, data).slots)
+    names = list(schema_at_path(path, data).slots)
     return names if family_at(path, data) is None else [KIND, *names]
 
 
 def suggested_names_at(path: KeyPath, data: Any) -> list[str]:
     """Return the keys that a message may suggest at a path, which excludes deprecated keys."""
-    old = {name for name, slot in keys_at(path, data).slots.items() if is_legacy_field(slot.field)}
-    return [name for name in names_at(path, data) if name not in old]
+    old = {name for name, slot in schema_at_path(path, data).slots.items() if is_legacy_field(slot.field)}
+    return [name for name in key_names_at(path, data) if name not in old]

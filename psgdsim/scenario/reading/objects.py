@@ -141,7 +141,7 @@ def _is_common_key(key: str, name: object) -> bool:
 
 def anonymous_objects(source: object) -> dict[str, UserObject]:
     """Return the objects that cannot be imported, and that only a `Scenario` itself can supply."""
-    objects = objects_of(source) if isinstance(source, Scenario) else {}
+    objects = scenario_objects(source) if isinstance(source, Scenario) else {}
     # A copy is hashed anew.
     return {key: replace(wrapper) for key, wrapper in objects.items() if wrapper.kind == ANONYMOUS}
 
@@ -157,10 +157,10 @@ def wrap_objects(model: object, data: object) -> dict[str, UserObject]:
     for key, value in values.items():
         if not isinstance(value, _TYPES[key]):
             raise ScenarioError(_wrong_type_message(key, value))
-    return {key: UserObject(value, _kind_of(key, value)) for key, value in values.items()}
+    return {key: UserObject(value, _object_kind(key, value)) for key, value in values.items()}
 
 
-def _kind_of(key: str, value: object) -> str:
+def _object_kind(key: str, value: object) -> str:
     """Return the kind of an object; after an edit of its module, an import would give another object."""
     kind = _importable_name(value) or ANONYMOUS
     module = kind.rpartition(".")[0]
@@ -190,7 +190,7 @@ def _wrong_type_message(key: str, value: object) -> str:
     return f"{key}: expected a {expected}; got {got}; {advice}"
 
 
-def objects_of(scenario: Scenario) -> dict[str, UserObject]:
+def scenario_objects(scenario: Scenario) -> dict[str, UserObject]:
     """Return the objects that a scenario holds."""
     factories = {"model": scenario.model.part.factory, "data": scenario.data.part.factory}
     return {key: factory for key, factory in factories.items() if isinstance(factory, UserObject)}

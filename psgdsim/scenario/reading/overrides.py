@@ -14,15 +14,15 @@ from psgdsim.scenario.reading.keys import (
     MappingSchema,
     family_at,
     find_part,
-    keys_at,
+    key_names_at,
     keys_of_part,
-    names_at,
+    schema_at_path,
     value_at,
 )
 from psgdsim.scenario.reading.spelling import KIND_ALIASES, respell, standard_key
 from psgdsim.scenario.yaml.document import KeyPath, YamlDocument, parse_key_path, path_text
 from psgdsim.scenario.yaml.reader import parse
-from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
+from psgdsim.scenario.yaml.writer import as_yaml, to_builtin_types
 
 _EXCLUSIVE_KEYS: Final = {"batch_size": "global_batch_size", "global_batch_size": "batch_size"}
 _VALUE_KEY: Final = "value"
@@ -31,18 +31,18 @@ Overrides = str | Iterable[str] | Mapping[str, Any]
 """Changes to a scenario: `"topology.latency=5 ms"`, several such strings, or `{"topology.latency": "5 ms"}`."""
 
 
-def assignments_of(overrides: Overrides | None) -> list[str]:
+def to_assignments(overrides: Overrides | None) -> list[str]:
     """Return overrides as texts `KEY=VALUE`.
 
     Raises:
         ScenarioError: the argument has none of the forms of `Overrides`.
 
     Example:
-        >>> assignments_of({"world_size": 4, "codec": {"kind": "sign"}})
+        >>> to_assignments({"world_size": 4, "codec": {"kind": "sign"}})
         ['world_size=4', 'codec={kind: sign}']
     """
     if isinstance(overrides, Mapping):
-        return [f"{key}={as_yaml(without_numpy(value))}" for key, value in overrides.items()]
+        return [f"{key}={as_yaml(to_builtin_types(value))}" for key, value in overrides.items()]
     if overrides is None:
         return []
     assignments = list(overrides) if isinstance(overrides, Iterable) and not isinstance(overrides, str) else [overrides]
@@ -54,11 +54,11 @@ def assignments_of(overrides: Overrides | None) -> list[str]:
     return assignments
 
 
-def section_of(assignment: str) -> str:
+def top_level_key(assignment: str) -> str:
     """Return the key at the top of a scenario that an override changes.
 
     Example:
-        >>> section_of("topology.latency=5 ms"), section_of("lr=0.1")
+        >>> top_level_key("topology.latency=5 ms"), top_level_key("lr=0.1")
         ('topology', 'optimizer')
     """
     return standard_key(assignment.partition("=")[0].strip()).partition(".")[0]
@@ -87,7 +87,7 @@ def apply_overrides(document: YamlDocument, assignments: Iterable[str], *, respe
             if respells:
                 respell(document)
             standard = _standard_path(path, document.data) if respells else path
-            _assign(document, standard, value, override_label(path_text(path)))
+            _set_at_path(document, standard, value, override_label(path_text(path)))
         except ScenarioError as error:
             errors.append(str(error))
     if errors:
@@ -111,7 +111,7 @@ def _standard_path(path: KeyPath, data: Any) -> KeyPath:
     """Return a path with standard keys. A last key that implies a unit or nesting stays as written."""
     result: KeyPath = ()
     for length, part in enumerate(path, start=1):
-        meaning = keys_at(result, data).meaning_of(part)
+        meaning = schema_at_path(result, data).meaning_of(part)
         key, is_last = aliased_key(meaning), length == len(path)
         if meaning is None and normalize_name(part) in KIND_ALIASES[:2] and family_at(result, data) is not None:
             key = KIND
@@ -135,7 +135,7 @@ def _parse_value(text: str, key: str) -> Any:
         raise ScenarioError(f"{override_label(key)}: {reason}; got {text!r}") from None
 
 
-def _assign(document: YamlDocument, path: KeyPath, value: Any, label: str) -> None:
+def _set_at_path(document: YamlDocument, path: KeyPath, value: Any, label: str) -> None:
     """Set the value at a path, and forget earlier overrides at or below that path."""
     parent = _ensure_parent(document, path, label)
     last = path[-1]
@@ -161,13 +161,13 @@ def _ensure_parent(document: YamlDocument, path: KeyPath, label: str) -> Any:
         if isinstance(value, list) and isinstance(part, int) and part < len(value):
             value = value[part]
         elif isinstance(value, dict):
-            names = names_at(path[: length - 1], document.data)
+            names = key_names_at(path[: length - 1], document.data)
             if str(part) not in names and part not in value:
                 where = path_text(path[: length - 1]) or "a scenario"
                 hint = unknown_key_advice(path[:length], document.data)
                 raise ScenarioError(f"{label}: {where} has no key {part!r}; {hint}")
             if value.get(part) is None:
-                if not names_at(path[:length], document.data):
+                if not key_names_at(path[:length], document.data):
                     raise ScenarioError(f"{label}: {path_text(path[:length])} has no keys below it")
                 value[part] = {}
             value = value[part]
@@ -189,7 +189,7 @@ def _change_kind(document: YamlDocument, path: KeyPath, kind: object, label: str
     part = None if family is None else find_part(family, kind)
     if family is None or part is None:
         return
-    before, after = keys_at(path, document.data), keys_of_part(family, part)
+    before, after = schema_at_path(path, document.data), keys_of_part(family, part)
     old, new = family.resolve_kind(str(spec.get(KIND))), family.resolve_kind(str(kind))
     dropped = {key for key in spec if key != KIND and not _new_part_accepts(key, before, after)}
     dropped |= _preset_keys(old) - _preset_keys(new)

@@ -29,26 +29,26 @@ def check(script: Script) -> None:
     """Raise `ScenarioError` if a script cannot be started."""
     if lack := torch_versions.unmet_requirement():
         raise ScenarioError(f"script: {lack}")
-    if script.path is not None and locate(script) is None:
+    if script.path is not None and locate_script(script) is None:
         path = Path(script.path)
         meant = closest_name(path.name, [file.name for file in path.parent.glob("*.py")])
         hint = f"; did you mean {meant!r}?" if meant else ""
         raise ScenarioError(f"script.path: expected a file, here or beside the scenario's; got {script.path!r}{hint}")
-    if locate(script) is None:
+    if locate_script(script) is None:
         raise ScenarioError(f"script.module: expected a module that is installed, or here; got {script.module!r}")
 
 
-def files_of(script: Script) -> dict[str, FilesByName]:
+def script_input_files(script: Script) -> dict[str, FilesByName]:
     """Return a script's code and local imports, and the config files among the arguments, by input name."""
     if script.record is not None:
         path = Path(script.record)
         return {f"{PREFIX}record": {"": path / RECORD_FILE if path.is_dir() else path}}
-    home = locate(script)
+    home = locate_script(script)
     code = {} if home is None else source_files_at(home) | {str(file): file for file in _quoted_sources(home)}
     return {PREFIX + script.name: code} | {PREFIX + str(file): {"": file} for file in _argument_files(script)}
 
 
-def locate(script: Script) -> Path | None:
+def locate_script(script: Script) -> Path | None:
     """Return the file of a script, or the file or folder of its top-level module; None if that is missing."""
     if script.path is not None:
         return Path(script.path) if os.path.isfile(script.path) else None  # noqa: PTH113 - any text, without an error

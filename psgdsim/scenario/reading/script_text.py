@@ -20,10 +20,10 @@ def read_script_as_written(document: YamlDocument, folder: Path | None) -> None:
     if isinstance(path, str) and folder is not None and not _is_file(Path(path)) and _is_file(folder / path):
         section["path"] = str(folder / path)
     if isinstance(section.get("args"), list):
-        section["args"] = [_as_written(document, i, value) for i, value in enumerate(section["args"])]
+        section["args"] = [_original_arg_text(document, i, value) for i, value in enumerate(section["args"])]
 
 
-def _as_written(document: YamlDocument, index: int, value: object) -> object:
+def _original_arg_text(document: YamlDocument, index: int, value: object) -> object:
     is_converted = value is None or isinstance(value, int | float)
     return (is_converted and document.word_at(("script", "args", index), _WORD)) or value
 

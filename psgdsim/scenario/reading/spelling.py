@@ -35,9 +35,9 @@ from psgdsim.scenario.reading.keys import (
     KeySchema,
     MappingSchema,
     find_part,
-    keys_at,
     keys_of_part,
     keys_of_section,
+    schema_at_path,
     value_at,
 )
 from psgdsim.scenario.spec import PartSpec, shorthand_kind
@@ -52,7 +52,7 @@ _PERCENT: Final = re.compile(r"\s*(\d{1,3}(?:\.\d{1,9})?)\s*%\s*")
 
 def respell_top(document: YamlDocument) -> None:
     """Respell the keys at the top, which needs none of the plugins."""
-    _SpellingPass(document, is_last=False).rename((), document.data, keys_at((), document.data))
+    _SpellingPass(document, is_last=False).rename((), document.data, schema_at_path((), document.data))
     if isinstance(module := document.data.get("plugins"), str):
         document.data["plugins"] = [module]
         document.copy_marks(("plugins",), ("plugins", 0))
@@ -60,13 +60,13 @@ def respell_top(document: YamlDocument) -> None:
 
 def respell(document: YamlDocument) -> None:
     """Respell all keys, kinds and choices."""
-    _SpellingPass(document, is_last=False).respell_mapping((), document.data, keys_at((), document.data))
+    _SpellingPass(document, is_last=False).respell_mapping((), document.data, schema_at_path((), document.data))
 
 
 def resolve_names(document: YamlDocument) -> list[ScenarioProblem]:
     """Respell a document whose overrides have been applied, and return the names that are refused."""
     last = _SpellingPass(document, is_last=True)
-    last.respell_mapping((), document.data, keys_at((), document.data))
+    last.respell_mapping((), document.data, schema_at_path((), document.data))
     return list(last.problems.values())
 
 
@@ -83,9 +83,9 @@ class _SpellingPass:
     def respell_mapping(self, path: KeyPath, data: dict[Any, Any], keys: MappingSchema) -> None:
         """Respell a mapping recursively."""
         self.rename(path, data, keys)
-        self._descend(path, data, keys)
-        if self.is_last and self._translate(path, data, keys):
-            self._descend(path, data, keys)
+        self._respell_children(path, data, keys)
+        if self.is_last and self._translate_keys(path, data, keys):
+            self._respell_children(path, data, keys)
 
     def rename(self, path: KeyPath, data: dict[Any, Any], keys: MappingSchema) -> None:
         """Move each value to its standard key."""
@@ -97,21 +97,21 @@ class _SpellingPass:
                 self.document.notes[name,] = f"the new {parse_key_path(key)[0]} drops the scenario's {name}"
                 del data[name]
             elif key is not None and (self.is_last or path or "." not in key):
-                self._move(path, data, name, parse_key_path(key), _with_unit(data[name], meaning))
+                self._move_key(path, data, name, parse_key_path(key), _with_unit(data[name], meaning))
             elif isinstance(meaning, RejectedAlias):
-                self._refuse((*path, name), format_key_refusal(meaning, data[name]))
+                self._add_problem((*path, name), format_key_refusal(meaning, data[name]))
 
     def _is_obsolete(self, name: str, key: KeyPath) -> bool:
         """Whether an override has replaced the part of a top-level key by a part without that key."""
         is_replaced = self.document.precedence((key[0], KIND)) > self.document.precedence((name,))
-        return len(key) > 1 and is_replaced and keys_at(key[:1], self.document.data).meaning_of(key[1]) is None
+        return len(key) > 1 and is_replaced and schema_at_path(key[:1], self.document.data).meaning_of(key[1]) is None
 
-    def _descend(self, path: KeyPath, data: dict[Any, Any], keys: MappingSchema) -> None:
+    def _respell_children(self, path: KeyPath, data: dict[Any, Any], keys: MappingSchema) -> None:
         for name, slot in keys.slots.items():
             if name in data:
-                self._set(data, name, self._respell_value((*path, name), data[name], slot, keys.values))
+                self._set_value(data, name, self._respell_value((*path, name), data[name], slot, keys.values))
 
-    def _translate(self, path: KeyPath, data: dict[Any, Any], keys: MappingSchema) -> bool:
+    def _translate_keys(self, path: KeyPath, data: dict[Any, Any], keys: MappingSchema) -> bool:
         """Replace the keys that have a translation; return whether there was one."""
         before = dict(data)
         for name in before:
@@ -125,7 +125,7 @@ class _SpellingPass:
         try:
             translated = translate(AliasInput(value, siblings, self.document.data, is_override))
         except AliasError as error:
-            self._refuse((*path, name), format_key_refusal(error.args[0], value))
+            self._add_problem((*path, name), format_key_refusal(error.args[0], value))
             return
         if translated == {name: value}:
             return
@@ -138,7 +138,7 @@ class _SpellingPass:
             return
         del data[name]
         for key, item in translated.items():
-            self._put(path, data, name, parse_key_path(key), item)
+            self._set_aliased_key(path, data, name, parse_key_path(key), item)
 
     # --- values ---
 
@@ -174,18 +174,18 @@ class _SpellingPass:
         return _respell_choice(value, slot, spellings) if isinstance(value, str) else value
 
     def _respell_spec(self, path: KeyPath, value: Any, family: PartRegistry, *, may_be_null: bool) -> Any:
-        spec = value if value is None and may_be_null else self._as_mapping(path, value, family)
+        spec = value if value is None and may_be_null else self._spec_as_mapping(path, value, family)
         if not isinstance(spec, dict):
             return value
         kind = spec.get(KIND, shorthand_kind(family, spec))
         meaning = family.resolve_kind(kind) if isinstance(kind, str) else None
         if isinstance(meaning, RejectedAlias):
-            self._refuse((*path, KIND), format_kind_refusal(meaning, str(kind)), is_key=False)
+            self._add_problem((*path, KIND), format_kind_refusal(meaning, str(kind)), is_key=False)
         elif isinstance(meaning, PartPreset) and self.is_last:
             self._expand_preset(path, spec, family, meaning)
         elif (part := find_part(family, kind)) is not None:
             if KIND in spec and isinstance(meaning, RegisteredPart):
-                self._set(spec, KIND, part.name)
+                self._set_value(spec, KIND, part.name)
             self._respell_parameters(path, spec, family, part)
         if self.is_last and self.document.is_respelled and (part := find_part(family, spec.get(KIND))):
             self._note_defaults(path, spec, family, part)
@@ -209,10 +209,10 @@ class _SpellingPass:
             self.problems = {place: problem for place, problem in self.problems.items() if place[: len(path)] != path}
             self._respell_spec(path, spec, family, may_be_null=False)
 
-    def _as_mapping(self, path: KeyPath, value: Any, family: PartRegistry) -> Any:
+    def _spec_as_mapping(self, path: KeyPath, value: Any, family: PartRegistry) -> Any:
         """Return a spec as a mapping with a kind, if the spec has a known form."""
         if isinstance(value, dict):
-            return value if KIND in value else self._with_kind(path, value, family)
+            return value if KIND in value else self._with_kind_key(path, value, family)
         is_kind = isinstance(value, str) and family.resolve_kind(value) is not None
         spec = None if is_kind else family.names.parse_shorthand(value)
         if spec is None and isinstance(value, str):
@@ -220,7 +220,7 @@ class _SpellingPass:
             return {KIND: value}
         return spec or value
 
-    def _with_kind(self, path: KeyPath, spec: dict[Any, Any], family: PartRegistry) -> dict[Any, Any]:
+    def _with_kind_key(self, path: KeyPath, spec: dict[Any, Any], family: PartRegistry) -> dict[Any, Any]:
         """Read the forms `{type: adam, lr: 0.1}` and `{adam: {lr: 0.1}}`."""
         if shorthand_kind(family, spec) is not None:
             return spec
@@ -230,18 +230,18 @@ class _SpellingPass:
             return {**inner, KIND: first}
         named = (name for word in KIND_ALIASES for name in spec if normalize_name(name) == word)
         if name := next((key for key in named if _is_kind_key(key, spec, family)), None):
-            self._move(path, spec, name, (KIND,), spec[name])
+            self._move_key(path, spec, name, (KIND,), spec[name])
         return spec
 
     def _expand_preset(self, path: KeyPath, spec: dict[str, Any], family: PartRegistry, preset: PartPreset) -> None:
         """Replace a preset by its part. The defaults are set last, so that keys and aliases win."""
         name, part = spec[KIND], family[preset.kind]
-        self._set(spec, KIND, part.name)
+        self._set_value(spec, KIND, part.name)
         self.rename(path, spec, keys_of_part(family, part))
         for key, value in preset.fixed.items():
             if _set_default(spec, parse_key_path(key), value) not in (value, ABSENT):
                 advice = f"for another value, write `kind: {part.name}`"
-                self._refuse((*path, *parse_key_path(key)), f"{name} stands for {key}: {as_yaml(value)}; {advice}")
+                self._add_problem((*path, *parse_key_path(key)), f"{name} stands for {key}: {as_yaml(value)}; {advice}")
         self._respell_parameters(path, spec, family, part)
         for key, value in preset.defaults.items():
             _set_default(spec, parse_key_path(key), value)
@@ -250,25 +250,25 @@ class _SpellingPass:
 
     # --- changes ---
 
-    def _set(self, data: dict[Any, Any], name: str, value: Any) -> None:
+    def _set_value(self, data: dict[Any, Any], name: str, value: Any) -> None:
         self.document.is_respelled |= value is not data[name] and value != data[name]
         data[name] = value
 
-    def _move(self, path: KeyPath, data: dict[Any, Any], name: Any, key: KeyPath, value: Any) -> None:
+    def _move_key(self, path: KeyPath, data: dict[Any, Any], name: Any, key: KeyPath, value: Any) -> None:
         """Move the value of `name` to `key`, unless the same source has given `key` another value."""
         self.document.is_respelled = True
-        if self._put(path, data, name, key, value):
+        if self._set_aliased_key(path, data, name, key, value):
             del data[name]
 
-    def _put(self, path: KeyPath, data: dict[Any, Any], name: Any, key: KeyPath, value: Any) -> bool:
+    def _set_aliased_key(self, path: KeyPath, data: dict[Any, Any], name: Any, key: KeyPath, value: Any) -> bool:
         """Set `key` below a mapping on behalf of the alias `name`; return whether that succeeded."""
         parent = _ensure_parent(data, key)
         if parent is None:
-            self._refuse((*path, name), f"stands for {path_text(key)}, but {key[0]} is no mapping")
+            self._add_problem((*path, name), f"stands for {path_text(key)}, but {key[0]} is no mapping")
             return False
-        return self._merge((*path, name), (*path, *key), parent, value)
+        return self._merge_value((*path, name), (*path, *key), parent, value)
 
-    def _merge(self, src: KeyPath, dst: KeyPath, parent: dict[Any, Any], value: Any) -> bool:
+    def _merge_value(self, src: KeyPath, dst: KeyPath, parent: dict[Any, Any], value: Any) -> bool:
         old = parent.get(dst[-1])
         lead = self.document.precedence(src) - self.document.precedence(dst)
         if dst[-1] in parent and lead < 0:
@@ -278,11 +278,13 @@ class _SpellingPass:
             self.document.move(src, dst)
             return True
         if isinstance(old, dict) and isinstance(value, dict) and not (KIND in old and KIND in value):
-            return all(self._merge((*src, name), (*dst, name), old, item) for name, item in value.items())
-        self._refuse(src, f"stands for {path_text(dst)}, which is already {short_yaml(old)}; remove one of the two")
+            return all(self._merge_value((*src, name), (*dst, name), old, item) for name, item in value.items())
+        self._add_problem(
+            src, f"stands for {path_text(dst)}, which is already {short_yaml(old)}; remove one of the two"
+        )
         return False
 
-    def _refuse(self, path: KeyPath, message: str, *, is_key: bool = True) -> None:
+    def _add_problem(self, path: KeyPath, message: str, *, is_key: bool = True) -> None:
         self.problems[path] = ScenarioProblem(path, message, is_key)
 
 
@@ -297,7 +299,7 @@ def standard_setting(key: str, value: str) -> tuple[str, str]:
         >>> standard_setting("lr", "0.1"), standard_setting("rounds", "5")
         (('optimizer.learning_rate', '0.1'), ('max_steps', '5 rounds'))
     """
-    keys = keys_at((), {})
+    keys = schema_at_path((), {})
     meaning = keys.meaning_of(key) or _respell_dotted(key, keys)
     has_unit = isinstance(meaning, UnitAlias) and value.strip().isdecimal()
     return aliased_key(meaning) or key, _with_unit(int(value), meaning) if has_unit else value

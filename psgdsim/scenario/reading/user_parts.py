@@ -7,19 +7,19 @@ from psgdsim.base.user_code import edits
 from psgdsim.base.user_code.sources import top_level_name
 from psgdsim.scenario.parts.families import plugin_module
 from psgdsim.scenario.parts.local_code import is_local
-from psgdsim.scenario.reading.objects import ANONYMOUS, objects_of
+from psgdsim.scenario.reading.objects import ANONYMOUS, scenario_objects
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.spec import PartSpec, is_outdated, specs_in
+from psgdsim.scenario.spec import PartSpec, is_outdated, iter_specs
 
 
-def specs_of(scenario: Scenario) -> list[PartSpec]:
+def all_part_specs(scenario: Scenario) -> list[PartSpec]:
     """Return all specs of a scenario, including nested ones."""
-    return list(specs_in([*dict(scenario).values(), scenario.evaluate.metrics]))
+    return list(iter_specs([*dict(scenario).values(), scenario.evaluate.metrics]))
 
 
 def user_parts_of(scenario: Scenario) -> list[RegisteredPart]:
     """Return the registered parts of a scenario that are not built in, each once."""
-    parts = {spec.part for spec in specs_of(scenario) if not spec.part.is_built_in and spec.kind.isidentifier()}
+    parts = {spec.part for spec in all_part_specs(scenario) if not spec.part.is_built_in and spec.kind.isidentifier()}
     return sorted(parts, key=lambda part: (part.family, part.name))
 
 
@@ -42,7 +42,7 @@ def is_code_current(scenario: Scenario) -> bool:
     """Whether the code of a scenario's parts and plugins is unchanged since the scenario was loaded."""
     if any(map(is_outdated, user_parts_of(scenario))):
         return False
-    for wrapper in objects_of(scenario).values():
+    for wrapper in scenario_objects(scenario).values():
         module, _, name = wrapper.kind.rpartition(".")
         if wrapper.kind != ANONYMOUS and getattr(plugin_module(module), name, None) is not wrapper.value:
             return False

@@ -45,10 +45,11 @@ class LongRoute(NamedTuple):
     @property
     def warning(self) -> str:
         """The warning that the TCP window is not simulated, with the setting that adds the window."""
-        rate, bandwidth = (BANDWIDTH.format(_rounded(value)) for value in (self.tcp_rate, self.bandwidth))
+        rate, bandwidth = (BANDWIDTH.format(_round_3_digits(value)) for value in (self.tcp_rate, self.bandwidth))
         return (
-            f"network.tcp: times may be far too short: at a round trip of {TIME.format(_rounded(self.round_trip))}, "
-            f"one TCP connection carries {rate}, not the route's {bandwidth}; {REMEDY}"
+            "network.tcp: times may be far too short: at a round trip of "
+            f"{TIME.format(_round_3_digits(self.round_trip))}, one TCP connection carries {rate}, not the route's "
+            f"{bandwidth}; {REMEDY}"
         )
 
 
@@ -103,5 +104,5 @@ def _sample_rank_pairs(num_ranks: int) -> Iterator[tuple[int, int]]:
     yield from itertools.pairwise(range(num_ranks))
 
 
-def _rounded(value: float) -> float:
+def _round_3_digits(value: float) -> float:
     return float(f"{value:.3g}")

@@ -16,10 +16,10 @@ from psgdsim.base.errors import ScenarioError, value_errors_as
 from psgdsim.base.io import files
 from psgdsim.base.system.files import BACKSLASH_ADVICE
 from psgdsim.scenario.yaml.document import KeyPath, SourceMark, YamlDocument, quote_line
-from psgdsim.scenario.yaml.scalars import scalar
+from psgdsim.scenario.yaml.scalars import parse_scalar
 from psgdsim.scenario.yaml.writer import write
 
-__all__ = ["MAX_DEPTH", "MAX_NBYTES", "MAX_NODES", "decode", "parse", "scalar", "write"]
+__all__ = ["MAX_DEPTH", "MAX_NBYTES", "MAX_NODES", "decode", "parse", "parse_scalar", "write"]
 
 MAX_NBYTES: Final = 2**20
 MAX_NODES: Final = 100_000
@@ -120,33 +120,33 @@ class _YamlComposer:
         except (YAMLError, RecursionError) as error:
             self.fail(SourceMark(1, 1), f"not valid YAML: {' '.join(str(error).split())[:200]}")
 
-    def _advance(self) -> str:
+    def _next_event(self) -> str:
         """Go to the next event and return its name."""
         self._event = next(self._events)
         return type(self._event).__name__
 
-    def _mark(self) -> SourceMark:
+    def _current_mark(self) -> SourceMark:
         return SourceMark(self._event.start_mark.line + 1, self._event.start_mark.column + 1)
 
     def _read_document(self) -> _YamlNode:
-        self._advance()
-        if self._advance() == "StreamEndEvent":
+        self._next_event()
+        if self._next_event() == "StreamEndEvent":
             self.fail(SourceMark(1, 1), "expected a scenario; the file is empty")
         if self._event.version not in (None, (1, 2)):
             self.fail(SourceMark(1, 1), "expected YAML 1.2; remove the %YAML line")
-        self._advance()
+        self._next_event()
         root = self._read_node(0)
         if root.kind != "mapping" and not (self._is_list and root.kind == "sequence"):
             shape = "list" if root.kind == "sequence" else "single value"
             self.fail(root.mark, f"expected a mapping (`name: ...`, `model: ...`) at the top level; got a {shape}")
-        self._advance()
-        if self._advance() != "StreamEndEvent":
-            self.fail(self._mark(), "expected one document; a second begins here")
+        self._next_event()
+        if self._next_event() != "StreamEndEvent":
+            self.fail(self._current_mark(), "expected one document; a second begins here")
         return root
 
     def _read_node(self, depth: int) -> _YamlNode:
         """Return the node that begins with the current event."""
-        event, mark, name = self._event, self._mark(), type(self._event).__name__
+        event, mark, name = self._event, self._current_mark(), type(self._event).__name__
         self._num_nodes += 1
         if self._num_nodes > MAX_NODES:
             self.fail(mark, f"expected at most {MAX_NODES} values; got more")
@@ -169,32 +169,32 @@ class _YamlComposer:
         if not self._event.implicit[0]:
             return _YamlNode(self._event.value, mark)
         try:
-            return _YamlNode(scalar(self._event.value), mark)
+            return _YamlNode(parse_scalar(self._event.value), mark)
         except ValueError as error:
             self.fail(mark, str(error))
 
     def _read_sequence(self, mark: SourceMark, depth: int) -> _YamlNode:
         items = []
-        while self._advance() != "SequenceEndEvent":
+        while self._next_event() != "SequenceEndEvent":
             items.append(self._read_node(depth + 1))
         return _YamlNode(items, mark, "sequence")
 
     def _read_mapping(self, mark: SourceMark, depth: int) -> _YamlNode:
         pairs: dict[Any, tuple[_YamlNode, _YamlNode]] = {}
-        while self._advance() != "MappingEndEvent":
+        while self._next_event() != "MappingEndEvent":
             key = self._read_node(depth + 1)
             if key.kind != "scalar":
                 self.fail(key.mark, "expected a plain word as a key; got a list, mapping or alias")
             if key.value in pairs:
                 first = pairs[key.value][0].mark.line
                 self.fail(key.mark, f"expected each key once; got {key.value!r} again (first in line {first})")
-            self._advance()
+            self._next_event()
             value = self._read_node(depth + 1)
             is_left_out = value.value is None and getattr(self._event, "value", None) == ""
             if is_left_out and isinstance(key.value, str) and ":" in key.value:
                 meant = ": ".join(key.value.split(":", maxsplit=1))
                 self.fail(key.mark, f"expected a space after a colon, {meant}; got {key.value}")
-            if value.mark == self._mark() and value.value is None and value.mark.line > key.mark.line:
+            if value.mark == self._current_mark() and value.value is None and value.mark.line > key.mark.line:
                 value.mark = key.mark
             pairs[key.value] = (key, value)
         return _YamlNode(list(pairs.values()), mark, "mapping")

@@ -17,14 +17,14 @@ _CONSTANTS: dict[str, bool | None] = {
 }
 
 
-def scalar(text: str) -> Any:
+def parse_scalar(text: str) -> Any:
     """Return the value of a plain scalar by YAML 1.2's core schema.
 
     Raises:
         ValueError: the number is longer than `MAX_NUMBER_DIGITS` characters.
 
     Example:
-        >>> [scalar(text) for text in ("1e-3", "1e3", "no", "0x10", "null", "10 ms")]
+        >>> [parse_scalar(text) for text in ("1e-3", "1e3", "no", "0x10", "null", "10 ms")]
         [0.001, 1000, 'no', 16, None, '10 ms']
     """
     if text in _CONSTANTS:

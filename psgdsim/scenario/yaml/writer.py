@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.scenario.yaml.scalars import scalar
+from psgdsim.scenario.yaml.scalars import parse_scalar
 
 _WIDTH: Final = 2**20
 """Wider than any line, so that none is folded."""
@@ -19,7 +19,7 @@ _FLOW_CHARACTERS: Final = {*",[]{}"}
 _STRING_TAG: Final = "tag:yaml.org,2002:str"
 
 
-def without_numpy(data: Any, depth: int = 32) -> Any:
+def to_builtin_types(data: Any, depth: int = 32) -> Any:
     """Return data with Python's numbers and lists in place of numpy's and of ranges, and paths as text."""
     if not depth:
         return data
@@ -28,20 +28,20 @@ def without_numpy(data: Any, depth: int = 32) -> Any:
     if hasattr(data, "tolist") or isinstance(data, range):
         return list(data) if isinstance(data, range) else data.tolist()
     if type(data) is dict:
-        return {key: without_numpy(value, depth - 1) for key, value in data.items()}
-    return type(data)(without_numpy(item, depth - 1) for item in data) if type(data) in (list, tuple) else data
+        return {key: to_builtin_types(value, depth - 1) for key, value in data.items()}
+    return type(data)(to_builtin_types(item, depth - 1) for item in data) if type(data) in (list, tuple) else data
 
 
 def as_yaml(value: Any) -> str:
-    """Return plain data as YAML on one line; a string stays unquoted if `scalar` reads it unchanged."""
-    if isinstance(value, str) and scalar(value) == value:
+    """Return plain data as YAML on one line; a string stays unquoted if `parse_scalar` reads it unchanged."""
+    if isinstance(value, str) and parse_scalar(value) == value:
         return value
     return write_flow(value)
 
 
 def write(data: Any) -> str:
     """Write plain data as YAML that `parse` reads back exactly."""
-    texts = _scalar_texts({repr(value): value for value in _scalars(data)})
+    texts = _scalar_texts({repr(value): value for value in _iter_scalars(data)})
 
     def lines(value: Any) -> list[str]:
         if isinstance(value, dict) and value:
@@ -61,10 +61,10 @@ def write(data: Any) -> str:
 
 def write_flow(data: Any) -> str:
     """Write plain data as YAML on one line, such as `{kind: top_k, ratio: 0.1}`."""
-    data = json.loads(json.dumps(without_numpy(data), default=_path_text))  # tuples are lists, and paths are text
+    data = json.loads(json.dumps(to_builtin_types(data), default=_path_text))  # tuples are lists, and paths are text
     texts = {
         key: _single_quote(text) if text[0] not in "'\"" and (text[0] == ":" or _FLOW_CHARACTERS & {*text}) else text
-        for key, text in _scalar_texts({repr(value): value for value in _scalars(data)}).items()
+        for key, text in _scalar_texts({repr(value): value for value in _iter_scalars(data)}).items()
     }
 
     def text(value: Any) -> str:
@@ -89,13 +89,13 @@ def _single_quote(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
 
 
-def _scalars(data: Any) -> Iterator[Any]:
+def _iter_scalars(data: Any) -> Iterator[Any]:
     if isinstance(data, dict):
         yield from data
         data = list(data.values())
     if isinstance(data, list):
         for value in data:
-            yield from _scalars(value)
+            yield from _iter_scalars(value)
     else:
         yield data
 
@@ -108,7 +108,7 @@ def _scalar_texts(scalars: Mapping[str, Any]) -> dict[str, str]:
     from ruamel.yaml.representer import SafeRepresenter
 
     class Representer(SafeRepresenter):
-        """Quote each text that `scalar` would take for something else."""
+        """Quote each text that `parse_scalar` would take for something else."""
 
     Representer.add_representer(
         str,
@@ -130,6 +130,6 @@ def _scalar_texts(scalars: Mapping[str, Any]) -> dict[str, str]:
 def _is_plain(text: str) -> bool:
     """Whether a string reads back unchanged without quotes."""
     try:
-        return bool(scalar(text) == text)
+        return bool(parse_scalar(text) == text)
     except ValueError:
         return False

@@ -191,7 +191,7 @@ def _choose_by_group_size(exact: CallAlgorithm, rough: CallAlgorithm) -> CallAlg
     return algorithm
 
 
-def gloo() -> CollectiveLibrary:
+def gloo_library() -> CollectiveLibrary:
     """Return gloo, as PyTorch uses it: with two threads for each group, and an all-reduce for a reduce-scatter."""
     in_flight: dict[CollectiveGroup, dict[Job, str]] = {}
 

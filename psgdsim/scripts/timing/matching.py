@@ -23,7 +23,7 @@ class CallChannel(NamedTuple):
     tag: int = 0
 
 
-def channel_of(call: Call, rank_record: RankRecord) -> CallChannel:
+def call_channel(call: Call, rank_record: RankRecord) -> CallChannel:
     """Return the channel of one of a rank's calls."""
     group = rank_record.groups[call.group]
     if call.op not in POINT_TO_POINT:
@@ -35,7 +35,7 @@ def channel_of(call: Call, rank_record: RankRecord) -> CallChannel:
 
 def count_calls(entries: Iterable[Entry], rank_record: RankRecord) -> Counter[CallChannel]:
     """Return the number of calls on each channel among a rank's `entries`."""
-    return Counter(channel_of(entry, rank_record) for entry in flatten_entries(entries) if isinstance(entry, Call))
+    return Counter(call_channel(entry, rank_record) for entry in flatten_entries(entries) if isinstance(entry, Call))
 
 
 def timed_calls(record: ScriptRecord, num_steps: int) -> dict[CallChannel, range]:

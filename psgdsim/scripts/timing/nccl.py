@@ -31,7 +31,7 @@ MAX_CHAINED_RANKS: Final = 32
 """Among more ranks that are all alike, chains count as rings, so that one rank can stand for all."""
 
 
-def nccl(chunk: float | None, *, is_fluid: bool) -> CollectiveLibrary:
+def nccl_library(chunk: float | None, *, is_fluid: bool) -> CollectiveLibrary:
     """Return NCCL, which uses the same rings as `all_reduce` and `shard`.
 
     Args:

@@ -24,7 +24,7 @@ from psgdsim.scripts.record import (
     flatten_entries,
 )
 from psgdsim.scripts.timing.backends import CollectiveLibrary
-from psgdsim.scripts.timing.matching import CallChannel, channel_of, count_calls
+from psgdsim.scripts.timing.matching import CallChannel, call_channel, count_calls
 
 
 class RunCompute(NamedTuple):
@@ -110,20 +110,24 @@ class InstructionPlanner:
         for position, instruction in enumerate(self._main_sequence, self._step_start):
             ordered += self._starts.pop(position, ())
             _append_merging(ordered, instruction)
-        ordered += self._starts.pop(self._position, ())
-        self._step_start = self._position
+        ordered += self._starts.pop(self._next_position, ())
+        self._step_start = self._next_position
         self._main_sequence = []
         return ordered
 
     @property
-    def _position(self) -> int:
+    def _next_position(self) -> int:
         return self._step_start + len(self._main_sequence)
 
     def _effective_stream(self, stream: int) -> int:
         return stream if self._backend.has_streams else MAIN_STREAM
 
     def _stream_point(self, stream: int) -> _StreamPoint:
-        return _StreamPoint(self._position) if self._effective_stream(stream) == MAIN_STREAM else self._streams[stream]
+        return (
+            _StreamPoint(self._next_position)
+            if self._effective_stream(stream) == MAIN_STREAM
+            else self._streams[stream]
+        )
 
     # --- the script itself ------------------------------------------------------------------------------------
 
@@ -134,7 +138,7 @@ class InstructionPlanner:
             case Call():
                 self._start_call(entry)
             case Callback():
-                self._starts[self._position].append(self._plan_callback(entry, self._position))
+                self._starts[self._next_position].append(self._plan_callback(entry, self._next_position))
             case Wait(back, stream):
                 self._wait_on_stream(stream, self._job_end(len(self._jobs) - back))
             case Mark(stream):
@@ -148,11 +152,11 @@ class InstructionPlanner:
 
     def _wait_on_stream(self, stream: int, point: _StreamPoint) -> None:
         if self._effective_stream(stream) == MAIN_STREAM:
-            self._main_sequence += self._joins(point)
+            self._main_sequence += self._join_instructions(point)
         else:
             self._streams[stream] = self._streams[stream].merged(point)
 
-    def _joins(self, point: _StreamPoint) -> list[JoinJob]:
+    def _join_instructions(self, point: _StreamPoint) -> list[JoinJob]:
         return [JoinJob(number, job.line) for number in sorted(point.jobs) if (job := self._jobs[number]) is not None]
 
     def _start_call(self, call: Call) -> None:
@@ -167,7 +171,7 @@ class InstructionPlanner:
 
     def _plan_call(self, call: Call, point: _StreamPoint) -> StartJob | None:
         """Number a call, and return a `StartJob` after `point` and the earlier calls; None for an untimed call."""
-        channel = channel_of(call, self._record)
+        channel = call_channel(call, self._record)
         number = self._counts[channel]
         self._counts[channel] += 1
         if number not in self._timed[channel] or len(channel.group.ranks) == 1:
@@ -203,7 +207,7 @@ class InstructionPlanner:
             case Callback():
                 return [self._plan_callback(entry, position)]
             case Wait(back):
-                return self._joins(self._job_end(len(self._jobs) - back))
+                return self._join_instructions(self._job_end(len(self._jobs) - back))
         return []
 
 

@@ -50,7 +50,7 @@ class ScriptReplay:
         self._timed = timed_calls(record, num_steps)
         names = sorted({group.name for rank_record in record.ranks for group in rank_record.groups})
         self.group_numbers = {name: number for number, name in enumerate(names)}
-        calls = [call for rank_record in record.ranks for call in copies.calls_of(rank_record)]
+        calls = [call for rank_record in record.ranks for call in copies.recorded_calls(rank_record)]
         self.are_parts_even = len(record.ranks) == 1 and all(len(set(call.parts)) <= 1 for call in calls)
 
     def strategy(self) -> Strategy:
@@ -102,9 +102,9 @@ class _RankInterpreter:
             elif isinstance(instruction, StartJob):
                 self._start_job(instruction, f"{name}.{number}")
             elif is_script:
-                await self._join(instruction)
+                await self._join_job(instruction)
             else:
-                await self._wait_for(instruction.job)
+                await self._wait_for_job(instruction.job)
 
     async def _compute(self, busy: RunCompute, name: str) -> None:
         began = self._node.now
@@ -118,19 +118,19 @@ class _RankInterpreter:
 
     async def _run_job(self, start: StartJob, name: str) -> None:
         for number in sorted(start.after):
-            await self._wait_for(number)
+            await self._wait_for_job(number)
         if isinstance(start.body, NumberedCall):
-            await self._transfer(start.body)
+            await self._run_call(start.body)
         else:
             await self.execute(start.body, name, is_script=False)
 
-    async def _wait_for(self, number: int) -> None:
+    async def _wait_for_job(self, number: int) -> None:
         if number in self._jobs:
             await self._jobs[number][0].wait()
 
-    async def _join(self, join: JoinJob) -> None:
+    async def _join_job(self, join: JoinJob) -> None:
         self._idle_since = self._node.now
-        await self._wait_for(join.job)
+        await self._wait_for_job(join.job)
         if self._node.now > self._idle_since:
             self.wait_times[self._record.lines[join.line]] += self._node.now - self._idle_since  # type: ignore[assignment]
         ended = [join.job]
@@ -138,7 +138,7 @@ class _RankInterpreter:
             _, before = self._jobs.pop(ended.pop(), (None, ()))
             ended += before
 
-    async def _transfer(self, transfer: NumberedCall) -> None:
+    async def _run_call(self, transfer: NumberedCall) -> None:
         call = transfer.call
         group = self._groups[call.group]
         number = self._replay.group_numbers[self._record.groups[call.group].name]

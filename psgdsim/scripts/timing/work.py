@@ -11,7 +11,7 @@ from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.scripts.record import Compute, RecordedStep, ScriptRecord, flatten_entries
 
 
-def roofline(computes: Sequence[Compute], device: Accelerator) -> list[float]:
+def roofline_times(computes: Sequence[Compute], device: Accelerator) -> list[float]:
     """Return the time of each computation of one step on a device [s].
 
     A product takes the arithmetic time or the memory traffic time, whichever is longer; any other operation takes the
@@ -56,4 +56,4 @@ class ScriptComputeTimes:
     def _roofline_seconds(self, index: int, pattern: int) -> list[float]:
         assert self._device is not None
         entries = flatten_entries(self._record.ranks[index].patterns[pattern])
-        return roofline([entry for entry in entries if isinstance(entry, Compute)], self._device)
+        return roofline_times([entry for entry in entries if isinstance(entry, Compute)], self._device)

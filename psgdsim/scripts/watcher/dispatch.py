@@ -120,7 +120,7 @@ class OpRecorder(WatcherMode):
                 return op._op_dk(_COMPOSITE, *args, **kwargs)
         inputs = costs.collect_tensors(args, [])
         if traffic is None:
-            return self._communicate(op, args, kwargs, inputs)
+            return self._dispatch_comm_op(op, args, kwargs, inputs)
         if self.in_flight.spans:
             self.record_use(costs.collect_tensors(kwargs.values(), inputs[:]))
         result = op(*args, **kwargs)
@@ -147,7 +147,7 @@ class OpRecorder(WatcherMode):
         self.in_flight.forget(started)
         self.lanes.current.wait(started, self.current_stream())
 
-    def _communicate(self, op: Any, args: Any, kwargs: Any, inputs: list[torch.Tensor]) -> Any:
+    def _dispatch_comm_op(self, op: Any, args: Any, kwargs: Any, inputs: list[torch.Tensor]) -> Any:
         name = op.overloadpacket.__name__
         if name in calls.LOCAL_OPS:
             result = op(*args, **kwargs)

@@ -55,7 +55,7 @@ def caller_frame() -> FrameType:
     return next(_non_watcher_frames(), sys._getframe())
 
 
-def package_of(frame: FrameType) -> str:
+def frame_package(frame: FrameType) -> str:
     """Return the top-level package of a frame's code."""
     return top_level_name(_module_name(frame))
 
@@ -64,7 +64,7 @@ def is_script_frame(frame: FrameType) -> bool:
     """Return whether a frame runs the user's code, or code of the package that is run with `-m`."""
     spec = getattr(sys.modules["__main__"], "__spec__", None)
     packages = ("__main__",) if spec is None else ("__main__", top_level_name(spec.name))
-    return package_of(frame) in packages or not is_installed(frame.f_code.co_filename)
+    return frame_package(frame) in packages or not is_installed(frame.f_code.co_filename)
 
 
 def _script_frame() -> FrameType | None:

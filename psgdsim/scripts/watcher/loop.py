@@ -54,8 +54,8 @@ class TrainingLoopWatcher:
         self._num_calls: int | None = None  # before the last backward pass, if there was one
         wrap_function(torch.optim.Optimizer, "__init__")(self._init_optimizer)
         wrap_function(torch.nn.Module, "__call__")(self._call_module)
-        wrap_function(torch.autograd, "backward")(self._backward)
-        wrap_function(torch.autograd, "grad")(self._grad)
+        wrap_function(torch.autograd, "backward")(self._patched_backward)
+        wrap_function(torch.autograd, "grad")(self._patched_grad)
         register_optimizer_step_pre_hook(self._before_optimizer)
         register_optimizer_step_post_hook(self._after_optimizer)
         self._set_detector(None)
@@ -109,31 +109,33 @@ class TrainingLoopWatcher:
 
     # --- backward passes ------------------------------------------------------------------------------------------
 
-    def _backward(self, original: Wrapper, tensors: Any, grad_tensors: Any = None, *args: Any, **kwargs: Any) -> Any:
+    def _patched_backward(
+        self, original: Wrapper, tensors: Any, grad_tensors: Any = None, *args: Any, **kwargs: Any
+    ) -> Any:
         if self._is_in_backward:
             return original(tensors, grad_tensors, *args, **kwargs)
         leaves = [] if self._has_optimizer else [*autograd_leaves(tensors)]
-        with self._differentiating(tensors, grad_tensors):
+        with self._backward_scope(tensors, grad_tensors):
             result = original(tensors, grad_tensors, *args, **kwargs)
         if not self._has_optimizer:
             self._expect_gradient_use(leaves, [param.grad for param in leaves])
         elif self._idle_optimizers:
-            self._set_detector(UpdateDetector(_parameters_of(self._idle_optimizers)))
+            self._set_detector(UpdateDetector(_optimizer_params(self._idle_optimizers)))
         return result
 
-    def _grad(self, original: Wrapper, outputs: Any, inputs: Any, *args: Any, **kwargs: Any) -> Any:
+    def _patched_grad(self, original: Wrapper, outputs: Any, inputs: Any, *args: Any, **kwargs: Any) -> Any:
         """Treat `autograd.grad` as `backward`, unless the call is part of a loss or the script has an optimizer."""
         options = dict(zip(("grad_outputs", "retain_graph", "create_graph"), args, strict=False)) | kwargs
         if self._has_optimizer or self._is_in_backward or options.get("create_graph"):
             return original(outputs, inputs, *args, **kwargs)
         parameters = inputs if isinstance(inputs, Sized) else tuple(inputs)  # `parameters()` can be read only once
-        with self._differentiating(outputs, options.get("grad_outputs")):
+        with self._backward_scope(outputs, options.get("grad_outputs")):
             gradients = original(outputs, parameters, *args, **kwargs)
         self._expect_gradient_use(collect_tensors([parameters], []), tree_leaves(gradients))
         return gradients
 
     @contextmanager
-    def _differentiating(self, tensors: Any, grad_outputs: Any) -> Iterator[None]:
+    def _backward_scope(self, tensors: Any, grad_outputs: Any) -> Iterator[None]:
         self._is_set_up = True
         self._end_manual_update()
         self._set_detector(None)
@@ -195,7 +197,7 @@ class TrainingLoopWatcher:
             return
         self._is_set_up = True
         self._has_new_optimizer = False
-        detector = UpdateDetector(_parameters_of([optimizer]))
+        detector = UpdateDetector(_optimizer_params([optimizer]))
         self._synchronize_device(detector)
         self._steps.add_update(id(optimizer))
         self._set_detector(detector)
@@ -247,5 +249,5 @@ class TrainingLoopWatcher:
                 self._reporter.pending.device = f"gpu {device.index} ({torch.cuda.get_device_name(device)})"
 
 
-def _parameters_of(optimizers: list[torch.optim.Optimizer]) -> list[torch.Tensor]:
+def _optimizer_params(optimizers: list[torch.optim.Optimizer]) -> list[torch.Tensor]:
     return [param for optimizer in optimizers for group in optimizer.param_groups for param in group["params"]]

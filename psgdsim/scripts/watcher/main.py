@@ -40,7 +40,7 @@ def main() -> int:
         reporter.send(RankExit("failed", str(error)))
         return 1
     except Exception as error:
-        reporter.send(RankExit("failed", _with_headline(error, traceback.format_exception(error))))
+        reporter.send(RankExit("failed", _prepend_error_line(error, traceback.format_exception(error))))
         return 1
     ending = _run_script(reporter.job)
     if reporter.must_stop and ending.has_lost_peer:  # the request has reached the peer one step earlier
@@ -152,10 +152,10 @@ def _format_traceback(error: BaseException) -> str:
     while part is not None:
         part.stack[:] = [frame for frame in part.stack if not is_watcher_file(frame.filename)]
         part = part.__cause__ or part.__context__
-    return _with_headline(error, whole.format())
+    return _prepend_error_line(error, whole.format())
 
 
-def _with_headline(error: BaseException, lines: Iterable[str]) -> str:
+def _prepend_error_line(error: BaseException, lines: Iterable[str]) -> str:
     """Put a one-line error summary before the traceback; tables show only that line."""
     headline = f"{type(error).__name__}: {error}".splitlines()[0].removesuffix(": ")
     return f"{headline}\n{''.join(lines)}".rstrip()

@@ -49,7 +49,7 @@ def after_import(name: str, change: Callable[[ModuleType], None]) -> None:
     if name in sys.modules:
         change(sys.modules[name])
     else:
-        _finder().patches[name].append(change)
+        _install_finder().patches[name].append(change)
 
 
 class _PatchingFinder:
@@ -61,17 +61,17 @@ class _PatchingFinder:
     def find_spec(self, name: str, path: Any, _target: ModuleType | None = None, /) -> ModuleSpec | None:
         spec = PathFinder.find_spec(name, path) if name in self.patches else None
         if spec is not None:
-            wrap_function(spec.loader, "exec_module")(self._execute)
+            wrap_function(spec.loader, "exec_module")(self._exec_and_patch)
         return spec
 
-    def _execute(self, original: Wrapper, module: ModuleType) -> None:
+    def _exec_and_patch(self, original: Wrapper, module: ModuleType) -> None:
         original(module)
         for change in self.patches[module.__name__]:
             change(module)
 
 
 @functools.cache
-def _finder() -> _PatchingFinder:
+def _install_finder() -> _PatchingFinder:
     finder = _PatchingFinder()
     sys.meta_path.insert(0, finder)
     return finder

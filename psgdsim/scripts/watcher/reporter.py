@@ -41,9 +41,9 @@ class RecordReporter:
         self._seen_notes: set[str] = set()
         self._lock = threading.Lock()  # callbacks may run in other threads
         self._pid = os.getpid()
-        threading.Thread(target=self._listen, args=(commands,), daemon=True).start()
+        threading.Thread(target=self._listen_for_stop, args=(commands,), daemon=True).start()
 
-    def _listen(self, commands: BinaryIO) -> None:
+    def _listen_for_stop(self, commands: BinaryIO) -> None:
         while commands.readline():
             self.must_stop = True
         kill_group(self._pid)  # with the workers of its data loaders
@@ -55,10 +55,10 @@ class RecordReporter:
         with self._lock:
             if item not in known:
                 known[item] = len(known)
-                self._add(item)
+                self._add_pending(item)
         return known[item]
 
-    def _add(self, item: RecordedGroup | SourceLine | StepPattern) -> None:
+    def _add_pending(self, item: RecordedGroup | SourceLine | StepPattern) -> None:
         if isinstance(item, RecordedGroup):
             self.pending.groups.append(item)
         elif isinstance(item, SourceLine):

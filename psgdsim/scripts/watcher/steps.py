@@ -14,7 +14,7 @@ from typing import Any
 
 from psgdsim.scripts import metrics
 from psgdsim.scripts.messages import RankExit
-from psgdsim.scripts.record import JsonNumber, LoggedMetrics, RecordedStep, as_number
+from psgdsim.scripts.record import JsonNumber, LoggedMetrics, RecordedStep, to_json_number
 from psgdsim.scripts.watcher.dispatch import OpRecorder
 from psgdsim.scripts.watcher.lines import script_location
 from psgdsim.scripts.watcher.reporter import RecordReporter, ScriptRefused
@@ -122,17 +122,19 @@ class StepSplitter:
         self.end_step()
         self._commit_steps()
         if has_rest:
-            self._reporter.pending.rest = self._with_entries(RecordedStep(0, 0.0, []), self._recorder.lanes.position())
+            self._reporter.pending.rest = self._attach_entries(
+                RecordedStep(0, 0.0, []), self._recorder.lanes.position()
+            )
 
     def _commit_steps(self) -> None:
         taken = 0
         for draft in self._ended:
-            self._reporter.pending.steps.append(self._with_entries(draft.step, draft.end - taken))
+            self._reporter.pending.steps.append(self._attach_entries(draft.step, draft.end - taken))
             taken = draft.end
         self.num_reported = self.num_ended
         self._ended = []
 
-    def _with_entries(self, step: RecordedStep, num: int) -> RecordedStep:
+    def _attach_entries(self, step: RecordedStep, num: int) -> RecordedStep:
         part = self._recorder.lanes.pop_entries(num)
         step.pattern = self._reporter.index_of(part.pattern)
         step.seconds = part.seconds
@@ -152,7 +154,7 @@ class StepSplitter:
 
 def _metric_value(name: str, value: Any) -> JsonNumber:
     try:
-        return as_number(to_float(value))
+        return to_json_number(to_float(value))
     except (TypeError, ValueError, RuntimeError):
         got = f"a tensor of shape {list(value.shape)}" if hasattr(value, "shape") else repr(value)
         raise ScriptRefused(f"{script_location()}: psgdsim.log: {name}: expected one number; got {got}") from None

@@ -30,8 +30,8 @@ class UpdateDetector:
 
     def __init__(self, parameters: Iterable[torch.Tensor], gradients: Iterable[torch.Tensor] = ()) -> None:
         self.parameters = list(parameters)
-        self._param_storages = _storages(self.parameters)
-        self._grad_storages = _storages(gradients)
+        self._param_storages = _storage_refs(self.parameters)
+        self._grad_storages = _storage_refs(gradients)
         self.has_begun = False
         self.has_just_sent = False
 
@@ -52,14 +52,14 @@ class UpdateDetector:
 
     def pop_update(self) -> bool:
         """Return whether anything was updated since the last call."""
-        written = _storages(self.parameters)
+        written = _storage_refs(self.parameters)
         has_begun = self.has_begun or written.keys() != self._param_storages.keys()
         self._param_storages = written
         self.has_begun = False
         return has_begun
 
 
-def _storages(tensors: Iterable[torch.Tensor]) -> dict[int | None, StorageWeakRef]:
+def _storage_refs(tensors: Iterable[torch.Tensor]) -> dict[int | None, StorageWeakRef]:
     """Return storages by address; the weak reference prevents reuse of the address."""
     dense = (tensor for tensor in map(local_part, tensors) if tensor.layout is torch.strided)
     return {storage_id(tensor): StorageWeakRef(tensor.untyped_storage()) for tensor in dense}

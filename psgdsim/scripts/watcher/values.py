@@ -8,7 +8,7 @@ from typing import Any
 import torch
 from torch.utils._python_dispatch import _disable_current_modes
 
-from psgdsim.scripts.record import JsonNumber, as_number
+from psgdsim.scripts.record import JsonNumber, to_json_number
 from psgdsim.scripts.watcher.costs import collect_tensors
 from psgdsim.scripts.watcher.fake.tensors import is_fake
 from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
@@ -36,14 +36,14 @@ class LossTracker:
         self._losses: list[torch.Tensor | float] = []
         self._is_averaged = False
         self._scaler: Any = None
-        wrap_function(torch.amp.GradScaler, "scale")(self._scale)
+        wrap_function(torch.amp.GradScaler, "scale")(self._patched_scale)
 
     @property
     def has_any(self) -> bool:
         """Whether any loss is pending."""
         return bool(self._losses)
 
-    def _scale(self, original: Wrapper, scaler: Any, *args: Any, **kwargs: Any) -> Any:
+    def _patched_scale(self, original: Wrapper, scaler: Any, *args: Any, **kwargs: Any) -> Any:
         self._scaler = scaler
         return original(scaler, *args, **kwargs)
 
@@ -77,4 +77,4 @@ class LossTracker:
         self._losses = []
         if not numbers:
             return None
-        return as_number(sum(numbers) / (len(numbers) if self._is_averaged else 1))
+        return to_json_number(sum(numbers) / (len(numbers) if self._is_averaged else 1))

@@ -18,7 +18,7 @@ import torch.distributed as dist
 from torch.overrides import TorchFunctionMode
 
 from psgdsim.scripts.watcher import libraries
-from psgdsim.scripts.watcher.lines import caller_frame, is_script_frame, package_of
+from psgdsim.scripts.watcher.lines import caller_frame, frame_package, is_script_frame
 from psgdsim.scripts.watcher.patches import Wrapper, patch_argument, wrap_function
 from psgdsim.scripts.watcher.reporter import RecordReporter
 
@@ -80,7 +80,7 @@ class PretendGpu:
         frame = caller_frame()
         if function == "set_device" and is_script_frame(frame):
             self.mark_used()
-        return is_script_frame(frame) or (self.is_pretended and package_of(frame) != "torch")
+        return is_script_frame(frame) or (self.is_pretended and frame_package(frame) != "torch")
 
     def redirect(self, device: Any) -> Any:
         """Return the CPU in place of a GPU given by name or number; return any other value unchanged."""

@@ -109,10 +109,10 @@ class ArrivalLoop:
         self._timeline = timeline
 
         # The sizes of the messages on the links [bit].
-        self._request_bits = _nbits(frames.request, overhead)
-        self._push_bits = _nbits(frames.push, overhead)
-        self._reply_bits = _nbits(frames.reply, overhead)
-        self._stop_bits = _nbits(frames.stop, overhead)
+        self._request_bits = _frame_nbits(frames.request, overhead)
+        self._push_bits = _frame_nbits(frames.push, overhead)
+        self._reply_bits = _frame_nbits(frames.reply, overhead)
+        self._stop_bits = _frame_nbits(frames.stop, overhead)
 
         self.columns = WorkerStepColumns()
         self.applied: list[tuple[int, int]] = []
@@ -258,10 +258,10 @@ class ArrivalLoop:
             self._stop_next(now)
         elif update == _REQUESTING:
             self._first_pull[worker] = now
-            self._compute(worker, now)
+            self._start_gradient(worker, now)
         else:
             self._end_step(worker, update, now)
-            self._compute(worker, now)
+            self._start_gradient(worker, now)
 
         # With nothing in flight, the server is idle until the next push is sent.
         is_in_flight = self._up or self._down or self._replies
@@ -287,7 +287,7 @@ class ArrivalLoop:
         columns.transfer.append(now - self._compute_end[worker] + self._first_pull[worker])
         self._first_pull[worker] = 0.0
 
-    def _compute(self, worker: int, now: float) -> None:
+    def _start_gradient(self, worker: int, now: float) -> None:
         """Draw the duration of a worker's next gradient, and schedule the push."""
         duration = self._draws[worker](now)
         self._last_duration[worker] = duration
@@ -300,7 +300,7 @@ class ArrivalLoop:
         self._push_order += 1
 
 
-def _nbits(size: FrameSize, overhead: int) -> float:
+def _frame_nbits(size: FrameSize, overhead: int) -> float:
     """Return the size of a frame on the links [bit]."""
     nbytes, _ = size
     return 8.0 * (nbytes + overhead)

@@ -106,7 +106,7 @@ class AsyncUpdateRunner:
 
         self._state: TrainState = task.init.function(0, None)
         row = self._initial_row()
-        trace = self._trace(row)
+        trace = self._trace_update(row)
         is_fixed = self._fixed_leaves(trace)
         self.payload = trace.payload
         self._consts = tuple(trace.jaxpr.consts)
@@ -131,7 +131,7 @@ class AsyncUpdateRunner:
 
     def state(self) -> dict[str, Any]:
         """Return the state needed to resume."""
-        self._apply(len(self._pending))
+        self._apply_pending(len(self._pending))
         _, losses, marks = _concat_batches(self._unsaved)
         self._unsaved = []
         self._check_marks(marks)
@@ -155,16 +155,16 @@ class AsyncUpdateRunner:
             return
         self._pending = np.append(self._pending, workers)
         while len(self._pending) >= UPDATES_PER_BATCH:
-            self._apply(UPDATES_PER_BATCH)
+            self._apply_pending(UPDATES_PER_BATCH)
 
     def params(self) -> Params:
         """Return the parameters after all updates so far."""
-        self._apply(len(self._pending))
+        self._apply_pending(len(self._pending))
         return jax.tree.map(lambda leaf: leaf.copy(), self._state.params)  # the originals are donated to jax
 
     def take_applied(self) -> UpdateBatch:
         """Return the updates applied since the last call, without padding."""
-        self._apply(len(self._pending))
+        self._apply_pending(len(self._pending))
         batch = _concat_batches(self._done)
         self._done = []
         self._check_marks(batch.marks)
@@ -183,7 +183,7 @@ class AsyncUpdateRunner:
 
     # --- batches ----------------------------------------------------------------------------------------------
 
-    def _apply(self, num: int) -> None:
+    def _apply_pending(self, num: int) -> None:
         """Dispatch the next `num` gradients."""
         if not num:
             return
@@ -217,7 +217,7 @@ class AsyncUpdateRunner:
         unsort = np.argsort(order)
         return steps[unsort], ids[unsort]
 
-    def _trace(self, row: AsyncWorkerState) -> _UpdateTrace:
+    def _trace_update(self, row: AsyncWorkerState) -> _UpdateTrace:
         """Trace an update from a worker's initial state; raise `EngineNotApplicable` if unfit for a loop."""
         payload: Payload = None
 
@@ -234,7 +234,7 @@ class AsyncUpdateRunner:
         except (jax.errors.JAXTypeError, jax.errors.JAXIndexError):
             raise EngineNotApplicable("a kernel reads its values") from None
         keeps_type = trees.type_signature(result.state) == trees.type_signature(self._state)
-        if not keeps_type or _shapes(result.worker_state) != _shapes(row):
+        if not keeps_type or _tree_shapes(result.worker_state) != _tree_shapes(row):
             raise EngineNotApplicable("an update changes the type of a state")
         return _UpdateTrace(jaxpr, result, payload)
 
@@ -362,5 +362,5 @@ def _pad_to_batch(numbers: Ints) -> Array:
     return padded
 
 
-def _shapes(tree: PyTree) -> tuple[TreeDef, list[tuple[int, ...]]]:
+def _tree_shapes(tree: PyTree) -> tuple[TreeDef, list[tuple[int, ...]]]:
     return jax.tree.structure(tree), [np.shape(leaf) for leaf in jax.tree.leaves(tree)]

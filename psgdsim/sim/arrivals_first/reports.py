@@ -199,9 +199,9 @@ class WorkerRows:
             for row in _table_rows(table):
                 rows[row["rank"]].append(row)
         all_rows = map(chain_rows, zip(self._series, rows, strict=True)) if self._series else rows
-        return [self._report(rank, rank_rows, digest) for rank, rank_rows in enumerate(all_rows)]
+        return [self._rank_report(rank, rank_rows, digest) for rank, rank_rows in enumerate(all_rows)]
 
-    def _report(self, rank: int, rows: Sequence[dict[str, Any]], digest: str) -> RankReport:
+    def _rank_report(self, rank: int, rows: Sequence[dict[str, Any]], digest: str) -> RankReport:
         num_pushed = int(self._steps[rank]) + self._arrivals.num_pushed_since(rank)
         sent = _total_size((1, self._frames.request), (num_pushed, self._frames.push))
         seconds = self._arrivals.activity_seconds(rank)

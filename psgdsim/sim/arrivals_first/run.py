@@ -135,7 +135,7 @@ class _ArrivalsFirstRun:
                 pass
             if self.interrupted is None and not self._has_failed:
                 self._arrivals.stop_workers()
-        return self._outcome()
+        return self._build_outcome()
 
     def _interrupt(self, signum: int) -> None:
         """End the run and keep the partial results; a second signal ends the process."""
@@ -219,7 +219,7 @@ class _ArrivalsFirstRun:
 
     # --- the end ----------------------------------------------------------------------------------------------
 
-    def _outcome(self) -> Outcome:
+    def _build_outcome(self) -> Outcome:
         now = self._arrivals.now
         digests = DigestCache()
         self._workers.add_finished_steps(*self._updates.take_applied())

@@ -39,17 +39,17 @@ class AnalyticAllToAll(AnalyticCollective):
         """Return whether the collective's timing depends on a link."""
         return link in self._links
 
-    def _claim(self, position: int) -> bool:  # noqa: ARG002 - any member needs all links
+    def _claim_links(self, position: int) -> bool:  # noqa: ARG002 - any member needs all links
         if self.members:
             return True
         return self._network.claims.claim(self, self._links, self._env.now + float(self._star.delay.min()))
 
-    def _release(self, position: int) -> None:  # noqa: ARG002
+    def _release_links(self, position: int) -> None:  # noqa: ARG002
         if self.has_fallen_back or self.is_over:
             self._network.claims.release(self, self._links)
             self._links = []
 
-    def _timing(self) -> tuple[RingTiming, Ints]:
+    def _timing_and_sizes(self) -> tuple[RingTiming, Ints]:
         timing, _ = self._star.timing(self._start_times(), self._nbits)
         return timing, self._stage.sent
 

@@ -126,7 +126,7 @@ class AnalyticCollective(ABC):
 
     async def participate(self, node: RankProcess, position: int, value: Payload) -> Any:
         """Take part, and return this member's result."""
-        if not self.has_fallen_back and (self._lost_peer(node) is not None or not self._claim(position)):
+        if not self.has_fallen_back and (self._lost_peer(node) is not None or not self._claim_links(position)):
             self.fall_back()
         member = CollectiveMember(node, position, value, node.now, node.log.waited, ImmediateEvent(self._env))
         self.members[position] = member
@@ -134,7 +134,7 @@ class AnalyticCollective(ABC):
             values = [self.members[index].value for index in range(self._num_members)]
             self._results = await collective_results(self.exchange.pattern, values, node.compute)
         if not self.has_fallen_back:
-            await self._sleep(member)
+            await self._wait_for_wake(member)
         if not member.is_done:
             await self._finish_with_messages(member)
         return self._results[position] if self.has_results else value
@@ -145,7 +145,7 @@ class AnalyticCollective(ABC):
 
     # --- as one event -----------------------------------------------------------------------------------------
 
-    async def _sleep(self, member: CollectiveMember) -> None:
+    async def _wait_for_wake(self, member: CollectiveMember) -> None:
         if self.is_full:
             self._schedule_finishes()
         member.node.log.enter("wait")
@@ -164,19 +164,19 @@ class AnalyticCollective(ABC):
         return starts
 
     def _schedule_finishes(self) -> None:
-        timing, sent = self._timing()
+        timing, sent = self._timing_and_sizes()
         self._end_time = float(timing.ends.max())
         for position, end in enumerate(timing.ends.tolist()):
-            finish = partial(self._finish, self.members[position], timing, sent)
+            finish = partial(self._finish_member, self.members[position], timing, sent)
             self._env.timeout(max(0.0, end - self._env.now)).callbacks.append(finish)
 
-    def _finish(self, member: CollectiveMember, timing: RingTiming, sent: Ints, _timer: simpy.Event) -> None:
+    def _finish_member(self, member: CollectiveMember, timing: RingTiming, sent: Ints, _timer: simpy.Event) -> None:
         if self.has_fallen_back:
             return
         member.is_done = True
         self._num_done += 1
         self._log_transfer(member, timing, sent)
-        self._release(member.position)
+        self._release_links(member.position)
         if self.is_over:
             self._run.cluster.link_stats.book_traffic(timing.traffic)
         member.wake.fire()
@@ -195,7 +195,7 @@ class AnalyticCollective(ABC):
             return
         self.has_fallen_back = True
         for position in self.members:
-            self._release(position)
+            self._release_links(position)
         unfinished = [member for member in self.members.values() if not member.is_done]
         if unfinished and (so_far := self._hand_over(unfinished)):
             self._run.cluster.link_stats.book_traffic(so_far[0].traffic)
@@ -230,20 +230,20 @@ class AnalyticCollective(ABC):
         """Return whether the collective's timing depends on a link."""
 
     @abstractmethod
-    def _claim(self, position: int) -> bool:
+    def _claim_links(self, position: int) -> bool:
         """Claim the links of a member that enters; return False if other traffic is in the way."""
 
     @abstractmethod
-    def _release(self, position: int) -> None:
+    def _release_links(self, position: int) -> None:
         """Release the links of a member."""
 
     @abstractmethod
-    def _timing(self) -> tuple[RingTiming, Ints]:
+    def _timing_and_sizes(self) -> tuple[RingTiming, Ints]:
         """Return the timing, and the sizes that each member counts on finishing; all members have entered."""
 
     @abstractmethod
     def _hand_over(self, unfinished: Sequence[CollectiveMember]) -> tuple[RingTiming, Ints] | None:
-        """Give the messages in flight to the network. Return `_timing` until now; None if nothing was sent."""
+        """Hand messages in flight to the network. Return `_timing_and_sizes` until now; None if nothing was sent."""
 
     @abstractmethod
     async def _finish_with_messages(self, member: CollectiveMember) -> None:

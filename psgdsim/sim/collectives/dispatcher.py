@@ -87,7 +87,7 @@ class CollectiveDispatcher:
         call.positions.add(position)
         if len(call.positions) == len(ranks):
             del self._calls[key]
-        return self._participate(call, node, position, snapshot(value)) if call.stages else None
+        return self._run_stages(call, node, position, snapshot(value)) if call.stages else None
 
     def _is_global(self, node: RankProcess, exchange: CollectiveSpec) -> bool:
         return node.rank in self._blocking_ranks and len(exchange.ranks) >= len(self._run.members.workers)
@@ -123,7 +123,7 @@ class CollectiveDispatcher:
         paths = None if is_stream else self.routes.ring_routes(exchange.ranks)
         return AnalyticChunkedRing(self._run, self.routes, exchange, tag, paths)
 
-    async def _participate(self, call: _StagedCollective, node: RankProcess, position: int, value: Payload) -> Any:
+    async def _run_stages(self, call: _StagedCollective, node: RankProcess, position: int, value: Payload) -> Any:
         for stage in range(len(call.stages)):
             if node.thaw is not None:
                 await node.sleep_until(node.thaw)

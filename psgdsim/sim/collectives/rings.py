@@ -39,11 +39,11 @@ class _BaseAnalyticRing(AnalyticCollective):
     def uses_link(self, link: int) -> bool:
         return link in self._ring_routes.links
 
-    def _claim(self, position: int) -> bool:
+    def _claim_links(self, position: int) -> bool:
         path = self._ring_routes.paths[position]
         return self._network.claims.claim(self, path.links, self._env.now + path.delay)
 
-    def _release(self, position: int) -> None:
+    def _release_links(self, position: int) -> None:
         self._network.claims.release(self, self._ring_routes.paths[position].links)
 
     @cached_property
@@ -77,7 +77,7 @@ class AnalyticRing(_BaseAnalyticRing):
         frames = np.array([self._first_frame(position) for position in range(self._num_members)])
         return self._routes.ring_model(self.exchange, self._ring_routes, frames), frames
 
-    def _timing(self) -> tuple[RingTiming, Ints]:
+    def _timing_and_sizes(self) -> tuple[RingTiming, Ints]:
         ring, frames = self._model_and_frames()
         return ring.timing(self._start_times()), ring_sent_sizes(frames, self.exchange.num_phases)
 
@@ -138,10 +138,10 @@ class AnalyticChunkedRing(_BaseAnalyticRing):
         return ring_sent_sizes(self._first_frames, self.exchange.num_phases)
 
     @cached_property
-    def _ring(self) -> RingModel:
+    def _ring_model(self) -> RingModel:
         return self._routes.ring_model(self.exchange, self._ring_routes, self._first_frames)
 
-    def _timing(self) -> tuple[RingTiming, Ints]:
+    def _timing_and_sizes(self) -> tuple[RingTiming, Ints]:
         starts = self._start_times()
         self._full_at = self._env.now
         self._send_starts = starts
@@ -151,7 +151,7 @@ class AnalyticChunkedRing(_BaseAnalyticRing):
             )
         for member in self.members.values():
             member.node.log.count_sent(*self._sent_sizes[member.position].tolist())
-        timing = self._ring.timing(self._send_starts)
+        timing = self._ring_model.timing(self._send_starts)
         return replace(timing, transfer=timing.transfer + self._send_starts - starts), np.zeros_like(self._sent_sizes)
 
     def _log_transfer(self, member: CollectiveMember, timing: RingTiming, sent: Ints) -> None:
@@ -182,7 +182,7 @@ class AnalyticChunkedRing(_BaseAnalyticRing):
         if self._send_starts is None:
             return None
         now = self._env.now
-        state = self._ring.state_at(self._send_starts, now)
+        state = self._ring_model.state_at(self._send_starts, now)
         self._num_streaming = len(unfinished)
         for member in unfinished:
             position = member.position

@@ -32,12 +32,12 @@ class GroupRouteCache:
 
     def ring_routes(self, ranks: Sequence[int]) -> RingRoutes | None:
         """Return the paths around a ring; None if two paths share a link, or a path is down."""
-        self._refresh()
+        self._clear_if_stale()
         return self._ring_routes(ranks)
 
     def star(self, ranks: Sequence[int]) -> StarAllToAll | None:
         """Return the links of an all-to-all; None unless the links form a star that `StarAllToAll` models."""
-        self._refresh()
+        self._clear_if_stale()
         return self._stars(ranks)
 
     def ring_model(self, exchange: CollectiveSpec, routes: RingRoutes, frames: Ints) -> RingModel:
@@ -53,7 +53,7 @@ class GroupRouteCache:
         nbits = self._network.nbits(stage.sizes[..., 0])
         return np.broadcast_to(nbits, (stage.num_members, nbits.shape[1]))
 
-    def _refresh(self) -> None:
+    def _clear_if_stale(self) -> None:
         if self._num_changes != self._network.num_changes:
             self._num_changes = self._network.num_changes
             self._ring_routes.cache_clear()

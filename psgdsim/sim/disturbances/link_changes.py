@@ -199,14 +199,14 @@ class MessageDelays:
 
     def topology(self, src: int, dsts: Sequence[int], nbytes: int) -> Topology:
         """Return the topology for a message; one that fits in one window is not limited by TCP's long-run rate."""
-        if all(nbytes <= self._window(src, dst) for dst in dsts):
+        if all(nbytes <= self._loss_window(src, dst) for dst in dsts):
             return self._virtual.unlimited
         return self._virtual.topology
 
-    def _window(self, src: int, dst: int) -> float:
+    def _loss_window(self, src: int, dst: int) -> float:
         """Return the smallest TCP window that packet loss allows between two ranks [byte]; infinite without loss."""
         if (src, dst) not in self._windows:
-            route = self._route(src, dst)
+            route = self._route_links(src, dst)
             windows = []
             for _, change, links in self._sources:
                 num = len(links.intersection(route))
@@ -217,7 +217,7 @@ class MessageDelays:
 
     def _make_samplers(self, src: int, dst: int) -> Iterator[Callable[[int], float]]:
         """Yield a function `nbytes -> delay [s]` for each change on the route between two ranks."""
-        route = self._route(src, dst)
+        route = self._route_links(src, dst)
         rtt = 2 * self._topology.latency(route)
         for i, change, links in self._sources:
             num = len(links.intersection(route))
@@ -226,7 +226,7 @@ class MessageDelays:
                 generator = rng.stream(self._seed, "delay", i, src, dst)
                 yield _delay_sampler(change, num, rtt, generator)
 
-    def _route(self, src: int, dst: int) -> tuple[int, ...]:
+    def _route_links(self, src: int, dst: int) -> tuple[int, ...]:
         host_of = self._topology.host_of
         if src == RELAY:
             return self._topology.relay_route(host_of(dst), False)

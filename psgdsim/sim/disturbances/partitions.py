@@ -110,7 +110,7 @@ class PartitionTracker:
         for rank, other in self._candidate_pairs(down):
             link = self._first_down_link(down, *self.routes(rank, other))
             if link is not None:
-                causes[rank, other] = self._cause(link)
+                causes[rank, other] = self._timeout_reason(link)
         self._disconnect(causes)
         if self._network.topology.multicast == "relay":
             self._isolate_from_relay(down, range(len(self._hosts)))
@@ -159,7 +159,7 @@ class PartitionTracker:
             routes = [topology.relay_route(self._hosts[rank], is_upload) for is_upload in (True, False)]
             link = self._first_down_link(down, *routes)
             if link is not None:
-                cause = f"the relay is gone: {self._cause(link)}"
+                cause = f"the relay is gone: {self._timeout_reason(link)}"
                 self._disconnect({(min(rank, other), max(rank, other)): cause for other in ranks if other != rank})
                 self._transport.cancel_relay_uploads(rank, cause)
 
@@ -175,6 +175,6 @@ class PartitionTracker:
         """Return the first link on `routes` that is in `down`; None if there is none."""
         return next((link for route in routes for link in route if link in down), None)
 
-    def _cause(self, link: int) -> str:
+    def _timeout_reason(self, link: int) -> str:
         cause = self._causes.get(link, f"link {self._network.topology.links[link].name} has no bandwidth")
         return f"no heartbeat for {TIME.format(self._timeout)} ({cause})"

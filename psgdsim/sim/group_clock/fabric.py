@@ -96,9 +96,9 @@ class CollectiveFabric:
         if self._in_flight:
             due = min(transfer.end for transfer in self._in_flight)
             self._timer = self._env.timeout(max(0.0, due - now))
-            self._timer.callbacks.append(self._wake)
+            self._timer.callbacks.append(self._finish_due)
 
-    def _wake(self, timer: simpy.Event) -> None:
+    def _finish_due(self, timer: simpy.Event) -> None:
         if timer is not self._timer:  # SimPy cannot cancel a timeout
             return
         horizon = self._env.now * (1 + TIME_TOLERANCE)
@@ -114,7 +114,7 @@ def _contended_seconds(costs: tuple[CollectiveCostModel, ...]) -> list[Floats]:
     firsts = np.cumsum([0, *(len(cost.seconds) for cost in costs)])
     alone = np.concatenate([cost.demand.nbits / _nonzero_seconds(cost) for cost in costs])
     rates = fair_levels(
-        capacity=np.max([_utilisation(cost) for cost in costs], axis=0, initial=1.0),
+        capacity=np.max([_link_utilisation(cost) for cost in costs], axis=0, initial=1.0),
         flow=np.concatenate([first + demand.group for first, demand in zip(firsts, demands, strict=False)]),
         link=np.concatenate([demand.link for demand in demands]),
         weight=np.concatenate([demand.busy / demand.nbits for demand in demands]),
@@ -132,7 +132,7 @@ def _nonzero_seconds(cost: CollectiveCostModel) -> Floats:
     return np.maximum(cost.seconds, 1e-30)
 
 
-def _utilisation(cost: CollectiveCostModel) -> Floats:
+def _link_utilisation(cost: CollectiveCostModel) -> Floats:
     """Return a collective's use of each link, which may exceed 1 because groups end at different times."""
     group, link, busy, _ = cost.demand
     return np.bincount(link, busy / _nonzero_seconds(cost)[group], len(cost.load.busy)).astype(float)

@@ -22,7 +22,7 @@ class GradientTimeSampler:
     def __init__(self, experiment: Experiment) -> None:
         num = experiment.world_size
         self._model = experiment.compute
-        self._generators = _generators(experiment)
+        self._generators = _rank_generators(experiment)
         rows = np.array(experiment.task.rows(num))
         self.batch_shares: Floats = rows / rows[0]
         self._drawn = np.empty((1 if self._model.sample_many is None else DRAW_BLOCK_SIZE, num))
@@ -30,12 +30,15 @@ class GradientTimeSampler:
         self._steady_times = lru_cache(16)(self._find_steady)
 
     @cached_property
-    def _draws(self) -> list[DurationSampler]:
+    def _rank_samplers(self) -> list[DurationSampler]:
         return [self._model.start(rank, generator) for rank, generator in enumerate(self._generators)]
 
     def _find_steady(self, load: float) -> Floats:
         return np.array(
-            [draw(0.0, scaled) for draw, scaled in zip(self._draws, (load * self.batch_shares).tolist(), strict=True)]
+            [
+                draw(0.0, scaled)
+                for draw, scaled in zip(self._rank_samplers, (load * self.batch_shares).tolist(), strict=True)
+            ]
         )
 
     def draw(self, ranks: Ints, begins: Floats, load: float) -> Floats:
@@ -58,14 +61,14 @@ class GradientTimeSampler:
             ).T
             return
         calls = zip(ranks.tolist(), begins.tolist(), loads.tolist(), strict=True)
-        self._drawn[0, ranks] = [self._draws[rank](begin, load) for rank, begin, load in calls]
+        self._drawn[0, ranks] = [self._rank_samplers[rank](begin, load) for rank, begin, load in calls]
 
     def put_back(self, ranks: Ints) -> None:
         """Keep the last draws of `ranks` for the next gradients, because a fault has left the draws unused."""
         self._next[ranks] = np.maximum(self._next[ranks] - 1, 0)
 
 
-def _generators(experiment: Experiment) -> list[np.random.Generator]:
+def _rank_generators(experiment: Experiment) -> list[np.random.Generator]:
     scenario = experiment.scenario
     if experiment.compute.is_steady and scenario.compute.part.is_built_in:  # it never draws, and seeding is slow
         return [rng.stream(scenario.seed, "compute", 0)] * experiment.world_size

@@ -47,8 +47,8 @@ class NetworkTimeline:
         self.event_log = self._states.event_log
         self._applied = self.nominal
         self._checked_until = 0.0  # no link is down for too long before this time [s]
-        self._combined = lru_cache(self.cache_size)(self._combine)
-        self._repaired = lru_cache(self.cache_size)(self._repair)
+        self._combined = lru_cache(self.cache_size)(self._disturbed_state)
+        self._repaired = lru_cache(self.cache_size)(self._with_links_up)
 
     def interval_at(self, time: float) -> LinkInterval:
         """Return the state at `time` [s], and an interval for which the state is known to last."""
@@ -62,7 +62,7 @@ class NetworkTimeline:
             state = self._combined(state, cuts, sources)
         return LinkInterval(time, min(end, next_cut, *edges), state)
 
-    def _combine(
+    def _disturbed_state(
         self, state: NetworkState, cuts: tuple[int, ...], sources: tuple[tuple[BackgroundSource, int], ...]
     ) -> NetworkState:
         topology = self.network.topology
@@ -104,7 +104,7 @@ class NetworkTimeline:
         state = self._states.interval_at(time).state
         return self._repaired(state) if state.is_down else state
 
-    def _repair(self, state: NetworkState) -> NetworkState:
+    def _with_links_up(self, state: NetworkState) -> NetworkState:
         return NetworkState(np.where(state.bandwidth > 0, state.bandwidth, self.nominal.bandwidth), state.latency)
 
     def apply(self, state: NetworkState) -> None:

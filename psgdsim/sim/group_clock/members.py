@@ -125,7 +125,7 @@ class ElasticGroupMembership(GroupMembership):
         for rank in set(range(self._world_size)).difference(state.members, down):
             self._quorum.on_request(rank, MembershipRequest("regroup", 0))
 
-    def _apply(self, change: RankStatusChange) -> None:
+    def _apply_change(self, change: RankStatusChange) -> None:
         quorum = self._quorum
         state = quorum.state
         if not change.is_loss:
@@ -156,7 +156,7 @@ class ElasticGroupMembership(GroupMembership):
         """Remove the groups that lose a rank before a time [s]; the other groups continue until the next vote."""
         outages = self._cluster.outages
         while self._loss is None and outages.peek(before):
-            self._apply(outages.pop())
+            self._apply_change(outages.pop())
 
     def all_reach(self, times: Floats) -> bool:
         """Return whether the members reach `times` [s]; lost members count only if training has stopped."""
@@ -179,7 +179,7 @@ class ElasticGroupMembership(GroupMembership):
         now = float(votes.max())
         outages = self._cluster.outages
         while self._revoking_loss is None and outages.peek(now):
-            self._apply(outages.pop())
+            self._apply_change(outages.pop())
         if self._revoking_loss is not None:
             self._abort_step(self._revoking_loss, times, is_copy=is_copy)
             return FAILED, times
@@ -259,7 +259,7 @@ class ElasticGroupMembership(GroupMembership):
         if outages.peek(quorum.paused_until):
             change = outages.pop()
             now = max(now, change.time)
-            self._apply(change)
+            self._apply_change(change)
         elif quorum.paused_until < math.inf:
             now = quorum.paused_until
         else:

@@ -91,7 +91,7 @@ class GroupClockRun:
             while isinstance(self._failure.error, TrainingStopped) and self._restart(self._failure.error):
                 self._train()
         with reduced_gc(experiment.num_ranks):
-            outcome = self._outcome(keeps_series=keeps_series)
+            outcome = self._build_outcome(keeps_series=keeps_series)
         is_resumable = experiment.task.schedule.is_saved and isinstance(outcome.error, Interrupted | None)
         if self._journal is not None and is_resumable and (step := self._cluster.counters.last_step):
             self._journal.save(empty_checkpoint(step))
@@ -142,7 +142,7 @@ class GroupClockRun:
         self._stopped_at = self._restarts.now
         return False
 
-    def _outcome(self, *, keeps_series: bool) -> Outcome:
+    def _build_outcome(self, *, keeps_series: bool) -> Outcome:
         cluster = self._cluster
         experiment = self._experiment
         end = cluster.env.now if self._stopped_at is None else self._stopped_at

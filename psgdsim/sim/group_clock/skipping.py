@@ -58,7 +58,7 @@ class RoundSkipper:
             num = self._num_skippable(start, lengths, stop)
         if not num:
             self._start = _RoundSnapshot(
-                workers, step, workers.step_starts, self._cluster.counters.snapshot(), *self._limits(step)
+                workers, step, workers.step_starts, self._cluster.counters.snapshot(), *self._skip_limits(step)
             )
             return 0, Counter()
         assert start is not None
@@ -66,7 +66,7 @@ class RoundSkipper:
         self._skip(start, num, float(lengths.mean()), skipped)
         return num * self._period, skipped
 
-    def _limits(self, step: int) -> tuple[float, float]:
+    def _skip_limits(self, step: int) -> tuple[float, float]:
         cluster = self._cluster
         schedule = cluster.experiment.task.schedule
         is_local = self._period == 1 and self._members.is_between_votes(step)

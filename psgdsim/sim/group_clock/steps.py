@@ -88,7 +88,7 @@ class GroupStepHandler:
             raise standstill
         self._report()
         if self._may_skip and not is_last and not self._cluster.timeline.is_recording:
-            self._skip(collectives)
+            self._skip_repeated_steps(collectives)
             await members.workers.wait_until(members.workers.step_starts)
         return not is_last
 
@@ -140,7 +140,7 @@ class GroupStepHandler:
         cluster.timeline.step = step + 1
         return collectives
 
-    def _skip(self, collectives: Counter[CollectiveCostModel]) -> None:
+    def _skip_repeated_steps(self, collectives: Counter[CollectiveCostModel]) -> None:
         period = self._step_spec.period
         num_repeating = self.step + 1 - (self._step_spec.repeats_from or 1)
         if num_repeating <= 0:

@@ -100,7 +100,7 @@ class _DryRunNode(Node):
             programs.append(running := CoroutineRunner(self._env, coroutine, lambda _: None))
             while not running.is_done and self._env.peek() < math.inf:
                 self._env.step()
-            self._end(running.error)
+            self._on_program_end(running.error)
         for program in [*programs, *self._jobs]:
             with contextlib.suppress(_DryRunEnded):  # its `finally` blocks may make further calls
                 program.cancel()
@@ -121,13 +121,13 @@ class _DryRunNode(Node):
             raise _DryRunEnded
         return expected
 
-    def _stop(self, text: str) -> NoReturn:
+    def _record_and_stop(self, text: str) -> NoReturn:
         self._record_call(_RecordedCall(text))
         self._has_ended = True
         raise _DryRunEnded
 
-    def _end(self, error: BaseException | None) -> NoReturn:
-        self._stop("the end of the program" if error is None else f"the error {type(error).__name__}")
+    def _on_program_end(self, error: BaseException | None) -> NoReturn:
+        self._record_and_stop("the end of the program" if error is None else f"the error {type(error).__name__}")
 
     @property
     def now(self) -> float:
@@ -161,13 +161,13 @@ class _DryRunNode(Node):
         return snapshot(result)
 
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
-        self._stop("a single message")
+        self._record_and_stop("a single message")
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
-        self._stop("a single message")
+        self._record_and_stop("a single message")
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
-        self._stop("a single message")
+        self._record_and_stop("a single message")
 
     async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
         try:
@@ -178,7 +178,7 @@ class _DryRunNode(Node):
             raise
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
-        return SimJob(self._env, coroutine, self._jobs, self._end)
+        return SimJob(self._env, coroutine, self._jobs, self._on_program_end)
 
     async def consult(self, request: MembershipRequest) -> Any:
         if request.is_watch:
@@ -193,4 +193,4 @@ class _DryRunNode(Node):
         return step < self._cluster.experiment.strategy.steps.period
 
     def end_step(self, step: int, moment: Any = None) -> None:
-        self._stop("end_step")
+        self._record_and_stop("end_step")

@@ -73,13 +73,13 @@ class StarAllToAll:
     def timing(self, starts: Floats, nbits: Floats) -> tuple[RingTiming, Floats]:
         """Return the timing, and when each message arrives [s]; rank i sends `nbits[i, j]` bits to rank j."""
         enters = starts + self.delay
-        arrivals = self._arrivals(enters, nbits)
+        arrivals = self._arrival_times(enters, nbits)
         return self._build_timing(starts, enters, arrivals, nbits), _as_square(arrivals)
 
     def timing_until(self, starts: Floats, nbits: Floats, now: float) -> tuple[RingTiming, Floats]:
         """Return the timing up to a time [s], and the rest of each message [bit]; a tail counts at its head's rate."""
         enters = starts + self.delay
-        arrivals = self._arrivals(enters, nbits)
+        arrivals = self._arrival_times(enters, nbits)
         carried = np.minimum((self._rate * np.maximum(now - enters, 0.0))[:, None], nbits)
         carried = np.where(arrivals <= now * (1 + TIME_TOLERANCE), nbits, carried)
         timing = self._build_timing(
@@ -111,7 +111,7 @@ class StarAllToAll:
         gaps = _as_square(idle_later)[position, np.arange(self._num_ranks)]
         return ends, gaps
 
-    def _arrivals(self, enters: Floats, nbits: Floats) -> Floats:
+    def _arrival_times(self, enters: Floats, nbits: Floats) -> Floats:
         """Return each message's arrival [s]; the diagonal has the last arrival that each sender waits for."""
         if nbits.shape[1] == 1:  # each sender's messages have one size, so there are no tails
             column: Floats = enters[:, None] + nbits / self._rate[:, None]
@@ -227,7 +227,7 @@ class _AllToAllTraffic:
         self.start = float(self.enters.min())
         self._end = float(self.ends.max())
         self._sent = [len(matrix) * matrix.mean(axis=1) - _diagonal(matrix) for matrix in self.amounts]
-        self.total = self._counters(np.ones(len(self.ends)))
+        self.total = self._link_counters(np.ones(len(self.ends)))
         self.peak_messages = np.zeros(self.star.num_links, np.int64)
         self.peak_messages[self.star.links] = self.peak_by_rank
 
@@ -239,9 +239,9 @@ class _AllToAllTraffic:
         # A sender whose messages take no time has sent either all or nothing.
         progress = np.where(time >= self.ends, 1.0, 0.0)
         np.divide(elapsed, duration, out=progress, where=duration > 0)
-        return self._counters(progress)
+        return self._link_counters(progress)
 
-    def _counters(self, progress: Floats) -> Floats:
+    def _link_counters(self, progress: Floats) -> Floats:
         """Return the link counters once each sender has sent the fraction `progress` of its messages."""
         on_links = []
         for matrix, sent in zip(self.amounts, self._sent, strict=True):

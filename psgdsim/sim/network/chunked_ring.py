@@ -20,7 +20,7 @@ import numpy as np
 from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.ring_model import RingModel, RingRoutes, RingTiming, RingTraffic, from_predecessors
+from psgdsim.sim.network.ring_model import RingModel, RingRoutes, RingTiming, RingTraffic, predecessor_values
 
 
 def critical_path(delays: Floats, chunks: Floats, parts: Floats, num_phases: int, num_laps: float) -> Floats:
@@ -59,8 +59,8 @@ def chunked_phases(
         free = np.maximum(begin + length, last + piece)
         arrival = free + delay
         yield begin, arrival
-        first = from_predecessors(begin + delay + piece)
-        last = from_predecessors(arrival)
+        first = predecessor_values(begin + delay + piece)
+        last = predecessor_values(arrival)
 
 
 class ChunkedRing(RingModel):
@@ -83,10 +83,10 @@ class ChunkedRing(RingModel):
             for i, (begin, end) in enumerate(itertools.islice(phases, num_phases)):
                 if i == 0:
                     first[:] = begin + self.routes.delay
-                gaps += np.maximum(from_predecessors(begin) - end, 0.0)
+                gaps += np.maximum(predecessor_values(begin) - end, 0.0)
             last[:] = end
         # A rank is done once its own last part and that of its predecessor have arrived.
-        ends = np.maximum(end, from_predecessors(end))
+        ends = np.maximum(end, predecessor_values(end))
         ends = np.maximum(ends, starts.max() + self._min_duration)
         return RingTiming(ends, ends - starts - gaps, RingTraffic(self, float(starts.min()), times))
 

@@ -91,9 +91,9 @@ class FluidLinks:
     def end(self, flow: Flow, now: float, *, is_complete: bool = True) -> None:
         """Remove a flow that has arrived or was cancelled."""
         if is_complete:
-            self._account(flow, flow.nbits)
+            self._add_busy_time(flow, flow.nbits)
         else:
-            self._account(flow, self._carried_bits(flow, now))
+            self._add_busy_time(flow, self._carried_bits(flow, now))
         _add_on_route(self._carried, flow, flow.accounted)
         del self._flows[flow]
         self._newcomers.pop(flow, None)
@@ -114,7 +114,7 @@ class FluidLinks:
     def set_bandwidth(self, link: int, bandwidth: float, now: float) -> None:
         """Change a link's capacity [bit/s]; 0 stalls all flows on the link."""
         for flow in self._flows_on[link]:
-            self._account(flow, self._carried_bits(flow, now))
+            self._add_busy_time(flow, self._carried_bits(flow, now))
             if flow.queue is not None:
                 flow.queue.limit = 0.0  # this makes `_update_queues` compute it again
         # Bits convert to busy time at the bandwidth under which they were granted.
@@ -160,7 +160,7 @@ class FluidLinks:
         """
         carried = list(self._carried)
         for flow in self._flows:
-            self._account(flow, self._carried_bits(flow, now))
+            self._add_busy_time(flow, self._carried_bits(flow, now))
             _add_on_route(carried, flow, flow.accounted)
         usage = np.empty((len(carried), 2))
         bandwidth = self._capacity
@@ -175,7 +175,7 @@ class FluidLinks:
             return flow.nbits - self._table.bits_left(flow, now) * flow.path.goodput
         return flow.nbits - flow.queue.bits_left(flow, now) * flow.path.goodput
 
-    def _account(self, flow: Flow, total: float) -> None:
+    def _add_busy_time(self, flow: Flow, total: float) -> None:
         """Add a flow's progress to the busy time of its links."""
         path = flow.path
         nbits = total - flow.accounted
@@ -254,7 +254,7 @@ class FluidLinks:
         """Add new flows to queues, then update or dissolve the queues; return the changed links without a queue."""
         for flow in newcomers:
             self._join_queue(flow, now)
-        queues = {link: self._queue_on(link) for link in changed}
+        queues = {link: self._link_queue(link) for link in changed}
         for queue in dict.fromkeys(queues.values()):
             if queue is None:
                 continue
@@ -270,7 +270,7 @@ class FluidLinks:
                 queue.set_rate(rate, now)
         return {link: None for link, queue in queues.items() if queue not in self._queues}
 
-    def _queue_on(self, link: int) -> BottleneckQueue | None:
+    def _link_queue(self, link: int) -> BottleneckQueue | None:
         """Return the queue of the flows on a link, judged by the first flow; new flows without a queue come last."""
         flows = self._flows_on[link]
         if not flows:
@@ -280,7 +280,7 @@ class FluidLinks:
     def _join_queue(self, flow: Flow, now: float) -> None:
         """Add a new flow to the queue on its links; dissolve the queue if outside flows share the flow's links."""
         links = flow.path.links
-        queues = {queue: None for queue in map(self._queue_on, links) if queue is not None}
+        queues = {queue: None for queue in map(self._link_queue, links) if queue is not None}
         if not queues:
             return
         queue = next(iter(queues))

@@ -105,13 +105,13 @@ class LinkOccupancy:
 
     def enter(self, links: Iterable[int], now: float) -> None:
         """Record that a message enters links; a link that is listed twice counts twice."""
-        self._add(1, links, now)
+        self._change_count(1, links, now)
 
     def leave(self, links: Iterable[int], now: float) -> None:
         """Record that a message leaves the links that were passed to `enter`."""
-        self._add(-1, links, now)
+        self._change_count(-1, links, now)
 
-    def _add(self, change: int, links: Iterable[int], now: float) -> None:
+    def _change_count(self, change: int, links: Iterable[int], now: float) -> None:
         all_num = self._num
         since = self._since
         for link in links:
@@ -125,7 +125,7 @@ class LinkOccupancy:
 
     def mean_and_max(self, now: float) -> list[tuple[float, int]]:
         """Return each link's time-averaged and maximum number of messages up to `now`."""
-        self._add(0, range(len(self._num)), now)  # a change of 0 brings the integrals up to date
+        self._change_count(0, range(len(self._num)), now)  # a change of 0 brings the integrals up to date
         if now > 0:
             return [(integral / now, peak) for integral, peak in zip(self._integral, self._max, strict=True)]
         return [(0.0, peak) for peak in self._max]
@@ -156,7 +156,7 @@ class LinkStats:
         self._network = network
         self._occupancy = occupancy
         self._names = [link.name for link in network.topology.links[:num_links]]
-        self.series = LinkSeries(self._counters, num_bins_for(num_links))
+        self.series = LinkSeries(self._total_counters, num_bins_for(num_links))
         self._booked: AnalyticTraffic | None = None
         self._uniform: _UniformTraffic | None = None
         self._earlier_totals = np.zeros((len(network.topology.links), 3))  # totals of earlier bookings
@@ -174,7 +174,7 @@ class LinkStats:
         self._peak_messages = np.maximum(self._peak_messages, traffic.peak_messages)
         self.series.amend(traffic.start, lambda time: traffic.counters_until(time)[:, :2])
 
-    def _counters(self, now: float) -> Floats:
+    def _total_counters(self, now: float) -> Floats:
         counters = self._network.counters(now)
         if self._booked is None and self._uniform is None:
             return counters
@@ -217,7 +217,7 @@ class LinkStats:
     def _reports_until(self, now: float) -> list[LinkReport]:
         elapsed = now or 1.0  # a run may end at time 0
         # The counters include the virtual links, which come last and have no names here.
-        counters = zip(self._names, self._counters(now).tolist(), strict=False)
+        counters = zip(self._names, self._total_counters(now).tolist(), strict=False)
         reports = [LinkReport(name, round(nbits / 8.0), busy / elapsed) for name, (nbits, busy) in counters]
         if self._network.model.model == "ideal":  # it has no queues
             return reports

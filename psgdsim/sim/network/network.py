@@ -76,10 +76,10 @@ class SimNetwork:
         self._carrier: MessageCarrier
         if server_links is not None:
             assert isinstance(env, VirtualClock)
-            self._carrier = ServerCarrier(env, server_links, self._arrive, occupancy)
+            self._carrier = ServerCarrier(env, server_links, self._on_flow_arrival, occupancy)
         else:
             kind = _CARRIERS[self.model.model]
-            self._carrier = kind(env, self._bandwidth, self._latency, self._arrive, occupancy)
+            self._carrier = kind(env, self._bandwidth, self._latency, self._on_flow_arrival, occupancy)
         self._header_bits = 8.0 * self.model.message_overhead.nbytes
         self._cpu_overhead = float(self.model.message_overhead.cpu)
         self._bursts = None if self.model.burst is None else BurstScheduler(self.model.burst, self._bandwidth)
@@ -96,7 +96,7 @@ class SimNetwork:
         delivery = DeliveryEvent(self._env, (dst,))
         # Only the paths of the network's own routes are cached.
         path = self.path(src, dst) if routes is None else self._find_path(src, dst, routes)
-        self._start(delivery, path, nbytes, src)
+        self._start_flow(delivery, path, nbytes, src)
         return delivery
 
     def send_many(
@@ -121,7 +121,7 @@ class SimNetwork:
             self._carrier.start(AggregateFlow(paths, 8.0 * nbytes[0] + self._header_bits, batch))
             return
         for i, path in enumerate(paths):
-            self._start(BatchDelivery(batch, (i,), (dsts[i],)), path, nbytes[i], srcs[i])
+            self._start_flow(BatchDelivery(batch, (i,), (dsts[i],)), path, nbytes[i], srcs[i])
 
     def _can_aggregate(self, paths: Sequence[FlowPath], nbytes: Sequence[float]) -> bool:
         """Return whether messages have equal sizes, enter at the same time, and are limited only by links."""
@@ -175,14 +175,14 @@ class SimNetwork:
         latencies = [sum(self._latency[link] for link in branch) for branch in branches]
         path = self._paths.path(topology.tree(src, dsts), latency=max(latencies, default=0.0))
         delivery = DeliveryEvent(self._env, dsts)
-        self._start(delivery, self._with_hops(path, branches), nbytes, src)
+        self._start_flow(delivery, self._with_hops(path, branches), nbytes, src)
         return delivery
 
     def send_over_links(self, links: Sequence[int], nbytes: float) -> DeliveryEvent:
         """Send one message over an explicit list of links, without charging CPU time to any host."""
         path = self._paths.path(links)
         delivery = DeliveryEvent(self._env)
-        self._start(delivery, self._with_hops(path, [links]), nbytes, None)
+        self._start_flow(delivery, self._with_hops(path, [links]), nbytes, None)
         return delivery
 
     def cancel(self, delivery: DeliveryEvent) -> None:
@@ -203,7 +203,9 @@ class SimNetwork:
         delivery.flow = Flow(path, nbits, delivery)
         return delivery.flow
 
-    def _start(self, delivery: DeliveryEvent | BatchDelivery, path: FlowPath, nbytes: float, src: int | None) -> None:
+    def _start_flow(
+        self, delivery: DeliveryEvent | BatchDelivery, path: FlowPath, nbytes: float, src: int | None
+    ) -> None:
         nbits = 8.0 * nbytes + self._header_bits
         if self.slow_start is not None:
             path = path._replace(delay=path.delay + self.slow_start.extra_delay(path, nbits, self._env.now))
@@ -238,7 +240,7 @@ class SimNetwork:
         self._cpu_free_at[host] = until
         return until
 
-    def _arrive(self, message: Flow) -> None:
+    def _on_flow_arrival(self, message: Flow) -> None:
         delivery: DeliveryEvent | BatchDelivery = message.owner
         delivery.flow = None  # break the reference cycle, so that neither waits for the garbage collector
         if type(delivery) is DeliveryEvent:

@@ -144,13 +144,13 @@ class RingTraffic:
     def _num_past(self, time: float) -> Ints:
         """Return the number of each rank's sample times that are not after `time` [s]."""
         # The rows before `begin` are past for all ranks, and those from `end` on for none.
-        first, last = self._range
+        first, last = self._time_bounds
         begin = last.searchsorted(time, "right")
         end = first.searchsorted(time, "right")
         return begin + np.count_nonzero(self.times[begin:end] <= time, axis=0)  # type: ignore[no-any-return]
 
     @cached_property
-    def _range(self) -> tuple[Floats, Floats]:
+    def _time_bounds(self) -> tuple[Floats, Floats]:
         """The minimum and maximum of each sample time over all ranks [s]."""
         return self.times.min(axis=1), self.times.max(axis=1)
 
@@ -197,7 +197,7 @@ class RingState(NamedTuple):
     unsent: Floats
 
 
-def from_predecessors(values: Floats) -> Floats:
+def predecessor_values(values: Floats) -> Floats:
     """Return the entry of each rank's predecessor; the first axis is the position in the ring."""
     return np.concatenate([values[-1:], values[:-1]])
 
@@ -269,7 +269,7 @@ class RingModel:
         for length in itertools.islice(self._phase_durations(), self.num_phases):
             ends = starts + self.routes.delay + length[1:]
             yield starts, ends
-            starts = np.maximum(ends, from_predecessors(ends))
+            starts = np.maximum(ends, predecessor_values(ends))
 
     def state_at(self, starts: Floats, now: float) -> RingState:
         """Return the state at a time [s]."""
@@ -287,7 +287,7 @@ class RingModel:
             is_next = has_begun & (num_arrived == phase)
             entry[is_next] = (begin + self.routes.delay)[is_next]
             arrival[is_next] = end[is_next]
-            gaps += np.maximum(np.minimum(from_predecessors(begin), now) - end, 0.0)
+            gaps += np.maximum(np.minimum(predecessor_values(begin), now) - end, 0.0)
 
         arrived = self._bits_sent_in(num_arrived)
         nbits = self._bits_sent_in(num_arrived + 1) - arrived

@@ -111,7 +111,7 @@ class SimTransport:
             return self._track_delivery(self._network.send(start, end, nbytes), dst, message, nbytes)
         transfer = InFlightMessage(src, [dst], message, nbytes, self._env.now, self._env.event())
         topology = self._delay.topology(src, (dst,), nbytes)
-        return self._start(transfer, lambda: self._network.send(start, end, nbytes, topology), (dst,))
+        return self._start_transfer(transfer, lambda: self._network.send(start, end, nbytes, topology), (dst,))
 
     def send_remainder(self, dst: int, message: Message, nbytes: int, rest: MessageRemainder) -> simpy.Event:
         """Like `send`, for the rest of a message that a collective has begun."""
@@ -126,7 +126,7 @@ class SimTransport:
 
         def arrive(event: simpy.Event) -> None:
             if event.ok:  # `_cancel` fails the event if the receiver is lost
-                self._arrive(transfer)
+                self._deliver_transfer(transfer)
 
         delivery.callbacks.append(arrive)
         return delivery
@@ -136,24 +136,24 @@ class SimTransport:
         reached = [dst for dst in dsts if dst not in self.lost_peers(src)]
         transfer = InFlightMessage(src, reached, message, nbytes, self._env.now, self._env.event(), is_group=True)
         if self._topology.multicast == "native":
-            return self._start(transfer, self._multicast_starter(transfer), reached)
-        # The sender is done once the relay has the message; `_finish` then sends the copies.
+            return self._start_transfer(transfer, self._multicast_starter(transfer), reached)
+        # The sender is done once the relay has the message; `_finish_transfer` then sends the copies.
         transfer.dsts = []
         transfer.copies_to = reached
-        route = self._routes(transfer, (RELAY,)).relay_route(self._nodes[src].host, True)
-        return self._start(transfer, lambda: self._network.send_over_links(route, nbytes), (RELAY,))
+        route = self._routing_topology(transfer, (RELAY,)).relay_route(self._nodes[src].host, True)
+        return self._start_transfer(transfer, lambda: self._network.send_over_links(route, nbytes), (RELAY,))
 
     def _multicast_starter(self, transfer: InFlightMessage) -> Callable[[], DeliveryEvent]:
         """Return a function that starts a native multicast to the receivers that remain at call time."""
 
         def begin() -> DeliveryEvent:
             hosts = [self._nodes[dst].host for dst in transfer.dsts]
-            topology = self._routes(transfer, transfer.dsts)
+            topology = self._routing_topology(transfer, transfer.dsts)
             return self._network.multicast(self._nodes[transfer.src].host, hosts, transfer.nbytes, topology)
 
         return begin
 
-    def _routes(self, transfer: InFlightMessage, ends: Sequence[int]) -> Topology:
+    def _routing_topology(self, transfer: InFlightMessage, ends: Sequence[int]) -> Topology:
         """Return the topology whose routes a message takes."""
         if self._delay is None:
             return self._topology
@@ -163,10 +163,12 @@ class SimTransport:
         """Send a copy from the relay to one receiver."""
         nbytes = original.nbytes
         copy = InFlightMessage(RELAY, [dst], original.message, nbytes, self._env.now, self._env.event(), is_group=True)
-        route = self._routes(copy, (dst,)).relay_route(self._nodes[dst].host, False)
-        self._start(copy, lambda: self._network.send_over_links(route, nbytes), (dst,))
+        route = self._routing_topology(copy, (dst,)).relay_route(self._nodes[dst].host, False)
+        self._start_transfer(copy, lambda: self._network.send_over_links(route, nbytes), (dst,))
 
-    def _start(self, transfer: InFlightMessage, begin: Callable[[], DeliveryEvent], ends: Sequence[int]) -> simpy.Event:
+    def _start_transfer(
+        self, transfer: InFlightMessage, begin: Callable[[], DeliveryEvent], ends: Sequence[int]
+    ) -> simpy.Event:
         """Put a message on the network after any extra delay."""
         self._register(transfer)
         delays = [] if self._delay is None else [self._delay(transfer.src, end, transfer.nbytes) for end in ends]
@@ -179,7 +181,7 @@ class SimTransport:
                 return
             delivery = begin()
             transfer.delivery = delivery
-            delivery.callbacks.append(lambda _: self._finish(transfer, delivery))
+            delivery.callbacks.append(lambda _: self._finish_transfer(transfer, delivery))
 
         if delay > 0:
             self._env.timeout(delay).callbacks.append(lambda _: start())
@@ -201,15 +203,15 @@ class SimTransport:
         for dst in transfer.dsts:
             self._nodes[dst].log.enter("transfer")
 
-    def _finish(self, transfer: InFlightMessage, delivery: DeliveryEvent) -> None:
+    def _finish_transfer(self, transfer: InFlightMessage, delivery: DeliveryEvent) -> None:
         if transfer.delivery is not delivery or transfer.is_over:  # it was sent again, or cancelled
             return
-        self._arrive(transfer)
+        self._deliver_transfer(transfer)
         for dst in transfer.copies_to:
             self._send_relay_copy(transfer, dst)
         transfer.event.succeed()
 
-    def _arrive(self, transfer: InFlightMessage) -> None:
+    def _deliver_transfer(self, transfer: InFlightMessage) -> None:
         transfer.is_over = True
         del self._in_flight[transfer]
         message = transfer.message

@@ -21,7 +21,7 @@ from psgdsim.sim.node.services import NodeContext
 from psgdsim.sim.ranks.coroutines import SimJob, gather, wait
 from psgdsim.sim.ranks.frame_sizes import MessageSizes
 from psgdsim.sim.ranks.process import RankProcess
-from psgdsim.sim.values.async_torch import wait_for
+from psgdsim.sim.values.async_torch import wait_for_values
 
 
 class SimNode(RankProcess):
@@ -221,7 +221,7 @@ class SimNode(RankProcess):
         """End a step, and wait at a barrier if the schedule has one."""
         run = self._run
         if self.rank == run.experiment.counting_ranks[0]:
-            wait_for(models)  # if they fail, the run saves those of the step before
+            wait_for_values(models)  # if they fail, the run saves those of the step before
         start = self.now
         nbytes = await run.saving.write(self, step, state)
         has_paused = self.now > start

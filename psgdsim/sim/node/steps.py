@@ -65,7 +65,7 @@ class StepEndHandler:
             self._report_progress(node)
             run.personal.end_step(run.nodes)
             run.resuming.archive.collect(run.distinct_nodes, self._num_final_rows)
-        continues = await self._decide(node)
+        continues = await self._should_continue(node)
         if node is run.members.leader:
             run.resuming.end_step(node.step, run.distinct_nodes, run.evaluations.ready_rows, is_end=not continues)
         if not continues:
@@ -84,7 +84,7 @@ class StepEndHandler:
             num = min(num, bisect_left(node.log.rows, replayed_until, key=itemgetter("time")))
         return num
 
-    async def _decide(self, node: BaseSimNode) -> bool:
+    async def _should_continue(self, node: BaseSimNode) -> bool:
         """Ask the barrier whether to continue; submit the node's models if the evaluation needs all replicas."""
         run = self._run
         if not (self._needs_replicas and run.experiment.strategy.is_lock_step):

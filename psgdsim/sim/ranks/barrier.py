@@ -207,9 +207,9 @@ class StepBarrier:
         except StrategyError as error:
             self._fail(self._arrived[0].rank, error)
         else:
-            self._open()
+            self._decide_and_release()
 
-    def _open(self) -> None:
+    def _decide_and_release(self) -> None:
         if self._is_lock_step:
             self._continues = self._evaluate_and_decide(max(node.step for node in self._arrived))
         else:

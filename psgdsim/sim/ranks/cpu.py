@@ -50,7 +50,7 @@ class SimCpu:
         done = ImmediateEvent(self._env)
         if self._done is not None:
             self._queue.append((seconds, done))
-        elif not self._begin(seconds, done):
+        elif not self._begin_compute(seconds, done):
             return
         try:
             await wait(done)
@@ -64,7 +64,7 @@ class SimCpu:
         else:
             self._queue = deque(entry for entry in self._queue if entry[1] is not done)
 
-    def _begin(self, seconds: Callable[[float], float], done: ImmediateEvent) -> bool:
+    def _begin_compute(self, seconds: Callable[[float], float], done: ImmediateEvent) -> bool:
         """Begin a computation; return False if it takes no time."""
         now = float(self._env.now)
         self._seconds_left = seconds(now)
@@ -81,9 +81,9 @@ class SimCpu:
             self._timer = None
             return
         self._timer = self._env.timeout(self._seconds_left * self.slowdown)
-        self._timer.callbacks.append(self._end)
+        self._timer.callbacks.append(self._end_compute)
 
-    def _end(self, timer: simpy.Event) -> None:
+    def _end_compute(self, timer: simpy.Event) -> None:
         done = self._done
         # SimPy cannot cancel a timer, so one that was replaced or given up still fires.
         if timer is not self._timer or done is None:
@@ -97,7 +97,7 @@ class SimCpu:
         self._timer = None
         while self._queue and self._done is None:
             seconds, done = self._queue.popleft()
-            if not self._begin(seconds, done):
+            if not self._begin_compute(seconds, done):
                 done.succeed()  # not at once: others are still to begin
 
     def slow_down(self, factor: float) -> None:

@@ -71,23 +71,23 @@ class ElasticMembership(SimMembership):
         self._wake_time: float | None = None
 
     @property
-    def _state(self) -> QuorumState:
+    def _quorum_state(self) -> QuorumState:
         return self._quorum.state
 
     @property
     def workers(self) -> set[int]:
         """The members of the view whose group has lost no rank."""
-        return self._state.members
+        return self._quorum_state.members
 
     @property
     def counting_ranks(self) -> set[int]:
         """All members, because an elastic strategy is in lock step and has no servers."""
-        return self._state.members
+        return self._quorum_state.members
 
     @property
     def num_expected(self) -> int:
         """The number of ranks that may still end a step in this view."""
-        return len(self._state.members) + len(self._state.stranded)
+        return len(self._quorum_state.members) + len(self._quorum_state.stranded)
 
     @property
     def leader(self) -> RankProcess:
@@ -102,7 +102,7 @@ class ElasticMembership(SimMembership):
     @property
     def view(self) -> View:
         """The latest view."""
-        return self._state.view
+        return self._quorum_state.view
 
     @property
     def history(self) -> ViewHistory:
@@ -117,7 +117,7 @@ class ElasticMembership(SimMembership):
     @property
     def has_timed_out(self) -> bool:
         """Whether a pause has lasted for `real.join_timeout`."""
-        return self._state.has_timed_out(self._env.now)
+        return self._quorum_state.has_timed_out(self._env.now)
 
     @property
     def is_over(self) -> bool:
@@ -162,9 +162,9 @@ class ElasticMembership(SimMembership):
     def describe_waits(self, node: RankProcess) -> list[str]:
         """Describe a worker's pending requests to the coordinator."""
         waits = []
-        if node.rank in self._state.votes:
+        if node.rank in self._quorum_state.votes:
             waits.append("the others' votes")
-        if node.rank in self._state.waiting:
+        if node.rank in self._quorum_state.waiting:
             waits.append("a new view")
         return waits
 
@@ -176,8 +176,8 @@ class ElasticMembership(SimMembership):
 
     def _replace_leader(self) -> None:
         """Choose a new leader if the current leader is no longer a member."""
-        if self._leader_rank not in self._state.members:
-            members = [self._nodes[rank] for rank in sorted(self._state.members)]
+        if self._leader_rank not in self._quorum_state.members:
+            members = [self._nodes[rank] for rank in sorted(self._quorum_state.members)]
             self._leader_rank = max(members, key=lambda node: node.step, default=self.leader).rank
 
     def end_step(self, node: BaseSimNode) -> None:
@@ -225,7 +225,7 @@ class ElasticMembership(SimMembership):
 
     def next_change(self) -> tuple[float, float]:
         """Return the first step after which a new view may begin without a further fault, and the first time [s]."""
-        return self._state.next_change()
+        return self._quorum_state.next_change()
 
     def commit_until(self, step: int, time: float) -> None:
         """Record that all members vote for the rounds up to a step, with the last vote at `time` [s]."""
@@ -244,25 +244,25 @@ class ElasticMembership(SimMembership):
     @property
     def join_times(self) -> Collection[float]:
         """The times from which late workers may take part [s]."""
-        return self._state.from_time.values()
+        return self._quorum_state.from_time.values()
 
     def eligible(self, ranks: set[int], now: float = math.inf) -> set[int]:
         """Return the subset of `ranks` that may take part in the next step at time `now` [s]."""
-        return self._state.eligible(ranks, now)
+        return self._quorum_state.eligible(ranks, now)
 
     def are_enough(self, ranks: set[int], _num_left: int) -> bool:
         """Return whether `ranks` may train without the other workers."""
-        return self._state.are_enough(ranks)
+        return self._quorum_state.are_enough(ranks)
 
     def admit(self, ranks: Collection[int]) -> None:
         """Make the workers that read a checkpoint the members."""
         down = [node.rank for node in self._nodes if not node.is_up]
-        self._state.admit(ranks, down, gone=[rank for rank in down if not self._nodes[rank].is_returning])
+        self._quorum_state.admit(ranks, down, gone=[rank for rank in down if not self._nodes[rank].is_returning])
         self._leader_rank = min(ranks)
 
     def checkpoint_source(self, rank: int, saved: Collection[int]) -> int:
         """Return the rank whose saved state a worker reads: `rank`, or its peer in the first complete group."""
-        groups = self._state.groups
-        candidates = map(groups.group_of, itertools.chain([rank], range(0, self._state.size, groups.size)))
+        groups = self._quorum_state.groups
+        candidates = map(groups.group_of, itertools.chain([rank], range(0, self._quorum_state.size, groups.size)))
         group = next(group for group in candidates if all(member in saved for member in group))
         return group[rank % groups.size]

@@ -65,13 +65,13 @@ class OrderedInbox(Mailbox):
         """Deliver a message in new containers, then any held behind it; or hold it until earlier messages arrive."""
         pending = self._pending.get(id(message))
         if pending is None:
-            super().put(_copy(message))
+            super().put(_copy_message(message))
             return
         pending.has_arrived = True
         while pending.stream and pending.stream[0].has_arrived:
             first = pending.stream.popleft()
             del self._pending[id(first.message)]
-            super().put(_copy(first.message) if first.is_shared else first.message)
+            super().put(_copy_message(first.message) if first.is_shared else first.message)
 
     async def wait_for_message(self, src: int | None, tag: str, timeout: float | None) -> Message:
         """Wait for a message that has not come yet.
@@ -86,14 +86,14 @@ class OrderedInbox(Mailbox):
         self._signals[waiter] = arrived
         if timeout is not None:
             self._timed_waiters.add(waiter)
-            self._env.timeout(timeout).callbacks.append(lambda _: self._expire(waiter, arrived))
+            self._env.timeout(timeout).callbacks.append(lambda _: self._expire_receive(waiter, arrived))
         try:
             message: Message | None = await wait(arrived)
         except GeneratorExit:
             # Each loss is reported to one receive from any rank. This receive was cancelled before it saw the loss.
             if arrived.triggered and src is ANY and isinstance(arrived.value, PeerLost):
                 lost = arrived.value
-                self._fail(self.deliver_loss(PeerLoss(lost.peer, lost.cause)), lost)
+                self._fail_waiters(self.deliver_loss(PeerLoss(lost.peer, lost.cause)), lost)
             raise
         finally:
             self.cancel(waiter)
@@ -104,7 +104,7 @@ class OrderedInbox(Mailbox):
             raise RecvTimeout(self._rank, sender, tag, timeout or 0.0)
         return message
 
-    def _expire(self, waiter: PendingReceive, arrived: ImmediateEvent) -> None:
+    def _expire_receive(self, waiter: PendingReceive, arrived: ImmediateEvent) -> None:
         """End a receive whose time is up, unless a message has come at this very instant."""
         if not arrived.triggered:
             self.cancel(waiter)
@@ -118,14 +118,14 @@ class OrderedInbox(Mailbox):
 
     def fail_receives(self, peer: int, cause: str) -> None:
         """Fail the receives that wait for a peer that is gone."""
-        self._fail(self.record_loss(PeerLoss(peer, cause)), PeerLost(self._rank, peer, cause))
+        self._fail_waiters(self.record_loss(PeerLoss(peer, cause)), PeerLost(self._rank, peer, cause))
 
-    def _fail(self, waiters: Sequence[PendingReceive], error: PeerLost) -> None:
+    def _fail_waiters(self, waiters: Sequence[PendingReceive], error: PeerLost) -> None:
         for waiter in waiters:
             arrived = self._signals[waiter]
             arrived.fail(error)
             arrived.defused = True  # the receive may be cancelled before it sees this
 
 
-def _copy(message: Message) -> Message:
+def _copy_message(message: Message) -> Message:
     return Message(message.src, message.tag, snapshot(message.payload))

@@ -16,7 +16,7 @@ from psgdsim.base.errors import ResumeMismatchError
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax
 from psgdsim.base.state.containers import with_types_of
-from psgdsim.base.state.serialiser import from_outline, outline
+from psgdsim.base.state.serialiser import from_outline, to_outline
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.recovery.decisions import DecisionLog
@@ -229,7 +229,7 @@ def _load_tensors(saved: Mapping[str, Any]) -> dict[ResultKey, Any]:
 
 def _encode_tree(tree: Any, data: Callable[[Any], Any]) -> Any:
     """Encode a tree as plain data: the structure, and the dtype, data and shape of each array."""
-    plain, leaves = outline(tree)
+    plain, leaves = to_outline(tree)
     return [plain, [[str(leaf.dtype), data(leaf), *leaf.shape] for leaf in leaves]]
 
 

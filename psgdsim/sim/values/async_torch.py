@@ -124,7 +124,7 @@ class AsyncTorchBackend(EagerBackend):
         self._threads.shutdown(cancel_futures=True)
 
 
-def wait_for(tree: PyTree) -> None:
+def wait_for_values(tree: PyTree) -> None:
     """Wait until the values in a pytree have been computed; raise the error of a failed computation."""
     for leaf in jax.tree.leaves(tree):
         if type(leaf) is FutureValue:

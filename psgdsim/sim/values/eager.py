@@ -99,7 +99,7 @@ class KernelCallCache:
         key: Hashable = None
         objects: list[Leaf] = []
         if self._has_hit or self._num_missed < MAX_MISSES:
-            key, objects = self._key(leaves, tree)
+            key, objects = self._call_key(leaves, tree)
         else:
             self._retained.clear()
         call = self._calls.get(key)
@@ -114,7 +114,7 @@ class KernelCallCache:
             self._retained.append(results)
         return result_tree.unflatten(results)
 
-    def _key(self, leaves: list[Leaf], tree: TreeDef) -> tuple[Hashable, list[Leaf]]:
+    def _call_key(self, leaves: list[Leaf], tree: TreeDef) -> tuple[Hashable, list[Leaf]]:
         """Return a call's key and the arrays whose ids are in the key; the key is None if an array may change."""
         key: list[Hashable] = [tree]
         objects = []
@@ -183,7 +183,7 @@ class _CachedCall:
     def __init__(self, objects: list[Leaf], leaves: list[Leaf], tree: TreeDef) -> None:
         self._objects: list[Callable[[], Leaf]] = list(map(weakref.ref, objects))
         self._tree = tree
-        self._leaves = [_reference(leaf) for leaf in leaves]
+        self._leaves = [_leaf_weakref(leaf) for leaf in leaves]
 
     @property
     def is_alive(self) -> bool:
@@ -203,7 +203,7 @@ class _CachedCall:
         return self._tree.unflatten(leaves)
 
 
-def _reference(leaf: Leaf) -> Callable[[], Leaf]:
+def _leaf_weakref(leaf: Leaf) -> Callable[[], Leaf]:
     """Return a weak reference to a handle; a plain number cannot have one, and is held by a function instead."""
     if isinstance(leaf, Value):
         return weakref.ref(leaf)

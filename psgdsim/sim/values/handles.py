@@ -62,7 +62,7 @@ class Value:
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"a value has no {name!r}; {HANDLE_ADVICE}")
 
-    def _refuse(self, *_: object) -> NoReturn:
+    def _refuse_arithmetic(self, *_: object) -> NoReturn:
         raise ProgramError(f"a program did arithmetic on a value, or asked for its number; {HANDLE_ADVICE}")
 
     def __eq__(self, other: object) -> bool:
@@ -70,20 +70,22 @@ class Value:
             return True
         # A comparison with a number or a tensor asks about the contents; one with None or a string does not.
         if isinstance(other, int | float) or hasattr(other, "dtype"):
-            self._refuse()
+            self._refuse_arithmetic()
         return False
 
     __hash__ = object.__hash__
 
     def __format__(self, form: str) -> str:
         if form:  # such as `.3f`, which asks for the number
-            self._refuse()
+            self._refuse_arithmetic()
         return repr(self)
 
-    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __truediv__ = __rtruediv__ = __matmul__ = _refuse
-    __floordiv__ = __rfloordiv__ = __mod__ = __rmod__ = __pow__ = __rpow__ = __rmatmul__ = _refuse
-    __neg__ = __pos__ = __abs__ = __round__ = __float__ = __int__ = __index__ = __bool__ = _refuse
-    __lt__ = __le__ = __gt__ = __ge__ = __iter__ = __array__ = __getitem__ = __len__ = _refuse
+    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __truediv__ = __rtruediv__ = __matmul__ = (
+        _refuse_arithmetic
+    )
+    __floordiv__ = __rfloordiv__ = __mod__ = __rmod__ = __pow__ = __rpow__ = __rmatmul__ = _refuse_arithmetic
+    __neg__ = __pos__ = __abs__ = __round__ = __float__ = __int__ = __index__ = __bool__ = _refuse_arithmetic
+    __lt__ = __le__ = __gt__ = __ge__ = __iter__ = __array__ = __getitem__ = __len__ = _refuse_arithmetic
 
 
 def explain_handle_error(error: BaseException) -> BaseException:

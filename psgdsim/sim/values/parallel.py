@@ -82,7 +82,7 @@ class ParallelBackend(EagerBackend):
 
     def _choose_dispatcher(self, kernel: Kernel, arguments: Arguments) -> Kernel | ChainScheduler:
         """Decide how a gradient's calls are started, by the arguments of the first."""
-        is_large = sum(_size(leaf) for leaf in jax.tree.leaves(arguments)) >= MIN_PARALLEL_VALUES
+        is_large = sum(_num_elements(leaf) for leaf in jax.tree.leaves(arguments)) >= MIN_PARALLEL_VALUES
         if is_large and not self.devices:
             devices = _same_kind_devices()
             if len(devices) > 1 and _pure_equations(kernel.function, unwrap(arguments)) is not None:
@@ -149,7 +149,7 @@ class ThreadDispatcher:
         else:
             result = self._function(*arguments)
         arrays = (leaf for leaf in jax.tree.leaves(result) if isinstance(leaf, jax.Array))
-        self._latest = min(arrays, key=_size, default=None)
+        self._latest = min(arrays, key=_num_elements, default=None)
         return result
 
 
@@ -178,11 +178,11 @@ def _pure_equations(function: Callable[..., PyTree], arguments: Arguments) -> li
         traced = jax.make_jaxpr(lambda: function(*arguments))()
     except Exception:  # a real call reports any other error than one of tracing
         return None
-    equations = list(jaxprs.equations(traced.jaxpr))
+    equations = list(jaxprs.iter_equations(traced.jaxpr))
     if any("callback" in equation.primitive.name or equation.effects for equation in equations):
         return None
     return equations
 
 
-def _size(leaf: Leaf) -> int:
+def _num_elements(leaf: Leaf) -> int:
     return math.prod(getattr(leaf, "shape", ()))

@@ -91,10 +91,10 @@ class RowPlan(NamedTuple):
     @property
     def consts(self) -> list[Sequence[Array]]:
         """The constants that each kernel closes over."""
-        return [call.consts for call in self._programs]
+        return [call.consts for call in self._traced_kernels]
 
     @property
-    def _programs(self) -> list[TracedKernel]:
+    def _traced_kernels(self) -> list[TracedKernel]:
         """The traced function that runs for each kernel."""
         if not self.is_one_gradient:
             return list(self.calls)

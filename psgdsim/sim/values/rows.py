@@ -134,6 +134,6 @@ class VectorizedCall:
         return rows
 
 
-def row_of(leaf: Leaf, index: int) -> Leaf:
+def select_row(leaf: Leaf, index: int) -> Leaf:
     """Return one rank's `RowValue` if the leaf is a `StackedValue`, otherwise the leaf itself."""
     return RowValue(leaf, index) if type(leaf) is StackedValue else leaf

@@ -95,7 +95,7 @@ def trace_kernel(kernel: Kernel, tree: TreeDef, leaves: Leaves) -> TracedKernel 
     # One trace serves all values of the plain numbers if they can be traced too; otherwise they must be static.
     for dynamic in (numbers, arrays):
         try:
-            traced = _trace(kernel, tree, leaves, tuple(dynamic))
+            traced = _trace_dynamic(kernel, tree, leaves, tuple(dynamic))
         except _UntraceableError:
             continue
         if objective is not None and _is_simple_gradient(traced, objective):
@@ -121,7 +121,7 @@ class _UntraceableError(Exception):
     """A kernel needs the contents of an argument that is traced."""
 
 
-def _trace(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ...]) -> TracedKernel:
+def _trace_dynamic(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ...]) -> TracedKernel:
     from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
 
     def function(*data: Array) -> PyTree:
@@ -174,11 +174,11 @@ def _check_numbers(jaxpr: Jaxpr, places: Sequence[int]) -> None:
     """Raise unless plain numbers go directly to jitted functions, because Python's arithmetic differs from jax's."""
     numbers = {jaxpr.invars[place] for place in places}
     for equation in jaxpr.eqns:
-        if _inner_jaxpr(equation) is None and not numbers.isdisjoint(_variables(equation.invars)):
+        if _inner_jaxpr(equation) is None and not numbers.isdisjoint(_drop_literals(equation.invars)):
             raise _UntraceableError
 
 
-def _variables(atoms: Sequence[Var | Literal]) -> list[Var]:
+def _drop_literals(atoms: Sequence[Var | Literal]) -> list[Var]:
     """Return the variables among operands; the others are literals, which cannot be hashed."""
     from jax.extend.core import Literal
 
@@ -204,7 +204,7 @@ def results_nbytes(equation: JaxprEqn) -> int:
 
 def _used_arguments(jaxpr: Jaxpr) -> list[bool]:
     """Return which arguments the result depends on, following nested jitted functions."""
-    live = set(_variables(jaxpr.outvars))
+    live = set(_drop_literals(jaxpr.outvars))
     for equation in reversed(jaxpr.eqns):
         if live.isdisjoint(equation.outvars) and not equation.effects:
             continue
@@ -212,7 +212,7 @@ def _used_arguments(jaxpr: Jaxpr) -> list[bool]:
         inner = _inner_jaxpr(equation)
         if inner is not None:
             inputs = [var for var, is_used in zip(inputs, _used_arguments(inner), strict=True) if is_used]
-        live.update(_variables(inputs))
+        live.update(_drop_literals(inputs))
     return [var in live for var in jaxpr.invars]
 
 

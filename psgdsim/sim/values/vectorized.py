@@ -69,7 +69,7 @@ class VectorizedBackend:
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return handles for the result of a kernel called by all ranks or by one server."""
         if kernel.is_weighted_sum and type(arguments[1]) is Each:
-            return self._sum(kernel, arguments[0], arguments[1])
+            return self._sum_over_ranks(kernel, arguments[0], arguments[1])
         if isinstance(kernel, CollectiveKernel):
             return self._run_collective(kernel, arguments[0])
         return call_per_element(self._call, kernel, arguments)
@@ -127,7 +127,7 @@ class VectorizedBackend:
                 results[leaf] = data[place]
         return results
 
-    def _sum(self, kernel: Kernel, weights: Sequence[Leaf], addends: Each) -> PyTree:
+    def _sum_over_ranks(self, kernel: Kernel, weights: Sequence[Leaf], addends: Each) -> PyTree:
         """Compute a weighted sum over all ranks now."""
         leaves, tree = jax.tree.flatten(addends.tree)
         are_stacked = all(type(leaf) is StackedValue for leaf in leaves)
@@ -194,7 +194,7 @@ class VectorizedBackend:
         if weights is None:
             weights = np.ones(self._num_ranks, np.float32)
         weights = self._devices.put(weights, is_row=True)
-        rows, totals = program([self._replicate(consts) for consts in plan.consts], inputs, weights)
+        rows, totals = program([self._replicate_consts(consts) for consts in plan.consts], inputs, weights)
         for source, array in zip(plan.outputs, rows, strict=True):
             handle = graph.calls[source.call].pending_result(source.leaf)
             if handle is not None:
@@ -215,7 +215,7 @@ class VectorizedBackend:
             self._programs[plan] = compile_plan(plan, self._devices)
         return self._compiled.setdefault((outline, live), (plan, self._programs[plan]))
 
-    def _replicate(self, consts: Sequence[Array]) -> list[Array]:
+    def _replicate_consts(self, consts: Sequence[Array]) -> list[Array]:
         """Return a kernel's constants, replicated on all devices and shared between kernels."""
         for const in consts:
             if id(const) not in self._consts:
@@ -237,10 +237,10 @@ class _KernelGraph:
         for call in wanted:
             self._add(call)
         self._sources = [
-            tuple(self._source(leaf, dtype) for leaf, dtype in zip(call.inputs, call.traced.dtypes, strict=True))
+            tuple(self._leaf_source(leaf, dtype) for leaf, dtype in zip(call.inputs, call.traced.dtypes, strict=True))
             for call in self.calls
         ]
-        self._addends = tuple(self._source(leaf, leaf.dtype) for leaf in addends)
+        self._addends = tuple(self._leaf_source(leaf, leaf.dtype) for leaf in addends)
         self._sum_dtypes = tuple(trees.sum_dtype(leaf.dtype) for leaf in addends)
 
     def _add(self, call: VectorizedCall) -> None:
@@ -251,7 +251,7 @@ class _KernelGraph:
             self._call_indices[id(call)] = len(self.calls)
             self.calls.append(call)
 
-    def _source(self, leaf: Leaf, dtype: DType) -> LeafSource:
+    def _leaf_source(self, leaf: Leaf, dtype: DType) -> LeafSource:
         if type(leaf) is StackedValue and leaf.call is not None:
             return LeafSource(self._call_indices[id(leaf.call)], leaf.leaf)
         place = self._external_indices.get(id(leaf))

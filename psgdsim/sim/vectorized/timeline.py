@@ -36,13 +36,13 @@ class VectorizedTimeline:
         if not self._columns:
             return [[] for _ in range(self._num_ranks)]
         kinds, names, starts, ends, steps, peers, nbytes = zip(*self._columns, strict=True)
-        tables = map(self._table, (starts, ends, peers, nbytes), (float, float, int, int))
+        tables = map(self._rows_by_rank, (starts, ends, peers, nbytes), (float, float, int, int))
         return [
             list(map(TraceEvent, kinds, names, start, end, steps, peer, size))
             for start, end, peer, size in zip(*tables, strict=True)
         ]
 
-    def _table(self, columns: Sequence[Any], dtype: type) -> Any:
+    def _rows_by_rank(self, columns: Sequence[Any], dtype: type) -> Any:
         """Transpose the columns into one list of entries per rank."""
         table: Any = np.empty((len(columns), self._num_ranks), dtype)
         for i, column in enumerate(columns):

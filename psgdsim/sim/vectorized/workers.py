@@ -36,7 +36,7 @@ from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.kernel_times import KernelTimes
 from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.values import DigestCache, contents_if_ready
-from psgdsim.sim.values.rows import StackedValue, row_of
+from psgdsim.sim.values.rows import StackedValue, select_row
 from psgdsim.sim.vectorized.burst import VectorizedBurst
 from psgdsim.sim.vectorized.events import record_kernels, record_ring, record_stage, stage_kernels
 from psgdsim.sim.vectorized.reports import split_report, split_rows
@@ -180,7 +180,7 @@ class VectorizedNode(BaseSimNode):
 
     async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
         """Compute the result of a collective of all workers without simulating messages."""
-        exchange = self._exchange_of(operation)
+        exchange = self._collective_spec(operation)
         is_sum = exchange.pattern in (CollectivePattern.RING_ALL_REDUCE, CollectivePattern.DIRECT_ALL_REDUCE)
         if is_sum and len(getattr(vector, "shape", ())) != 1:
             raise EngineNotApplicable("an all-reduce of a tree")
@@ -194,9 +194,9 @@ class VectorizedNode(BaseSimNode):
             await self._run_ring(exchange, vector, tag)
         else:
             await self._run_all_to_alls(exchange.pattern, vector, tag)
-        return self._result_of(exchange.pattern, vector)
+        return self._collective_result(exchange.pattern, vector)
 
-    def _exchange_of(self, operation: Collective) -> CollectiveSpec:
+    def _collective_spec(self, operation: Collective) -> CollectiveSpec:
         if isinstance(operation, RingInChunks):
             return CollectiveSpec(CollectivePattern.RING_ALL_REDUCE, self.ranks, operation.nbytes)
         for function, pattern in _PATTERNS:
@@ -204,7 +204,7 @@ class VectorizedNode(BaseSimNode):
                 return CollectiveSpec(pattern, self.ranks)
         raise EngineNotApplicable("a collective of many messages")
 
-    def _result_of(self, pattern: CollectivePattern, vector: Array) -> Any:
+    def _collective_result(self, pattern: CollectivePattern, vector: Array) -> Any:
         is_sum = pattern in (CollectivePattern.RING_ALL_REDUCE, CollectivePattern.DIRECT_ALL_REDUCE)
         # Shorter types are added in the order of the messages, because their rounding is part of the method.
         if is_sum and vector.dtype == np.float32:
@@ -214,7 +214,7 @@ class VectorizedNode(BaseSimNode):
 
     async def _run_ring(self, exchange: CollectiveSpec, vector: Array, tag: str) -> None:
         """Let the time of a ring all-reduce pass."""
-        ring, frames = self._ring_for(exchange, vector)
+        ring, frames = self._ring_and_frames(exchange, vector)
         await self.catch_up()
         if self.timeline.is_recording:
             record_ring(self.timeline, ring, frames[:, 0], self.times, self.log.step, tag)
@@ -223,7 +223,7 @@ class VectorizedNode(BaseSimNode):
         )
         self._ring_end = float(self.times.max())
 
-    def _ring_for(self, exchange: CollectiveSpec, vector: Array) -> tuple[RingModel, Ints]:
+    def _ring_and_frames(self, exchange: CollectiveSpec, vector: Array) -> tuple[RingModel, Ints]:
         key = (exchange, vector.shape, vector.dtype)
         if key not in self._rings:
             routes = self._run.meetings.routes
@@ -310,17 +310,17 @@ class VectorizedNode(BaseSimNode):
         """End a step, and wait at a barrier if the schedule has one."""
         self.end_step(step)
         self._all_models = models
-        self.models = jax.tree.map(lambda leaf: row_of(leaf, 0), list(models))
+        self.models = jax.tree.map(lambda leaf: select_row(leaf, 0), list(models))
         return await self._run.steps.end(self)
 
     def models_of_each(self) -> list[Sequence[Params]]:
         """Return the models of each rank at the last checkpoint."""
         models = list(self._all_models)
-        return [jax.tree.map(lambda leaf, i=index: row_of(leaf, i), models) for index in range(len(self.ranks))]
+        return [jax.tree.map(lambda leaf, i=index: select_row(leaf, i), models) for index in range(len(self.ranks))]
 
     def rows_of_each(self, rows: Sequence[dict[str, Any]]) -> Iterable[list[dict[str, Any]]]:
         """Return older rows of the log as plain rows for each rank, or for the first alone without a trace."""
-        combined = plain_rows(rows, lambda value: _column(value, contents_if_ready))
+        combined = plain_rows(rows, lambda value: _read_rank_numbers(value, contents_if_ready))
         return [combined] if self._is_untraced else split_rows(combined, len(self.ranks))
 
     async def is_last(self, step: int) -> bool:
@@ -345,7 +345,7 @@ class VectorizedNode(BaseSimNode):
     def reports(self, read: Callable[[Any], Any], digests: DigestCache | None) -> list[RankReport]:
         """Return the report of each rank; without `digests`, nothing more can be computed."""
         self.times = np.maximum(self.times, self._env.now)  # until the end of the run, those that have ended wait
-        combined = self.log.report(lambda value: _column(value, read), "", 0)
+        combined = self.log.report(lambda value: _read_rank_numbers(value, read), "", 0)
         reports = split_report(combined, self.timeline, is_untraced=self._is_untraced)
         if digests is not None:
             # Digests tell models apart by their identity, so all of them live until all digests are known.
@@ -363,10 +363,10 @@ async def run_vectorized_program(program: Program, node: BaseSimNode, task: Task
 
 def _first_rank_value(value: Any) -> Any:
     """Return the first rank's part of a value that may differ between ranks."""
-    return value[0].item() if isinstance(value, np.ndarray) else row_of(value, 0)
+    return value[0].item() if isinstance(value, np.ndarray) else select_row(value, 0)
 
 
-def _column(value: Any, read: Callable[[Any], Any]) -> Any:
+def _read_rank_numbers(value: Any, read: Callable[[Any], Any]) -> Any:
     """Return the number that all ranks have, or a list with one for each."""
     if isinstance(value, np.ndarray):
         return value.tolist()

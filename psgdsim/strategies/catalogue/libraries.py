@@ -23,7 +23,7 @@ def of_all_reduce(keys: Keys, compression: str) -> str | None:
     if keys["double_buffer"] or keys["redundancy"] != 1:
         return None
     if keys["on_peer_loss"] == "drop" or compression == "8 bits":
-        return _torchft(compression)
+        return _torchft_or_none(compression)
     if shard is not None and shard.stage > 1:
         return "PyTorch FSDP" if compression in ("none", "16 bits") else None
     if compression == "none":
@@ -31,7 +31,7 @@ def of_all_reduce(keys: Keys, compression: str) -> str | None:
     return "PyTorch DDP hook" if compression in ("16 bits", "PowerSGD") else None
 
 
-def _torchft(compression: str) -> str | None:
+def _torchft_or_none(compression: str) -> str | None:
     return "torchft" if compression in ("none", "8 bits") else None
 
 
@@ -42,9 +42,9 @@ def of_local_sgd(keys: Keys, compression: str) -> str | None:
     return "PyTorch" if keys["post_local"] else "torchft"
 
 
-def of_diloco(_keys: Keys, compression: str) -> str | None:
+def diloco_library(_keys: Keys, compression: str) -> str | None:
     """Return torchft if that library supports the compression."""
-    return _torchft(compression)
+    return _torchft_or_none(compression)
 
 
 def of_streaming_diloco(keys: Keys, compression: str) -> str | None:
@@ -52,10 +52,10 @@ def of_streaming_diloco(keys: Keys, compression: str) -> str | None:
     period, fragments = keys["period"], keys["fragments"]
     if period % fragments or keys["delay"] > longest_delay(period, fragments):
         return None
-    return _torchft(compression)
+    return _torchft_or_none(compression)
 
 
-def of_fedavg(keys: Keys, compression: str) -> str | None:
+def fedavg_library(keys: Keys, compression: str) -> str | None:
     """Return Flower for uncompressed FedAvg with one of Flower's server optimizers."""
     server = keys["server_optimizer"]
     if compression != "none" or keys["control_variates"]:

@@ -9,7 +9,7 @@ from typing import Any, Final
 from psgdsim.base.parts.aliases import PartPreset
 from psgdsim.strategies.catalogue import libraries, variants
 from psgdsim.strategies.catalogue.entry import EstimateSettings, Keys, MethodColour, MethodEntry, PlanSettings
-from psgdsim.strategies.catalogue.variants import FRAGMENTS, over_compression, over_periods, streaming_keys
+from psgdsim.strategies.catalogue.variants import FRAGMENTS, streaming_keys, vary_compression, vary_period
 
 PER_SITE: Final = "DiLoCo per site"
 """The method whose workers are islands, one per site; included in a plan only if the network has sites."""
@@ -20,26 +20,26 @@ POWER_SGD_RANK: Final = 4
 _DIRECT: Final = {"kind": "all_reduce", "algorithm": "direct"}
 _FEDAVG: Final = {"kind": "fedavg"}
 _FEDERATED: Final = PlanSettings(is_federated=True)
-_TOP_K_RATIOS: Final = over_compression("ratio", 0.1, 0.01, 0.001)
+_TOP_K_RATIOS: Final = vary_compression("ratio", 0.1, 0.01, 0.001)
 
 
-def _quantised(bits: int) -> Keys:
+def _quantize_codec(bits: int) -> Keys:
     return {"kind": "block_quantize", "bits": bits, "block_size": 256}
 
 
-def _with_feedback(kind: str, **parameters: Any) -> Keys:
+def _feedback_codec(kind: str, **parameters: Any) -> Keys:
     return {"kind": "error_feedback", "codec": {"kind": kind, **parameters}}
 
 
-def _sharded(stage: int) -> PartPreset:
+def _sharded_preset(stage: int) -> PartPreset:
     return PartPreset("all_reduce", {"shard.stage": stage})
 
 
-def _server(sync: str, **defaults: Any) -> PartPreset:
+def _server_preset(sync: str, **defaults: Any) -> PartPreset:
     return PartPreset("parameter_server", {"sync": sync}, defaults)
 
 
-def _fedopt(optimizer: str, learning_rate: float) -> PartPreset:
+def _fedopt_preset(optimizer: str, learning_rate: float) -> PartPreset:
     return PartPreset("fedavg", {"server_optimizer.kind": optimizer}, {"server_optimizer.learning_rate": learning_rate})
 
 
@@ -66,20 +66,20 @@ METHODS: Final = (
         plan=PlanSettings(name="float16"),
         estimate=EstimateSettings("buckets", name="DDP, 16 bits", codec={"kind": "cast", "dtype": "bfloat16"}),
     ),
-    MethodEntry("8-bit all-reduce", strategy=_DIRECT, codec=_quantised(8), plan=PlanSettings()),
+    MethodEntry("8-bit all-reduce", strategy=_DIRECT, codec=_quantize_codec(8), plan=PlanSettings()),
     MethodEntry(
         "PowerSGD",
         "power_sgd",
         colour=MethodColour(4, "power ?sgd", priority=6),
-        codec=_with_feedback("power_sgd", rank=POWER_SGD_RANK),
-        plan=PlanSettings(over_compression("rank", 16, 4, 1)),
+        codec=_feedback_codec("power_sgd", rank=POWER_SGD_RANK),
+        plan=PlanSettings(vary_compression("rank", 16, 4, 1)),
         estimate=EstimateSettings("one bucket"),
     ),
     MethodEntry(
         "top-k",
         "top_k",
         colour=MethodColour(3, "top ?k", priority=5),
-        codec=_with_feedback("top_k", ratio=0.01),
+        codec=_feedback_codec("top_k", ratio=0.01),
         plan=PlanSettings(_TOP_K_RATIOS),
     ),
     MethodEntry("quantization", colour=MethodColour(10, r"quanti[sz]\w+|int[48]|\d ?bits?", priority=1)),
@@ -99,17 +99,17 @@ METHODS: Final = (
     # Sharding
     MethodEntry(
         "FSDP",
-        presets={"fsdp zero3 zero_stage_3 fully_sharded_data_parallel": _sharded(3)},
+        presets={"fsdp zero3 zero_stage_3 fully_sharded_data_parallel": _sharded_preset(3)},
         has_title_in_summary=True,
         colour=MethodColour(15, "fsdp", priority=13),
         estimate=EstimateSettings("shards", is_exact=True),
     ),
-    MethodEntry("ZeRO-2", presets={"zero2 zero_stage_2": _sharded(2)}, has_title_in_summary=True),
-    MethodEntry("ZeRO-1", presets={"zero1 zero_stage_1": _sharded(1)}, has_title_in_summary=True),
+    MethodEntry("ZeRO-2", presets={"zero2 zero_stage_2": _sharded_preset(2)}, has_title_in_summary=True),
+    MethodEntry("ZeRO-1", presets={"zero1 zero_stage_1": _sharded_preset(1)}, has_title_in_summary=True),
     MethodEntry(
         "HSDP", colour=MethodColour(14, "hsdp", priority=14), estimate=EstimateSettings("islands", is_exact=True)
     ),
-    MethodEntry("HSDP, 8 bits", strategy=_DIRECT, codec=_quantised(8), estimate=EstimateSettings("islands")),
+    MethodEntry("HSDP, 8 bits", strategy=_DIRECT, codec=_quantize_codec(8), estimate=EstimateSettings("islands")),
     # Local steps
     MethodEntry(
         "local SGD",
@@ -117,18 +117,18 @@ METHODS: Final = (
         colour=MethodColour(1, "local ?sgd", priority=16),
         library=libraries.of_local_sgd,
         strategy={"kind": "local_sgd"},
-        plan=PlanSettings(over_periods(8, 32)),
+        plan=PlanSettings(vary_period(8, 32)),
     ),
     MethodEntry(
         "DiLoCo",
         "diloco",
         colour=MethodColour(2, "diloco", priority=17),
-        library=libraries.of_diloco,
+        library=libraries.diloco_library,
         strategy={"kind": "diloco"},
-        plan=PlanSettings(over_periods(8, 32)),
+        plan=PlanSettings(vary_period(8, 32)),
         estimate=EstimateSettings("islands", period=100),
     ),
-    MethodEntry(PER_SITE, strategy={"kind": "diloco"}, plan=PlanSettings(over_periods(8, 32))),
+    MethodEntry(PER_SITE, strategy={"kind": "diloco"}, plan=PlanSettings(vary_period(8, 32))),
     MethodEntry(
         "streaming DiLoCo",
         "streaming_diloco",
@@ -137,21 +137,21 @@ METHODS: Final = (
         strategy={"kind": "streaming_diloco"},
         # A plan trains, so it sees the cost of the longest delay. An estimate does not, so it stays with the period
         # and the delays (1 to 5 steps) of arXiv 2501.18512.
-        plan=PlanSettings(over_periods(8, unit=FRAGMENTS, period_keys=streaming_keys)),
+        plan=PlanSettings(vary_period(8, unit=FRAGMENTS, period_keys=streaming_keys)),
         estimate=EstimateSettings("islands", period=100, period_keys=partial(streaming_keys, max_delay=2)),
     ),
     MethodEntry(
         "4-bit streaming DiLoCo",
         strategy={"kind": "streaming_diloco"},
-        codec=_quantised(4),
-        plan=PlanSettings(over_periods(8, 32, unit=FRAGMENTS, period_keys=partial(streaming_keys, algorithm="direct"))),
+        codec=_quantize_codec(4),
+        plan=PlanSettings(vary_period(8, 32, unit=FRAGMENTS, period_keys=partial(streaming_keys, algorithm="direct"))),
     ),
     MethodEntry(
         "SparseLoCo",
         "sparse_loco",
         colour=MethodColour(9, "sparse ?loco", priority=18),
         strategy={"kind": "sparse_loco"},
-        plan=PlanSettings(over_periods(8)),
+        plan=PlanSettings(vary_period(8)),
         estimate=EstimateSettings("islands without sum", period=15),  # as in arXiv 2508.15706
     ),
     MethodEntry(
@@ -183,11 +183,11 @@ METHODS: Final = (
         summary_keys=("downlink", "k", "backup", "staleness_bound"),
         colour=MethodColour(11, "server|ssgd", priority=7),
     ),
-    MethodEntry("synchronous SGD", "ssgd", presets={"bsp sync_ps sync_parameter_server": _server("bsp")}),
+    MethodEntry("synchronous SGD", "ssgd", presets={"bsp sync_ps sync_parameter_server": _server_preset("bsp")}),
     MethodEntry(
         "asynchronous SGD",
         "asgd",
-        presets={"async asynchronous async_sgd asp async_ps async_parameter_server": _server("async")},
+        presets={"async asynchronous async_sgd asp async_ps async_parameter_server": _server_preset("async")},
         colour=MethodColour(5, "async|asynchronous|asgd", priority=8),
         strategy={"kind": "parameter_server", "sync": "async"},
         plan=PlanSettings(name="asynchronous server"),
@@ -195,12 +195,14 @@ METHODS: Final = (
     MethodEntry(
         "SSP",
         presets={
-            "ssp stale_synchronous stale_synchronous_parallel bounded_staleness": _server("ssp", staleness_bound=3)
+            "ssp stale_synchronous stale_synchronous_parallel bounded_staleness": _server_preset(
+                "ssp", staleness_bound=3
+            )
         },
         has_title_in_summary=True,
     ),
-    MethodEntry("backup workers", presets={"backup_workers": _server("backup", backup=1)}),
-    MethodEntry("DC-ASGD", presets={"dc_asgd": _server("async", **{"delay_compensation.kind": "constant"})}),
+    MethodEntry("backup workers", presets={"backup_workers": _server_preset("backup", backup=1)}),
+    MethodEntry("DC-ASGD", presets={"dc_asgd": _server_preset("async", **{"delay_compensation.kind": "constant"})}),
     MethodEntry("EASGD", "easgd"),
     # Gossip
     MethodEntry("gossip", colour=MethodColour(7, "gossip|sgp|a?d ?psgd", priority=9)),
@@ -209,7 +211,7 @@ METHODS: Final = (
     MethodEntry("AD-PSGD", "ad_psgd"),
     MethodEntry("CHOCO-SGD", "choco_sgd"),
     # Federated learning
-    MethodEntry("FedAvg", "fedavg", library=libraries.of_fedavg, strategy=_FEDAVG, plan=_FEDERATED),
+    MethodEntry("FedAvg", "fedavg", library=libraries.fedavg_library, strategy=_FEDAVG, plan=_FEDERATED),
     MethodEntry(
         "more local work", strategy=_FEDAVG, plan=PlanSettings(variants.over_local_work(4, 16), is_federated=True)
     ),
@@ -229,20 +231,20 @@ METHODS: Final = (
     ),
     MethodEntry(
         "FedAvgM",
-        presets={"fedavgm": _fedopt("momentum", 1.0)},
+        presets={"fedavgm": _fedopt_preset("momentum", 1.0)},
         has_title_in_summary=True,
         strategy=_FEDAVG | {"server_optimizer": {"kind": "momentum", "learning_rate": 1.0}},
         plan=_FEDERATED,
     ),
     MethodEntry(
         "FedAdam",
-        presets={"fedadam": _fedopt("fed_adam", 0.1)},
+        presets={"fedadam": _fedopt_preset("fed_adam", 0.1)},
         has_title_in_summary=True,
         # Unlike the preset, a plan takes `adam`, with the settings of Reddi et al., arXiv 2003.00295.
         strategy=_FEDAVG | {"server_optimizer": {"kind": "adam", "learning_rate": 0.01, "b2": 0.99, "eps": 0.001}},
         plan=_FEDERATED,
     ),
-    MethodEntry("FedYogi", presets={"fedyogi": _fedopt("fed_yogi", 0.1)}, has_title_in_summary=True),
+    MethodEntry("FedYogi", presets={"fedyogi": _fedopt_preset("fed_yogi", 0.1)}, has_title_in_summary=True),
     MethodEntry("FedSGD", presets={"fedsgd": PartPreset("fedavg", {"local_epochs": 1, "full_batch": True})}),
     MethodEntry("FedAsync", "fedasync"),
     MethodEntry(
@@ -251,11 +253,11 @@ METHODS: Final = (
         strategy={"kind": "fedbuff"},
         plan=PlanSettings(variants.half_cohort_buffer, is_federated=True),
     ),
-    MethodEntry("8-bit FedAvg", strategy=_FEDAVG, codec=_quantised(8), plan=_FEDERATED),
+    MethodEntry("8-bit FedAvg", strategy=_FEDAVG, codec=_quantize_codec(8), plan=_FEDERATED),
     MethodEntry(
         "top-k FedAvg",
         strategy=_FEDAVG,
-        codec=_with_feedback("top_k", ratio=0.1),
+        codec=_feedback_codec("top_k", ratio=0.1),
         plan=PlanSettings(_TOP_K_RATIOS, is_federated=True),
     ),
 )

@@ -16,7 +16,7 @@ LARGE_MODEL_PERIODS: Final = (30, 100)
 """The periods of large runs: Charles et al., arXiv 2503.09799, and Douillard et al., arXiv 2501.18512."""
 
 
-def over_periods(*first: int, unit: int = 1, period_keys: Callable[[int], Keys] = lambda _period: {}) -> VariantRule:
+def vary_period(*first: int, unit: int = 1, period_keys: Callable[[int], Keys] = lambda _period: {}) -> VariantRule:
     """Vary the period, rounded up to multiples of `unit`; all periods but the `first` are reserves."""
 
     def variants(candidate: PlanCandidate, context: PlanContext) -> Iterator[PlanCandidate]:
@@ -37,7 +37,7 @@ def streaming_keys(period: int, max_delay: float = math.inf, **other_keys: str) 
     return {"fragments": fragments, "delay": min(max_delay, longest_delay(period, fragments)), **other_keys}
 
 
-def over_compression(key: str, *values: float) -> VariantRule:
+def vary_compression(key: str, *values: float) -> VariantRule:
     """Vary a key of the codec inside error feedback; all values but the codec's own are reserves."""
 
     def variants(candidate: PlanCandidate, _context: PlanContext) -> Iterator[PlanCandidate]:

@@ -83,8 +83,8 @@ class XorExchange(_BitExchange):
         rank = node.rank
         self._has_values = has_values
         self.groups = [(i, group) for i, group in enumerate(placement.groups) if rank in group.members]
-        self.encode_table = np.asarray([self._terms(group, rank) for _, group in self.groups], np.int32)
-        senders = [[self._terms(group, sender) for sender in group.others(rank)] for _, group in self.groups]
+        self.encode_table = np.asarray([self._sender_terms(group, rank) for _, group in self.groups], np.int32)
+        senders = [[self._sender_terms(group, sender) for sender in group.others(rank)] for _, group in self.groups]
         self.decode_table = np.asarray(senders, np.int32)
         self.is_wanted = np.asarray(
             [
@@ -94,7 +94,7 @@ class XorExchange(_BitExchange):
         )
         self.reduce_tables = self._make_reduce_tables(rank)
 
-    def _terms(self, group: MulticastGroup, sender: int) -> list[list[tuple[int, int, int]]]:
+    def _sender_terms(self, group: MulticastGroup, sender: int) -> list[list[tuple[int, int, int]]]:
         """Return the terms that a sender XORs in each round: a local block, a function and a segment per receiver.
 
         The term that this rank wants is not known here; its entry points at block 0 and is masked.

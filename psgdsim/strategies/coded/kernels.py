@@ -23,7 +23,7 @@ def _split_values(gradients: list[Params], weights: Any, functions: int, segment
     return bits.reshape(len(gradients), functions, segments, words)
 
 
-def _xor(words: Any, axis: int) -> Any:
+def _xor_reduce(words: Any, axis: int) -> Any:
     return jax.lax.reduce(words, np.uint32(0), jax.lax.bitwise_xor, (axis,))
 
 
@@ -38,17 +38,17 @@ def _checksum(words: Any) -> Any:
     return jnp.sum(words * weights, axis=-1, dtype=jnp.uint32)
 
 
-def _encode(values: Any, table: Any) -> list[dict[str, Any]]:
+def _encode_packets(values: Any, table: Any) -> list[dict[str, Any]]:
     """Make one packet per group: per round the XOR of r segments, with the checksum of each.
 
     `table` has shape (G, R, r, 3): block, function and segment of each term.
     """
     terms = values[table[..., 0], table[..., 1], table[..., 2]]
-    packets, checksums = _xor(terms, axis=2), _checksum(terms)
+    packets, checksums = _xor_reduce(terms, axis=2), _checksum(terms)
     return [{"packet": packets[g], "checksums": checksums[g]} for g in range(table.shape[0])]
 
 
-def _decode(values: Any, packets: list[dict[str, Any]], table: Any, is_wanted: Any) -> tuple[Any, Any]:
+def _decode_packets(values: Any, packets: list[dict[str, Any]], table: Any, is_wanted: Any) -> tuple[Any, Any]:
     """Remove the known terms from packets, and compare every term with the sender's checksum.
 
     Packets are ordered by group, then by sender. `table` (G, r, R, r, 3) lists the terms of each packet, and
@@ -60,13 +60,13 @@ def _decode(values: Any, packets: list[dict[str, Any]], table: Any, is_wanted: A
     checksums = jnp.stack([packet["checksums"] for packet in packets]).reshape(is_wanted.shape)
     terms = values[table[..., 0], table[..., 1], table[..., 2]]
     known = jnp.where(is_wanted[..., None], jnp.uint32(0), terms)
-    segments = coded ^ _xor(known, axis=3)
+    segments = coded ^ _xor_reduce(known, axis=3)
     complete = jnp.where(is_wanted[..., None], segments[..., None, :], terms)
     decoded = segments.transpose(0, 2, 1, 3).reshape(groups * rounds, senders, -1)
     return decoded, _checksum(complete) == checksums
 
 
-def _reduce(values: Any, function: Any, arrived: Any, table: Any, is_used: Any) -> Any:
+def _sum_values(values: Any, function: Any, arrived: Any, table: Any, is_used: Any) -> Any:
     """Add up values: floats of shape (J, r * W), one sum per row of the table, in the table's order.
 
     `table` (J, n) indexes the rank's own blocks first, then the received values, (n', r, W). `is_used` masks the table.
@@ -80,7 +80,7 @@ def _reduce(values: Any, function: Any, arrived: Any, table: Any, is_used: Any) 
     return total
 
 
-def _assemble(shards: list[Any], like: PyTree) -> list[Any]:
+def _join_shards(shards: list[Any], like: PyTree) -> list[Any]:
     """Concatenate the shards of all ranks, each (J, words), into one gradient per job."""
     vector, unravel = flatten_util.ravel_pytree(like)
     joined = jnp.concatenate(shards, axis=1)[:, : vector.shape[0]]
@@ -97,9 +97,9 @@ def _to_words(floats: Any) -> Any:
 
 
 SPLIT_VALUES = Kernel("values", lazy_jit(_split_values, static=("functions", "segments")), "codec")
-ENCODE = Kernel("xor_encode", lazy_jit(_encode), "codec")
-DECODE = Kernel("xor_decode", lazy_jit(_decode), "codec")
-REDUCE = Kernel("reduce", lazy_jit(_reduce), "codec")
-ASSEMBLE = Kernel("assemble", lazy_jit(_assemble), "codec")
+ENCODE = Kernel("xor_encode", lazy_jit(_encode_packets), "codec")
+DECODE = Kernel("xor_decode", lazy_jit(_decode_packets), "codec")
+REDUCE = Kernel("reduce", lazy_jit(_sum_values), "codec")
+ASSEMBLE = Kernel("assemble", lazy_jit(_join_shards), "codec")
 TAKE_SLICES = Kernel("slices", lazy_jit(_take_slices), "codec")
 TO_WORDS = Kernel("bits", lazy_jit(_to_words), "codec")

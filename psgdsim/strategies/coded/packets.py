@@ -46,16 +46,16 @@ class PacketCoder:
         self.code = code
         self._rows = rows
         self._global_rows = sum(rows)
-        self._scale_of = functools.cache(lambda worker: _packet_scale(self._coefficients(worker)))
+        self._scale_of = functools.cache(lambda worker: _packet_scale(self._weighted_row(worker)))
 
-    def _coefficients(self, worker: int) -> list[CodeWeight]:
+    def _weighted_row(self, worker: int) -> list[CodeWeight]:
         """Return a worker's row of the code, with each block weighted by its samples."""
         row = self.code.row(worker)
         return [self._rows[block] / self._global_rows * coefficient for block, coefficient in row.items()]
 
     async def encode(self, node: Node, gradients: Sequence[Params]) -> PyTree:
         """Return this worker's packet, given the gradients in ascending block order."""
-        weights = np.array(self._coefficients(node.rank)) / self._scale_of(node.rank)
+        weights = np.array(self._weighted_row(node.rank)) / self._scale_of(node.rank)
         if self.code.pieces == 1:
             return await node.compute(_COMBINE, *_split_float64(weights).tolist(), list(gradients))
         return await node.compute(_ENCODE, _split_float64(weights), list(gradients))
@@ -91,7 +91,7 @@ def _split_float64(weights: np.ndarray) -> np.ndarray:
     return np.stack([highs, (weights - highs).astype(np.float32)])
 
 
-def _combine(highs: Sequence[Any], lows: Sequence[Any], addends: Sequence[PyTree]) -> PyTree:
+def _weighted_sum_f64(highs: Sequence[Any], lows: Sequence[Any], addends: Sequence[PyTree]) -> PyTree:
     with jax.enable_x64(True):
         weights = [jnp.float64(high) + jnp.float64(low) for high, low in zip(highs, lows, strict=True)]
 
@@ -139,7 +139,7 @@ def _decode(weight_parts: Array, packets: Sequence[PyTree], like: Params) -> Par
         return jax.tree.map(gradient, like, *packets)
 
 
-_COMBINE: Final = Kernel("combine", lazy_jit(_combine), "codec")
+_COMBINE: Final = Kernel("combine", lazy_jit(_weighted_sum_f64), "codec")
 _ENCODE: Final = Kernel("linear_encode", lazy_jit(_encode), "codec")
 _DECODE: Final = Kernel("linear_decode", lazy_jit(_decode), "codec", has_template=True)
 _ZERO_PACKET: Final = Kernel("zeros", lazy_jit(_zero_packet, static=("pieces",)))

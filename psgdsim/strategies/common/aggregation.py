@@ -17,7 +17,7 @@ from psgdsim.base.types import Key, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.base.xla.products import matmul
 from psgdsim.core.node import Kernel
-from psgdsim.strategies.common.ops import as_matrix, as_update
+from psgdsim.strategies.common.ops import stack_updates, unravel_update
 
 NumFaulty = Annotated[int, Field(ge=0)]
 Iterations = Annotated[int, Field(ge=1, le=10_000)]
@@ -73,8 +73,10 @@ class Aggregation:
         """`(trees) -> tree`, or with context `(trees, previous tree, seed) -> tree`: `combine` on flattened updates."""
 
         def aggregate(updates: Sequence[PyTree], previous: PyTree = None, seed: int = 0) -> Any:
-            context = [AggregationContext(as_matrix([previous])[0], jax.random.key(seed))] if self.needs_context else []
-            return as_update(self.combine(as_matrix(updates), *context), updates[0])
+            context = (
+                [AggregationContext(stack_updates([previous])[0], jax.random.key(seed))] if self.needs_context else []
+            )
+            return unravel_update(self.combine(stack_updates(updates), *context), updates[0])
 
         return Kernel("aggregate", lazy_jit(aggregate))
 
@@ -211,7 +213,7 @@ def geometric_median(
 
     def combine(updates: Any) -> Any:
         def improve(_: int, point: Any) -> Any:
-            offsets, distances = _offsets(updates, point)
+            offsets, distances = _offsets_and_norms(updates, point)
             weights = 1 / jnp.maximum(smoothing, distances)
             return point + (weights * offsets).sum(axis=0) / weights.sum()
 
@@ -225,7 +227,7 @@ def _minimize_distances(updates: Any, iterations: int) -> Any:
 
     def improve(_: int, state: tuple[Any, Any, Any]) -> tuple[Any, Any, Any]:
         point, last_pull, direction = state
-        offsets, distances = _offsets(updates, point)
+        offsets, distances = _offsets_and_norms(updates, point)
         is_apart = distances > CONTACT_TOLERANCE * jnp.linalg.norm(point)
         pull = jnp.where(is_apart, offsets / distances, 0).sum(axis=0)
         beta = matmul(pull, pull - last_pull) / matmul(last_pull, last_pull)
@@ -277,7 +279,7 @@ def centered_clipping(radius: Positive = 10.0, iterations: Iterations = 1) -> Ag
     return Aggregation(combine, needs_context=True)
 
 
-def _offsets(updates: Any, point: Any) -> tuple[Any, Any]:
+def _offsets_and_norms(updates: Any, point: Any) -> tuple[Any, Any]:
     """Return the updates minus a point, and the norms `(n, 1)`; zeros and infinity where a norm is not finite."""
     offsets = updates - point
     norms = jnp.linalg.norm(offsets, axis=1, keepdims=True)
@@ -285,7 +287,7 @@ def _offsets(updates: Any, point: Any) -> tuple[Any, Any]:
 
 
 def _clipped_offsets(updates: Any, point: Any, radius: float) -> Any:
-    offsets, norms = _offsets(updates, point)
+    offsets, norms = _offsets_and_norms(updates, point)
     return offsets * (radius / jnp.maximum(radius, norms))
 
 

@@ -15,7 +15,7 @@ from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel
-from psgdsim.strategies.common.ops import as_matrix, as_update
+from psgdsim.strategies.common.ops import stack_updates, unravel_update
 
 AttackStrength = Annotated[float, Field(ge=-1e30, le=1e30)]
 
@@ -47,7 +47,7 @@ class Attack:
         forge: Any = self.forge
 
         def attack(honest: Sequence[PyTree], num_faulty: int) -> Any:
-            return as_update(forge(as_matrix(honest), num_faulty), honest[0])
+            return unravel_update(forge(stack_updates(honest), num_faulty), honest[0])
 
         return Kernel("attack", lazy_jit(attack, static=("num_faulty",)))
 

@@ -16,7 +16,7 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.common.attacks import Attack, AttackerGroup
-from psgdsim.strategies.common.postprocessing import with_postprocessor, with_task
+from psgdsim.strategies.common.postprocessing import with_changed_task, with_postprocessor
 
 
 @dataclass(frozen=True)
@@ -39,9 +39,11 @@ class ByzantineBehaviour:
         """Return a strategy in which the given workers are faulty."""
         attack = self.attack
         if attack is None:
-            return with_task(strategy, partial(with_postprocessor, Postprocessor("falsify", self._falsify)), ranks)
+            return with_changed_task(
+                strategy, partial(with_postprocessor, Postprocessor("falsify", self._falsify)), ranks
+            )
         if attack.forge is None:
-            return with_task(strategy, _make_relabeller(attack), ranks)
+            return with_changed_task(strategy, _make_relabeller(attack), ranks)
         return _with_attackers(strategy, AttackerGroup(frozenset(ranks), attack, self.first_step))
 
     def _falsify(self, update: PyTree, context: UpdateContext) -> Any:

@@ -46,9 +46,9 @@ class BlockGradients:
         ids = [self._order.ids(step, block) for block in self._held_blocks]
         losses, gradients = await node.compute(task.gradients, [params] * len(ids), ids, *task.draws(step, len(ids)))
         owned = [gradients[i] for i in self._owned_indices]
-        return await self._mean(self._shares, losses), await self._mean(self._weights, owned)
+        return await self._weighted_mean(self._shares, losses), await self._weighted_mean(self._weights, owned)
 
-    async def _mean(self, shares: Sequence[Any], parts: Sequence[Any]) -> Any:
+    async def _weighted_mean(self, shares: Sequence[Any], parts: Sequence[Any]) -> Any:
         return parts[0] if len(parts) == 1 else await self._node.compute(self._task.weighted_sum, shares, parts)
 
 

@@ -93,16 +93,16 @@ class HierarchicalCoder(Stateful):
         node = self._node
         if run != node.collective:
             self._inter_node.fork()
-        sums = [await self._scatter(vector, name) for vector, name in tag_vectors(coded, f"{tag} in")]
+        sums = [await self._reduce_scatter(vector, name) for vector, name in tag_vectors(coded, f"{tag} in")]
         part = await node.compute(CONCURRENT_UNRAVEL, sums, self._part)
         mean = await coded_mean(self._inter_coder, part, self._step, f"{tag} x", background_runner(self._inter_node))
         means = await node.compute(CONCURRENT_RAVEL, mean)
-        return [await self._gather(vector, name) for vector, name in tag_vectors(means, f"{tag} in")]
+        return [await self._all_gather(vector, name) for vector, name in tag_vectors(means, f"{tag} in")]
 
-    async def _scatter(self, vector: Array, tag: str) -> Array:
+    async def _reduce_scatter(self, vector: Array, tag: str) -> Array:
         return await collectives.ring_reduce_scatter(self._node, vector, tag=tag, ranks=self._group_ranks)
 
-    async def _gather(self, vector: Array, tag: str) -> Array:
+    async def _all_gather(self, vector: Array, tag: str) -> Array:
         parts = await collectives.ring_all_gather(self._node, vector, tag=tag, ranks=self._group_ranks)
         return await self._node.compute(JOIN, parts)
 

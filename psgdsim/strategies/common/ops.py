@@ -19,13 +19,13 @@ def add_change(tree: PyTree, change: PyTree) -> Any:
     return jax.tree.map(lambda leaf, delta: leaf + delta, tree, change)
 
 
-def difference(now: PyTree, before: PyTree) -> Any:
+def tree_difference(now: PyTree, before: PyTree) -> Any:
     """Return one pytree minus another."""
     return jax.tree.map(lambda leaf, last: leaf - last, now, before)
 
 
 ADD_CHANGE = Kernel("move", lazy_jit(add_change))
-DIFFERENCE = Kernel("difference", lazy_jit(difference))
+DIFFERENCE = Kernel("difference", lazy_jit(tree_difference))
 
 
 @functools.cache
@@ -37,13 +37,13 @@ def lr_factor_kernel(schedule: LearningRateSchedule) -> Kernel:
 ZEROS = Kernel("zeros", lazy_jit(zeros_like))
 
 
-def as_matrix(updates: Sequence[PyTree]) -> Any:
+def stack_updates(updates: Sequence[PyTree]) -> Any:
     """Flatten n updates to the rows of a matrix `(n, d)`, in at least float32."""
     matrix = jnp.stack([flatten_util.ravel_pytree(update)[0] for update in updates])
     return matrix.astype(jnp.promote_types(matrix.dtype, jnp.float32))
 
 
-def as_update(vector: Any, like: PyTree) -> Any:
+def unravel_update(vector: Any, like: PyTree) -> Any:
     """Return a vector `(d,)` as a pytree with the shapes and dtypes of `like`."""
     flat, unravel = flatten_util.ravel_pytree(like)
     return unravel(vector.astype(flat.dtype))

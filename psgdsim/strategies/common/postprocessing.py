@@ -51,7 +51,7 @@ def postprocessed(strategy: Strategy, postprocessor: Postprocessor, ranks: Colle
         if invalid := sorted(rank for rank in ranks or () if not 0 <= rank < world_size):
             raise ValueError(f"ranks: expected workers, 0 to {world_size - 1}; got {invalid[0]}")
 
-    hooked = with_task(strategy, partial(with_postprocessor, postprocessor), ranks)
+    hooked = with_changed_task(strategy, partial(with_postprocessor, postprocessor), ranks)
     return replace(hooked, check=check, updates=replace(updates, is_postprocessed=True))
 
 
@@ -60,7 +60,7 @@ def with_postprocessor(postprocessor: Postprocessor, task: Task) -> Task:
     return task.derived(postprocessors=(postprocessor, *task.postprocessors))
 
 
-def with_task(strategy: Strategy, change: Callable[[Task], Task], ranks: Collection[int] | None) -> Strategy:
+def with_changed_task(strategy: Strategy, change: Callable[[Task], Task], ranks: Collection[int] | None) -> Strategy:
     """Return a strategy in which the given workers (None: all) get a changed task."""
 
     async def worker(node: Node, task: Task) -> None:

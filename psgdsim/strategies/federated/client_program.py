@@ -76,7 +76,7 @@ class _FederatedClient:
         """Begin with the local parameters and the state of a resumed run; after a restart there are none."""
         saved = self._node.saved_local()
         self._node.keep_local(saved)
-        params = trees.with_leaves(self._start_state.params, saved)
+        params = trees.replace_leaves(self._start_state.params, saved)
         opt_state = saved.get(WORKER_STATE, self._start_state.opt_state)
         self._start_state = self._start_state._replace(params=params, opt_state=opt_state)
 
@@ -134,13 +134,13 @@ class _FederatedClient:
             # An extended simulation must repeat the calls that it made before its checkpoint.
             is_scored = task.schedule.is_evaluation(call.number) or call.number in task.schedule.former_ends
             if self._clients.sharing.local and task.measures.of_workers and is_scored:
-                node.record(**await node.compute(self._evaluate, state.params))
+                node.record(**await node.compute(self._evaluate_kernel, state.params))
             node.end_step(next(self._step_numbers))
         else:
             self._open_step = values, call.number, node.moment()
 
     @cached_property
-    def _evaluate(self) -> Kernel:
+    def _evaluate_kernel(self) -> Kernel:
         """`(params) -> columns`: the scores of this client's personal model, which no other rank has."""
 
         def evaluate(params: Params) -> dict[str, Any]:

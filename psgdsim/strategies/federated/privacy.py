@@ -23,7 +23,7 @@ from psgdsim.core.task import Task
 from psgdsim.models.base import split_state
 from psgdsim.models.tuning import format_names
 from psgdsim.strategies.common.attacks import AttackerGroup
-from psgdsim.strategies.common.ops import as_matrix, as_update
+from psgdsim.strategies.common.ops import stack_updates, unravel_update
 from psgdsim.strategies.federated.client import ClientSettings
 from psgdsim.strategies.federated.server import FedAvgServer, RoundSettings
 from psgdsim.strategies.federated.sharing import ParameterSharing
@@ -124,11 +124,11 @@ class _GaussianMechanism(NamedTuple):
 
 
 def _empty_sum(like: PyTree) -> _ClippedSum:
-    return _ClippedSum(jnp.zeros_like(as_matrix([like])[0]), jnp.float32(0))
+    return _ClippedSum(jnp.zeros_like(stack_updates([like])[0]), jnp.float32(0))
 
 
 def _add_clipped(total: _ClippedSum, update: PyTree, bound: Any) -> _ClippedSum:
-    vector = as_matrix([update])[0]
+    vector = stack_updates([update])[0]
     norm = jnp.linalg.norm(vector)
     clipped = jnp.where(jnp.isfinite(norm), vector * jnp.minimum(1, bound / norm), 0)  # NaN has no bound
     return _ClippedSum(total.vector + clipped, total.num_within + (norm <= bound))
@@ -142,7 +142,7 @@ def _noisy_mean(
     noisy = total.vector + mechanism.noise * bound * jax.random.normal(key, total.vector.shape, total.vector.dtype)
     excess = total.num_within - mechanism.quantile * num + mechanism.count_noise * jax.random.normal(count_key)
     next_bound = bound * jnp.exp(-mechanism.rate * excess / mechanism.num_expected)
-    return as_update(noisy / mechanism.num_expected, like), next_bound, num - total.num_within
+    return unravel_update(noisy / mechanism.num_expected, like), next_bound, num - total.num_within
 
 
 _EMPTY_SUM: Final = Kernel("zeros", lazy_jit(_empty_sum))

@@ -41,7 +41,7 @@ class ParameterSharing:
 
     def merge_params(self, shared: Any, params: Params) -> Any:
         """Return a model that combines `shared` with the local parameters of `params`."""
-        return trees.with_leaves(params, shared) if self.local else shared
+        return trees.replace_leaves(params, shared) if self.local else shared
 
     def check(self, task: Task, _world_size: int) -> None:
         """Raise `ValueError` if a pattern matches no parameter, or none is left to share."""

@@ -133,7 +133,7 @@ class _GossipWorker:
             node.record(loss=loss, staleness=self._num_averages - before)
             if not await node.checkpoint(step, [self.state.params], self.state):
                 break
-        await self._end()
+        await self._finish_protocol()
 
     def _start_jobs(self) -> None:
         """Start background jobs."""
@@ -151,7 +151,7 @@ class _GossipWorker:
         self.state = self.state._replace(params=mean)
         self._num_averages += 1
 
-    async def _end(self) -> None:
+    async def _finish_protocol(self) -> None:
         """Finish the protocol with the partners."""
         raise NotImplementedError
 
@@ -178,7 +178,7 @@ class ActiveGossipWorker(_GossipWorker):
         self._adopt_mean((await self._node.recv(partner, tag=MEAN_TAG)).payload)
         self._node.record(partner=partner)
 
-    async def _end(self) -> None:
+    async def _finish_protocol(self) -> None:
         await self._node.gather(*(self._node.send(partner, None, tag=OFFER_TAG) for partner in self._partners))
 
 
@@ -212,7 +212,7 @@ class PassiveGossipWorker(_GossipWorker):
     async def _apply(self, gradient: Params) -> None:
         await self._updates.run(super()._apply, gradient)
 
-    async def _end(self) -> None:
+    async def _finish_protocol(self) -> None:
         await self._listener.wait()
 
 

@@ -171,12 +171,12 @@ def _unit_weight() -> Any:
     return jnp.float32(1)
 
 
-def _divide(params: Params, weight: Any) -> Any:
+def _divide_by_weight(params: Params, weight: Any) -> Any:
     return jax.tree.map(lambda leaf: (leaf / weight).astype(leaf.dtype), params)
 
 
 UNIT_WEIGHT: Final = Kernel("one", lazy_jit(_unit_weight))
-DIVIDE: Final = Kernel("divide", lazy_jit(_divide))
+DIVIDE: Final = Kernel("divide", lazy_jit(_divide_by_weight))
 
 WEIGHT_TOLERANCE: Final = 1e-2
 """The tolerance for the sum of the weights: a rounded share such as 1/3 moves the sum by 3e-8 in every step."""
@@ -316,7 +316,7 @@ class _PushSum(Stateful):
 
     async def __call__(self, params: Params, weight: Any, step: int) -> Any:
         node, task = self._node, self._task
-        dsts = self._peers(step).dsts[node.rank]
+        dsts = self._step_peers(step).dsts[node.rank]
         payload, self._encoder = await node.compute(task.uplink.whole.encode, params, self._encoder, node.rank, step)
         self.send((payload, weight), step)
         shares, pairs = [_push_share(dsts)], [(params, weight)]
@@ -328,7 +328,7 @@ class _PushSum(Stateful):
 
     def send(self, share: Any, step: int) -> None:
         """Start sending the encoded parameters and the weight of a step."""
-        node, dsts = self._node, self._peers(step).dsts[self._node.rank]
+        node, dsts = self._node, self._step_peers(step).dsts[self._node.rank]
         self._sends.append(node.spawn(node.multicast(dsts, share, tag=f"share {step}")))
         self.in_flight.append((share, step))
 
@@ -338,12 +338,12 @@ class _PushSum(Stateful):
             await self._await_shares(late)
         await self._node.gather(*(job.wait() for job in self._sends))
 
-    def _peers(self, step: int) -> _StepPeers:
+    def _step_peers(self, step: int) -> _StepPeers:
         return self._cycle[(step - 1) % len(self._cycle)]
 
     async def _await_shares(self, step: int) -> list[Any]:
         """Return the messages sent to this rank in a step."""
-        node, srcs = self._node, self._peers(step).srcs[self._node.rank]
+        node, srcs = self._node, self._step_peers(step).srcs[self._node.rank]
         return await node.gather(*(node.recv(src, tag=f"share {step}") for src in srcs))
 
     async def _receive(self, step: int, like: PyTree) -> tuple[list[float], list[tuple[Any, Any]]]:
@@ -353,7 +353,7 @@ class _PushSum(Stateful):
             payload, weight = message.payload
             decoder = self._decoders[message.src]
             params, self._decoders[message.src] = await self._node.compute(self._task.decode, payload, decoder, like)
-            shares.append(_push_share(self._peers(step).dsts[message.src]))
+            shares.append(_push_share(self._step_peers(step).dsts[message.src]))
             pairs.append((params, weight))
         return shares, pairs
 

@@ -79,7 +79,7 @@ class MixingGraph:
             edges = _check_edges([(min(edge), max(edge)) for edge in self.edges or ()], world_size)
         else:
             edges = _circulant_edges(_circulant_offsets(self.kind, world_size), world_size)
-        graph = _adjacency(_symmetric_edges(edges), world_size)
+        graph = _adjacency_lists(_symmetric_edges(edges), world_size)
         missing = set(range(world_size)) - _reachable_ranks(graph)
         if missing:
             raise ValueError(f"edges: expected a connected graph; rank {min(missing)} cannot be reached from rank 0")
@@ -118,7 +118,7 @@ class MixingGraph:
         for draw in range(MAX_DRAWS):
             seed = rng.derive(self.seed, "mixing graph", draw) % 2**32
             edges = networkx.random_regular_graph(degree, world_size, seed=seed).edges()
-            graph = _adjacency(_symmetric_edges(edges), world_size)
+            graph = _adjacency_lists(_symmetric_edges(edges), world_size)
             if len(_reachable_ranks(graph)) == world_size:
                 return graph
         raise ValueError(
@@ -175,7 +175,7 @@ def directed_graphs(kind: DirectedName, world_size: int, edges: Sequence[Edge] |
     """
     _check_setting(kind, "custom", "edges", edges)
     if edges is not None:
-        graph = _adjacency(_check_edges(list(edges), world_size), world_size)
+        graph = _adjacency_lists(_check_edges(list(edges), world_size), world_size)
         missing = set(range(world_size)) - (_reachable_ranks(graph) & _reachable_ranks(reverse_graph(graph)))
         if missing:
             raise ValueError(
@@ -186,12 +186,12 @@ def directed_graphs(kind: DirectedName, world_size: int, edges: Sequence[Edge] |
         steps = [[offset] for offset in _circulant_offsets("exponential", world_size)] or [[]]
     else:
         steps = [_circulant_offsets(kind, world_size)]
-    return [_adjacency(_circulant_edges(offsets, world_size), world_size) for offsets in steps]
+    return [_adjacency_lists(_circulant_edges(offsets, world_size), world_size) for offsets in steps]
 
 
 def reverse_graph(graph: Neighbours) -> Neighbours:
     """Return the ranks that send to each rank."""
-    return _adjacency(((dst, src) for src, dsts in enumerate(graph) for dst in dsts), len(graph))
+    return _adjacency_lists(((dst, src) for src, dsts in enumerate(graph) for dst in dsts), len(graph))
 
 
 # --- parts of both ------------------------------------------------------------------------------------------------
@@ -246,7 +246,7 @@ def _symmetric_edges(edges: Iterable[Edge]) -> list[Edge]:
     return [edge for a, b in edges for edge in ((a, b), (b, a))]
 
 
-def _adjacency(edges: Iterable[Edge], world_size: int) -> Neighbours:
+def _adjacency_lists(edges: Iterable[Edge], world_size: int) -> Neighbours:
     heads: list[set[int]] = [set() for _ in range(world_size)]
     for tail, head in edges:
         heads[tail].add(head)

@@ -18,7 +18,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
 from psgdsim.strategies.capabilities import Needs, Recovery, Updates
-from psgdsim.strategies.common.ops import ADD_CHANGE, ZEROS, difference, lr_factor_kernel
+from psgdsim.strategies.common.ops import ADD_CHANGE, ZEROS, lr_factor_kernel, tree_difference
 from psgdsim.strategies.common.peer_loss import ToleratedErrors
 from psgdsim.strategies.common.workers import PUSH_TAG, single_server_strategy
 
@@ -176,11 +176,11 @@ def squared_norm(tree: PyTree) -> Any:
 
 
 def _squared_distance(params: Params, before: Any) -> Any:
-    return squared_norm(difference(params, before))
+    return squared_norm(tree_difference(params, before))
 
 
 def _gradient_change(gradient: Params, held: Any, share: Any) -> tuple[Any, Any]:
-    change = difference(gradient, held)
+    change = tree_difference(gradient, held)
     return change, share * share * squared_norm(change)
 
 

@@ -86,7 +86,7 @@ class ChunkedTopK:
             >>> ChunkedTopK(64, k=8).num_sent((128, 100))  # four chunks of 64 by 50
             32
         """
-        down, height, across, width = self._grid(shape)
+        down, height, across, width = self._chunk_grid(shape)
         count = self.k if self.density is None else max(1, round(self.density * height * width))
         return down * across * min(count, height * width)
 
@@ -116,7 +116,7 @@ class ChunkedTopK:
         indices = unpack_elias_fano(packed, len(total), count)
         return total.at[indices].add(weight * jnp.stack([values, jnp.ones_like(values)], axis=1))
 
-    def _grid(self, shape: Sequence[int]) -> tuple[int, int, int, int]:
+    def _chunk_grid(self, shape: Sequence[int]) -> tuple[int, int, int, int]:
         """Return the chunk count and size along rows, then along columns."""
         rows, columns = matrix_shape(shape)
         height, width = (next(n for n in range(self.chunk, 0, -1) if side % n == 0) for side in (rows, columns))
@@ -124,7 +124,7 @@ class ChunkedTopK:
 
     def _to_chunks(self, array: Any) -> Any:
         """Return the candidate values, one row per chunk."""
-        down, height, across, width = grid = self._grid(array.shape)
+        down, height, across, width = grid = self._chunk_grid(array.shape)
         chunks = array.reshape(grid).swapaxes(1, 2)
         if self.has_dct:
             chunks = matmul(matmul(_dct_matrix(height), chunks), _dct_matrix(width).T)
@@ -132,7 +132,7 @@ class ChunkedTopK:
 
     def _from_chunks(self, values: Any, shape: Sequence[int]) -> Any:
         """Undo `_to_chunks`."""
-        down, height, across, width = self._grid(shape)
+        down, height, across, width = self._chunk_grid(shape)
         chunks = values.reshape(down, across, height, width)
         if self.has_dct:
             chunks = matmul(matmul(_dct_matrix(height).T, chunks), _dct_matrix(width))

@@ -208,9 +208,9 @@ def _zero_residual(like: PyTree) -> Any:
     return jax.tree.map(lambda leaf: jax.numpy.zeros(leaf.shape, "float32"), like)
 
 
-def _signs(tree: PyTree) -> Any:
+def _tree_sign(tree: PyTree) -> Any:
     return jax.tree.map(jax.numpy.sign, tree)
 
 
 ZERO_RESIDUAL: Final = Kernel("zeros", lazy_jit(_zero_residual))
-SIGNS: Final = Kernel("signs", lazy_jit(_signs))
+SIGNS: Final = Kernel("signs", lazy_jit(_tree_sign))

@@ -148,9 +148,9 @@ class _RegionServer:
             self._round_lengths = RoundLengths(period, self._settings.is_dynamic, math.ceil)
             self._encoder = await node.compute(self._task.init_codec, self._merged_params)
             await self._model.start(node, self._merged_params)
-        await node.gather(*(self._serve(rank) for rank in self._ranks))
+        await node.gather(*(self._serve_worker(rank) for rank in self._ranks))
 
-    async def _serve(self, rank: int) -> None:
+    async def _serve_worker(self, rank: int) -> None:
         """Assign rounds to one worker until the run ends."""
         node, model = self._node, self._model
         settings = self._settings
@@ -199,9 +199,9 @@ class _RegionServer:
         if (answer := await self._connection.receive(MODEL)) is None:
             self._is_over = True
         else:
-            await self._updates.run(self._merge, answer, steps)
+            await self._updates.run(self._merge_global_model, answer, steps)
 
-    async def _merge(self, answer: tuple[Any, ...], steps: int) -> None:
+    async def _merge_global_model(self, answer: tuple[Any, ...], steps: int) -> None:
         _, params, _, _, progress, _ = answer
         self._merged_params = await self._node.compute(
             CONCURRENT_MIX, params, self._model.params, self._settings.merge_weight

@@ -78,7 +78,7 @@ class _IslandNode(SubgroupNode):
         if kernel is self._task.init:
             return await self.as_one(self._init(*arguments))
         if kernel is self._task.gradients:
-            return await self.as_one(self._gradients(*arguments))
+            return await self.as_one(self._compute_gradients(*arguments))
         return await super().compute(kernel, *arguments)
 
     async def _init(self, *arguments: Any) -> Any:
@@ -100,7 +100,9 @@ class _IslandNode(SubgroupNode):
         ring = RingInChunks(self._sharding.chunk or math.inf)
         return SummingCoder(members, task, task.coding(_IDENTITY, "island"), [rows[rank] for rank in ranks], ring)
 
-    async def _gradients(self, models: list[Params], blocks: list[Array], *draws: Any) -> tuple[list[Any], list[Any]]:
+    async def _compute_gradients(
+        self, models: list[Params], blocks: list[Array], *draws: Any
+    ) -> tuple[list[Any], list[Any]]:
         node, step = self._node.unpaired, next(self._steps)
         if self._sharded is not None:
             loss, gradient = await self._sharded(models[0], blocks[0], step)

@@ -311,12 +311,12 @@ def _float_leaves(tree: PyTree) -> list[Any]:
     return [leaf for leaf in jax.tree.leaves(tree) if is_float(leaf)]
 
 
-def _with_floats(tree: PyTree, floats: Any) -> Any:
+def _replace_floats(tree: PyTree, floats: Any) -> Any:
     rest = iter(floats)
     return jax.tree.map(lambda leaf: next(rest) if is_float(leaf) else leaf, tree)
 
 
-def _without_state(*trees: Any) -> list[Any]:
+def _drop_model_state(*trees: Any) -> list[Any]:
     return [split_state(tree)[0] for tree in trees]
 
 
@@ -325,7 +325,7 @@ def _with_mean_state(before: Any, change: PyTree, *trees: Any) -> list[Any]:
     return [tree | mean for tree in trees]
 
 
-WITHOUT_STATE = Kernel("without_state", lazy_jit(_without_state))
+WITHOUT_STATE = Kernel("without_state", lazy_jit(_drop_model_state))
 WITH_MEAN_STATE = Kernel("with_mean_state", lazy_jit(_with_mean_state))
 FLOAT_LEAVES = Kernel("floats", lazy_jit(_float_leaves))
-WITH_FLOATS = Kernel("with_floats", lazy_jit(_with_floats))
+WITH_FLOATS = Kernel("with_floats", lazy_jit(_replace_floats))

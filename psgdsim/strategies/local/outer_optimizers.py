@@ -254,7 +254,7 @@ def _heavy_ball(model: Params, buffer: Any, change: PyTree, rate: Any, momentum:
     return jax.tree.map(lambda x, b: x - rate * b, model, buffer), buffer
 
 
-def _nesterov(model: Params, buffer: Any, change: PyTree, rate: Any, momentum: Any) -> tuple[Any, Any]:
+def _nesterov_step(model: Params, buffer: Any, change: PyTree, rate: Any, momentum: Any) -> tuple[Any, Any]:
     buffer = jax.tree.map(lambda b, c: momentum * b - c, buffer, change)
     return jax.tree.map(lambda x, b, c: x - rate * (momentum * b - c), model, buffer, change), buffer
 
@@ -265,4 +265,4 @@ MIN_NORMAL_FLOAT32 = 2.0**-126
 SLOW_MOMENTUM = Kernel("slow_momentum", lazy_jit(_slow_momentum))
 BLOCK_MOMENTUM = Kernel("block_momentum", lazy_jit(_block_momentum))
 HEAVY_BALL = Kernel("heavy_ball", lazy_jit(_heavy_ball))
-NESTEROV = Kernel("nesterov", lazy_jit(_nesterov))
+NESTEROV = Kernel("nesterov", lazy_jit(_nesterov_step))

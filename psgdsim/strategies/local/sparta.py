@@ -129,10 +129,10 @@ def _param_vectors(params: Params) -> list[list[Any]]:
     return [jnp.array_split(vector, -(-vector.size // MAX_ARRAY_SIZE)) for vector in trees.to_vectors(params)]
 
 
-def _scatter(params: Params, indices: list[Any], values: list[Any]) -> Any:
+def _set_at_indices(params: Params, indices: list[Any], values: list[Any]) -> Any:
     drawn, new = iter(indices), iter(values)
     changed = [[piece.at[next(drawn)].set(next(new)) for piece in pieces] for pieces in _param_vectors(params)]
     return trees.from_vectors([jnp.concatenate(pieces) for pieces in changed], params)
 
 
-SCATTER = Kernel("put", lazy_jit(_scatter))
+SCATTER = Kernel("put", lazy_jit(_set_at_indices))

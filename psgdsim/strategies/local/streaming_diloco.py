@@ -126,7 +126,7 @@ def streaming_diloco(
         check=partial(_check_codec, reducer),
         steps=Steps(period=period, turns=turns if turns.shortest <= period else None, has_own_optimizer=True),
         updates=Updates(is_in_pieces=True, fragments=fragments),
-        recovery=Recovery(invariant=_invariant),
+        recovery=Recovery(invariant=_find_state_mismatch),
         choose=lambda _, codec: {"algorithm": _resolve_algorithm(reducer, codec).algorithm},
     )
     strategy = with_islands(strategy, shard, reducer.chunk)
@@ -148,7 +148,7 @@ def _reset_codec_states(saved: Any) -> Any:
     return state, with_wire_keys({"fragments": without})
 
 
-def _invariant(states: Sequence[Any]) -> str | None:
+def _find_state_mismatch(states: Sequence[Any]) -> str | None:
     """Return a flaw unless all members have the same outer momenta, and the same exchanges in flight."""
     models = [model["fragments"] for _, model in states]
     if len({tuple(part["channel"].get("step") for part in parts) for parts in models}) > 1:
@@ -264,9 +264,9 @@ def balance_bins(sizes: Sequence[int], num: int) -> list[list[int]]:
     return [sorted(items) for items in bins]
 
 
-def _mix(local: PyTree, shared: Any, share: Any) -> Any:
+def _interpolate_trees(local: PyTree, shared: Any, share: Any) -> Any:
     return jax.tree.map(lambda a, b: (share * a + (1 - share) * b).astype(a.dtype), local, shared)
 
 
-MIX = Kernel("mix", lazy_jit(_mix))
+MIX = Kernel("mix", lazy_jit(_interpolate_trees))
 """`(local, shared, share) -> tree`: `share * local + (1 - share) * shared`."""

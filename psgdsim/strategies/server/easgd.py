@@ -19,7 +19,7 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.local_step import begin_local_step
-from psgdsim.strategies.common.ops import ADD_CHANGE, difference
+from psgdsim.strategies.common.ops import ADD_CHANGE, tree_difference
 from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.workers import PUSH_TAG, WorkerRoster, single_server_strategy
 
@@ -106,7 +106,7 @@ class _EasgdWorker:
         for step in itertools.count(task.first_step):
             work = [begin_local_step(node, task, state, blocks.ids(step, node.rank), step)]
             if step > task.first_step and (step - task.first_step) % self._period == 0:
-                work.insert(0, self._exchange(state.params, step - 1))  # first, so encoding precedes the gradient
+                work.insert(0, self._push_and_pull(state.params, step - 1))  # first, so encoding precedes the gradient
             *answers, (loss, finish) = await node.gather(*work)
             if self._is_over or None in answers:
                 break
@@ -123,7 +123,7 @@ class _EasgdWorker:
         await self._node.recv(self._server, tag=STOP_TAG)
         self._is_over = True
 
-    async def _exchange(self, params: Params, step: int) -> Any:
+    async def _push_and_pull(self, params: Params, step: int) -> Any:
         """Send the parameters; return the answer."""
         node, encode = self._node, self._task.uplink.whole.encode
         payload, self._encoder = await node.compute(encode, params, self._encoder, node.rank, step)
@@ -196,4 +196,4 @@ def _elastic_force(params: Params, centre: Any, alpha: Any) -> Any:
 
 
 ELASTIC_FORCE = Kernel("force", lazy_jit(_elastic_force))
-PULL_BACK = Kernel("pull_back", lazy_jit(difference))
+PULL_BACK = Kernel("pull_back", lazy_jit(tree_difference))

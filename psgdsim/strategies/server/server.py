@@ -140,7 +140,7 @@ class ParameterServer(Stateful):
                 self._node.record(staleness=sum(staleness) / len(staleness))
             self._node.record(version=self._version)
             # If the workers lead too, checkpoint their copy of the model.
-            params = self._state.params if is_server_driven else self._params_of(0)
+            params = self._state.params if is_server_driven else self._worker_params(0)
             if not await self._node.checkpoint(step, [params], self._aggregator.checkpoint_state(self.snapshot)):
                 break
         if is_server_driven:
@@ -246,7 +246,7 @@ class ParameterServer(Stateful):
             return self._state.params
         return await self._downlink.encode(worker, self._state.params, self._version)
 
-    def _params_of(self, worker: int) -> Any:
+    def _worker_params(self, worker: int) -> Any:
         """Return the parameters that a worker will hold after the current reply."""
         return self._state.params if self._downlink is None else self._downlink.params_of(worker)
 
@@ -255,7 +255,7 @@ class ParameterServer(Stateful):
         self._awaited.add(worker)
         self._awaiting_reply.discard(worker)
         if self._rule.compensation is not None:
-            self._sent_params[worker] = self._params_of(worker)
+            self._sent_params[worker] = self._worker_params(worker)
         return self._workers.send(worker, (content, self._version, number), tag=tag)
 
     # --- membership ---------------------------------------------------------------------------------------------------

@@ -25,18 +25,18 @@ def check_shards(task: Task, _world_size: int, num_servers: int) -> None:
         )
 
 
-def _cut(tree: PyTree, parts: int) -> list[Any]:
+def _cut_into_shards(tree: PyTree, parts: int) -> list[Any]:
     vector = flatten_util.ravel_pytree(tree)[0]
     bounds = chunk_offsets(vector.shape[0], parts)
     return [vector[start:stop] for start, stop in itertools.pairwise(bounds)]
 
 
-def _join(parts: list[Any], like: PyTree) -> Any:
+def _join_shards(parts: list[Any], like: PyTree) -> Any:
     return flatten_util.ravel_pytree(like)[1](jnp.concatenate(parts))
 
 
-CUT_SHARDS: Final = Kernel("cut_shards", lazy_jit(_cut, static=("parts",)))
-JOIN_SHARDS: Final = Kernel("join_shards", lazy_jit(_join))
+CUT_SHARDS: Final = Kernel("cut_shards", lazy_jit(_cut_into_shards, static=("parts",)))
+JOIN_SHARDS: Final = Kernel("join_shards", lazy_jit(_join_shards))
 
 
 class ServerShards:

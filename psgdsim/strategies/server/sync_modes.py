@@ -25,13 +25,13 @@ class CallingServer(ParameterServer):
         self._outcomes: dict[int, list[GradientOutcome]] = {}
         self._dropped = 0
 
-    def _lead(self, _worker: int) -> int:
+    def _lead_over_slowest(self, _worker: int) -> int:
         """Return the number of gradients by which a worker leads the slowest, in modes that track the lead."""
         return 0
 
     def _call_worker(self, worker: int) -> None:
         """Send the current model."""
-        call = self._state.params, self._version, self._outcomes.pop(worker, []), self._lead(worker)
+        call = self._state.params, self._version, self._outcomes.pop(worker, []), self._lead_over_slowest(worker)
         self._node.spawn(self._workers.send(worker, call, tag=MODEL_REPLY_TAG))
 
     def _on_worker_joined(self, worker: int) -> None:
@@ -121,12 +121,12 @@ class SspServer(CallingServer):
             self._waiting_workers.add(message.src)
         return await super()._decode_push(message)
 
-    def _lead(self, worker: int) -> int:
+    def _lead_over_slowest(self, worker: int) -> int:
         return self._clocks[worker] - min(self._clocks.values())
 
     def _release_waiting(self) -> None:
         for worker in sorted(self._waiting_workers):
-            if self._lead(worker) <= self._bound:
+            if self._lead_over_slowest(worker) <= self._bound:
                 self._waiting_workers.discard(worker)
                 self._call_worker(worker)
 

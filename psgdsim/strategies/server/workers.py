@@ -133,17 +133,17 @@ class InterruptibleWorker:
 
     def _start_computing(self, params: Params, version: int, lead: int) -> Job:
         """Start to compute."""
-        return self._node.spawn(self._tolerate_loss(self._compute(params, version, lead)))
+        return self._node.spawn(self._tolerate_loss(self._compute_and_push(params, version, lead)))
 
     async def _tolerate_loss(self, coroutine: Coroutine[Any, Any, None]) -> None:
         with contextlib.suppress(*self._tolerated):  # the receive loop sees the loss too
             await coroutine
 
-    async def _compute(self, params: Params, version: int, lead: int) -> None:
+    async def _compute_and_push(self, params: Params, version: int, lead: int) -> None:
         """Compute and push gradients until the worker must wait for a call."""
         raise NotImplementedError
 
-    async def _gradient(self, params: Params) -> tuple[Any, Any]:
+    async def _next_gradient(self, params: Params) -> tuple[Any, Any]:
         """Return the next batch's gradient, both plain and encoded."""
         if self._losses:
             self._losses[-1] = self._losses[-1][0], self._node.moment()
@@ -174,9 +174,9 @@ class RestartedWorker(InterruptibleWorker):
         self._losses.clear()  # gradients without an outcome arrived too late
         return super()._start_computing(params, version, lead)
 
-    async def _compute(self, params: Params, version: int, _lead: int) -> None:
+    async def _compute_and_push(self, params: Params, version: int, _lead: int) -> None:
         for _ in range(self._max_gradients):
-            _, payload = await self._gradient(params)
+            _, payload = await self._next_gradient(params)
             # Send one at a time: a backlog at the next call would delay the gradients that the server then needs.
             await self._push(version, payload, wants_reply=False).wait()
 
@@ -194,18 +194,18 @@ class SspWorker(InterruptibleWorker):
         self._bound = bound
         self._state: Any = None
 
-    async def _compute(self, params: Params, version: int, lead: int) -> None:
+    async def _compute_and_push(self, params: Params, version: int, lead: int) -> None:
         while True:
-            gradient, payload = await self._gradient(params)
+            gradient, payload = await self._next_gradient(params)
             lead += 1
             wants_reply = self._bound is None or lead > self._bound
             self._push(version, payload, wants_reply=wants_reply)  # no need to wait: every gradient is used
             if wants_reply:
                 return
-            params = await self._apply(params, gradient)
+            params = await self._apply_locally(params, gradient)
             version += 1  # the copy includes this worker's own updates
 
-    async def _apply(self, params: Params, gradient: Params) -> Any:
+    async def _apply_locally(self, params: Params, gradient: Params) -> Any:
         """Apply the worker's gradient to the cached copy, using a local optimizer state."""
         if self._state is None:
             self._state = await self._node.compute(self._task.init, 0, None)

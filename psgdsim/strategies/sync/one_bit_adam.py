@@ -117,18 +117,18 @@ async def _average_momenta(
 # --- kernels ------------------------------------------------------------------------------------------------------
 
 
-def _to_parts(tree: PyTree, num: int) -> Array:
+def _to_padded_rows(tree: PyTree, num: int) -> Array:
     vector = flatten_util.ravel_pytree(tree)[0].astype(jnp.float32)
     return jnp.pad(vector, (0, -vector.size % (8 * num))).reshape(num, -1)
 
 
 def _init_moments(params: Params, num: int) -> _OneBitAdamState:
-    zeros = jnp.zeros_like(_to_parts(params, num))
+    zeros = jnp.zeros_like(_to_padded_rows(params, num))
     return _OneBitAdamState(zeros, zeros, zeros, zeros[0])
 
 
 def _update_moments(gradient: Params, moments: _OneBitAdamState, b1: float, b2: float) -> _OneBitAdamState:
-    g = _to_parts(gradient, len(moments.momentum))
+    g = _to_padded_rows(gradient, len(moments.momentum))
     return moments._replace(
         momentum=b1 * moments.momentum + (1 - b1) * g, squares=b2 * moments.squares + (1 - b2) * g * g
     )
@@ -148,9 +148,11 @@ def _from_signs(payloads: list[tuple[Array, Array]]) -> Array:
     return jnp.where(is_positive, scales[:, None], -scales[:, None])
 
 
-def _encode(gradient: Params, moments: _OneBitAdamState, b1: float) -> tuple[list[tuple[Array, Array]], Array]:
+def _encode_momentum(gradient: Params, moments: _OneBitAdamState, b1: float) -> tuple[list[tuple[Array, Array]], Array]:
     num = len(moments.momentum)
-    scale, signs, residual = _to_signs(b1 * moments.momentum + (1 - b1) * _to_parts(gradient, num) + moments.residual)
+    scale, signs, residual = _to_signs(
+        b1 * moments.momentum + (1 - b1) * _to_padded_rows(gradient, num) + moments.residual
+    )
     return [(scale, part) for part in signs.reshape(num, -1)], residual
 
 
@@ -161,11 +163,11 @@ def _encode_mean(
     return (scale, signs), residual
 
 
-def _decode(payloads: list[tuple[Array, Array]], squares: Array) -> Array:
+def _decode_momentum(payloads: list[tuple[Array, Array]], squares: Array) -> Array:
     return _from_signs(payloads) * (squares > 0)
 
 
-def _direction(moments: _OneBitAdamState, eps: float, like: PyTree) -> Array:
+def _update_direction(moments: _OneBitAdamState, eps: float, like: PyTree) -> Array:
     vector, unravel = flatten_util.ravel_pytree(like)
     padded = moments.momentum / (jnp.sqrt(moments.squares) + eps)
     return unravel(padded.reshape(-1)[: vector.size].astype(vector.dtype))
@@ -173,7 +175,7 @@ def _direction(moments: _OneBitAdamState, eps: float, like: PyTree) -> Array:
 
 INIT_MOMENTS: Final = Kernel("start_moments", lazy_jit(_init_moments, static=("num",)))
 UPDATE_MOMENTS: Final = Kernel("moments", lazy_jit(_update_moments))
-ENCODE: Final = Kernel("encode", lazy_jit(_encode), "codec")
+ENCODE: Final = Kernel("encode", lazy_jit(_encode_momentum), "codec")
 ENCODE_MEAN: Final = Kernel("encode_mean", lazy_jit(_encode_mean), "codec")
-DECODE: Final = Kernel("decode", lazy_jit(_decode), "codec")
-DIRECTION: Final = Kernel("direction", lazy_jit(_direction))
+DECODE: Final = Kernel("decode", lazy_jit(_decode_momentum), "codec")
+DIRECTION: Final = Kernel("direction", lazy_jit(_update_direction))

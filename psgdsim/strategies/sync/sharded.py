@@ -135,26 +135,26 @@ class ShardedGradient:
         gathering = self._start_gather(0, step)
         averaging = None
         for i, work in enumerate(self._schedule):
-            await _wait_for(gathering)
+            await _wait_for_jobs(gathering)
             gathering = self._start_gather(i + 1, step)
             await node.compute(_slice_kernel(work.name), work.share)
             if (unit := work.scattered) is None:
                 continue
-            scattering = self._queue_ring_pass(await self._summand(unit, step), f"scatter {step}.{i}")
+            scattering = self._queue_ring_pass(await self._cast_gradient(unit, step), f"scatter {step}.{i}")
             if self._channels and i >= last_backward:  # only the last micro-batch leaves the group
                 channel = self._channels[unit]
                 await channel.begin(
-                    self._units[unit].select_leaves(leaves), step, node.spawn(_wait_for(scattering, averaging))
+                    self._units[unit].select_leaves(leaves), step, node.spawn(_wait_for_jobs(scattering, averaging))
                 )
                 averaging = channel.job
-        await _wait_for(self._last_queued)
+        await _wait_for_jobs(self._last_queued)
         for channel in reversed(self._channels):
             await channel.end()
         return loss, shards
 
     async def summands(self, step: int) -> list[Array]:
         """Return the gradient of each unit, for `exchange`."""
-        return [await self._summand(unit, step) for unit in range(len(self._units))]
+        return [await self._cast_gradient(unit, step) for unit in range(len(self._units))]
 
     async def exchange(self, summands: Sequence[Array], tag: str) -> None:
         """Send the messages of a late update, which share the links with the next gradient's messages."""
@@ -162,7 +162,7 @@ class ShardedGradient:
         for i, vector in enumerate([*summands, *updated]):
             await self._ring_pass(vector, f"{tag}.{i}")
 
-    async def _summand(self, unit: int, step: int) -> Array:
+    async def _cast_gradient(self, unit: int, step: int) -> Array:
         """Return a unit's gradient in the dtype that the group uses for the sum."""
         if self._cast is None:
             return self._gradients[unit]
@@ -181,7 +181,7 @@ class ShardedGradient:
         """Pass a vector once around the group's ring, after the collectives that were queued before."""
 
         async def run(before: Job | None) -> None:
-            await _wait_for(before)
+            await _wait_for_jobs(before)
             await self._ring_pass(vector, tag)
 
         self._last_queued = self._node.spawn(run(self._last_queued))
@@ -192,7 +192,7 @@ class ShardedGradient:
             await ring
 
 
-async def _wait_for(*jobs: Job | None) -> None:
+async def _wait_for_jobs(*jobs: Job | None) -> None:
     for job in jobs:
         if job is not None:
             await job.wait()

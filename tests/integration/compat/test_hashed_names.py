@@ -31,7 +31,7 @@ def hashed_names(root):
             names.add(f"object {type(value).__qualname__}({', '.join(getattr(value, '__dict__', ()))})")
         return parts
 
-    content_hash._digest(root, record)
+    content_hash._hash_object_graph(root, record)
     return names
 
 

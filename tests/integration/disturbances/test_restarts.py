@@ -12,7 +12,7 @@ import psgdsim
 from psgdsim.base.errors import RankFailed
 from psgdsim.report import plot_timeline
 from psgdsim.report.explain import explain
-from psgdsim.runs.sweeps.table import SweepRecord, row_of
+from psgdsim.runs.sweeps.table import SweepRecord, summary_row
 from psgdsim.sim.recovery import restart_log
 from psgdsim.testing.training import run_scenario
 
@@ -251,7 +251,7 @@ def test_runs_without_values_that_time_has_ended_are_ranked_by_throughput(tmp_pa
 
 def test_the_table_of_a_sweep_has_the_costs_and_a_timeline_shows_who_trains(tmp_path):
     result = run(tmp_path, FAIL, faults=[crash(1, 6.5, 1.5)], trace="off")
-    row = row_of(SweepRecord(result.folder, "", {}, None))
+    row = summary_row(SweepRecord(result.folder, "", {}, None))
     assert (row["efficiency"], row["lost_steps"], row["committed_samples"]) == (pytest.approx(16 / 20), 2, 256)
     bars = plot_timeline(result, ax=Figure().subplots()).collections
     spans = [[tuple(path.get_extents().intervalx) for path in bars[i].get_paths()] for i in (0, 4)]

@@ -13,7 +13,7 @@ from psgdsim import scenario
 from psgdsim.base.output.log import messages_to
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.explanations import what_if
-from psgdsim.runs.results.identity import identify
+from psgdsim.runs.results.identity import compute_identity
 from psgdsim.scenario.parts.families import FAMILIES
 
 ENTRY = "the code of codec 'own_scaled'"
@@ -94,7 +94,7 @@ def test_nested_parts_of_any_family_are_in_the_fingerprint():
         "strategy={kind: own_mean}",
     ]
     read = scenario.read(SCENARIO, changes)
-    names = [name.removeprefix("the code of ") for name in identify(read, "sim").inputs]
+    names = [name.removeprefix("the code of ") for name in compute_identity(read, "sim").inputs]
     assert names == ["codec 'own_scaled'", "metric 'own_f1'", "schedule 'own_root'", "strategy 'own_mean'"]
     assert len(set(sweep(read)[0])) == 2
 
@@ -133,7 +133,7 @@ def test_a_cell_cannot_take_a_built_in_name():
 
 def test_built_in_parts_are_known_as_such():
     assert all(part.is_built_in for part in FAMILIES["codecs"] if part.module.startswith("psgdsim."))
-    assert identify(scenario.read(SCENARIO, ["codec={kind: identity}"]), "sim").inputs == {}
+    assert compute_identity(scenario.read(SCENARIO, ["codec={kind: identity}"]), "sim").inputs == {}
 
 
 def test_later_calls_need_the_cell_and_warn_of_a_change():

@@ -16,7 +16,7 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.base.output.log import messages_to
 from psgdsim.errors import ScenarioError
-from psgdsim.runs.results.identity import identify, read_identity
+from psgdsim.runs.results.identity import compute_identity, read_identity
 
 LISTED = {**SCENARIO, "plugins": ["own_part"]}
 BORROWING = CODEC.replace("FACTOR = 1.0", "from own_helper import FACTOR")
@@ -204,9 +204,9 @@ def test_a_given_object_is_not_replaced_by_that_of_its_edited_module():
 def test_a_scenario_that_names_an_object_gets_the_edited_one():
     write(own_part=CODEC + MODEL)
     read = scenario.read({**LISTED, "model": {"kind": "own_part.model"}})
-    before = identify(read, "sim").inputs
+    before = compute_identity(read, "sim").inputs
     write(own_part=CODEC + MODEL.replace("2", "3"))
-    after = identify(scenario.read(read), "sim").inputs
+    after = compute_identity(scenario.read(read), "sim").inputs
     assert before["the object given as model"] != after["the object given as model"]
 
 

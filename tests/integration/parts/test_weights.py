@@ -18,7 +18,7 @@ from psgdsim.base.xla.jit import cached_jit
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.runs import dry_run
 from psgdsim.runs.export import save_model
-from psgdsim.runs.results.identity import identify
+from psgdsim.runs.results.identity import compute_identity
 from psgdsim.scenario import from_dict, json_schema
 from psgdsim.scenario.experiment import build
 
@@ -162,10 +162,10 @@ def test_the_json_schema_has_no_dangling_reference():
 
 def test_the_fingerprint_follows_the_content_of_the_weights(tiny, arrays, file):
     scenario = from_dict(changed(tiny, weights=file))
-    before = identify(scenario, "sim").key
+    before = compute_identity(scenario, "sim").key
     np.savez(file, **{name: 2 * array for name, array in arrays.items()})
-    assert identify(scenario, "sim").key != before
-    assert identify(from_dict(tiny), "sim").settings["model"] == {"kind": "mlp", "hidden": [8]}
+    assert compute_identity(scenario, "sim").key != before
+    assert compute_identity(from_dict(tiny), "sim").settings["model"] == {"kind": "mlp", "hidden": [8]}
 
 
 def test_frozen_parameters_are_those_of_the_same_seed(tiny):

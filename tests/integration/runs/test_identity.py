@@ -18,8 +18,8 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.report.compare.formats import as_cells
 from psgdsim.report.explain import what_if
-from psgdsim.runs.results.identity import AS_WRITTEN, identify, settings_of
-from psgdsim.runs.results.provenance import versions_of
+from psgdsim.runs.results.identity import AS_WRITTEN, compute_identity, non_default_settings
+from psgdsim.runs.results.provenance import psgdsim_versions
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.reuse import match_finished_runs
@@ -29,22 +29,22 @@ from psgdsim.scenario.examples import examples
 
 
 def key(data: dict[str, Any], mode: str = "sim") -> str:
-    return identify(scenario.from_dict(data), mode).key
+    return compute_identity(scenario.from_dict(data), mode).key
 
 
 def test_only_what_changes_a_result_changes_the_key(tiny):
     defaults = {"name": "other", "codec": {"kind": "identity"}, "real": {"heartbeat_timeout": "10000 ms"}}
     assert key({**tiny, **defaults}) == key(tiny) == key(dict(reversed(tiny.items())))
     assert len({key(tiny), key(tiny, "real"), key({**tiny, "seed": 2}), key({**tiny, "codec": {"kind": "cast"}})}) == 4
-    assert settings_of(scenario.from_dict(tiny))["optimizer"] == {"kind": "sgd", "learning_rate": 0.1}
+    assert non_default_settings(scenario.from_dict(tiny))["optimizer"] == {"kind": "sgd", "learning_rate": 0.1}
 
 
 def test_a_scenario_has_the_same_settings_with_its_defaults_written_out():
     for name in examples():
         found = scenario.load(name)
-        settings = settings_of(found)
-        assert settings_of(scenario.loads(scenario.dump(found))) == settings, name
-        assert settings_of(scenario.from_dict({"name": "x", **settings})) == settings, name
+        settings = non_default_settings(found)
+        assert non_default_settings(scenario.loads(scenario.dump(found))) == settings, name
+        assert non_default_settings(scenario.from_dict({"name": "x", **settings})) == settings, name
 
 
 def test_the_content_of_folders_and_tokenizers_counts(tiny, tmp_path):
@@ -84,7 +84,7 @@ def test_a_sweep_gives_up_only_its_own_failed_attempts(tiny, tmp_path):
         SweepRecord(folders[i], jobs[i].key, jobs[i].settings, "failed").write()
     (folders[2] / "notes.txt").write_text("mine")
     SweepRecord(folders[4], jobs[4].key, jobs[4].settings, None).write()
-    replace(identify(jobs[4].resolved, "sim"), device="tpu (elsewhere)").write(folders[4])
+    replace(compute_identity(jobs[4].resolved, "sim"), device="tpu (elsewhere)").write(folders[4])
     found, kept = match_finished_runs(jobs, tmp_path, "sim", is_local=True)
     assert ([job.name for job in found], kept) == (["seed=1-2", "seed=2", "seed=3-2", "seed=4-2", "seed=5-2"], {})
     assert list(match_finished_runs(jobs, tmp_path, "sim", is_local=False)[1]) == ["seed=5"]
@@ -126,7 +126,7 @@ def made(folder: Path, *changes: str, swept: dict[str, str] | None = None, **sum
     folder.parent.mkdir(exist_ok=True)
     write_run(folder, seed=found.seed, **summary)
     (folder / "scenario.yaml").write_text(scenario.dump(found))
-    identify(found, "sim").write(folder)
+    compute_identity(found, "sim").write(folder)
     if swept is not None:
         SweepRecord(folder, "", swept, None).write()
     return folder
@@ -152,7 +152,7 @@ def test_runs_differ_in_their_data_and_device(tmp_path):
     assert [list(each) for each in settings(*folders)] == [["inputs"]] * 2
     folders = [made(tmp_path / device) for device in ("cpu", "gpu")]
     for folder in folders:
-        replace(identify(scenario.loads(SCENARIO), "sim"), device=folder.name).write(folder)
+        replace(compute_identity(scenario.loads(SCENARIO), "sim"), device=folder.name).write(folder)
     assert settings(*folders) == [{"device": "cpu"}, {"device": "gpu"}]
 
 
@@ -218,7 +218,7 @@ def test_an_old_run_is_resumed_and_compared(old):
     quotes, newer, *_ = again.summary["remarks"]
     assert quotes.startswith("data.quoting: the run continues as it began")  # it has not recorded its separator
     assert newer.startswith("the input table.csv is newer than the run")
-    assert versions_of(again) == ["0.1.0", psgdsim.__version__]
+    assert psgdsim_versions(again) == ["0.1.0", psgdsim.__version__]
     rates = [row.measures["rows/s"] for row in psgdsim.compare("new", "sweep", "real", "fedavg").rows]
     assert sorted(rate.num for rate in rates) == [0, 1, 1, 1, 1]  # the old folder of FedAvg does not tell
 

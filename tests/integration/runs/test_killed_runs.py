@@ -81,7 +81,7 @@ def distinct(killed: Iterable[Path]) -> Iterator[Path]:
     """Recover all folders, and yield those that then differ in more than results."""
     seen = set()
     for folder in killed:
-        recovery.reopen(folder)
+        recovery.reopen_run(folder)
         paths = frozenset(path for path in listing(folder) if not re.search(r"csv|npz|trace|log|tmp", path))
         state = paths, *((folder / name).read_bytes() for name in backup.SETTINGS_FILES)
         if state not in seen:
@@ -159,7 +159,7 @@ def test_an_extension_keeps_its_limit_when_it_is_killed_again(tmp_path: Path) ->
     killed = resumed_with_kill_points(tmp_path / "run", ["max_steps=4"])
     folder = next(each for each in killed if {"checkpoints/step-4.safetensors", "live"} <= listing(each))
     for each in resumed_with_kill_points(folder):
-        recovery.reopen(each)
+        recovery.reopen_run(each)
         assert scenario_data(each)["max_steps"] == 4, each
 
 

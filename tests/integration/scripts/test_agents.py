@@ -98,7 +98,7 @@ def test_a_declared_script_may_differ_and_other_settings_are_a_warning(there):
 
 def test_a_record_is_an_input(tmp_path):
     script = scenario.from_dict(CASE | {"script": {"record": str(tmp_path)}}).script
-    assert script_files.files_of(script) == {"script record": {"": tmp_path / record.FILE}}
+    assert script_files.script_input_files(script) == {"script record": {"": tmp_path / record.FILE}}
 
 
 @pytest.mark.real

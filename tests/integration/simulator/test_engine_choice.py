@@ -71,9 +71,9 @@ def test_the_engines_list_only_keys_that_exist():
     [
         ("ring", "vectorized.workers.VectorizedNode.collective"),
         ("ring", "vectorized.workers.VectorizedNode.reports"),
-        ("synchronous server", "vectorized.server.ServerNode._repeat_events"),
-        ("asynchronous server", "arrivals_first.gradients._many"),
-        ("asynchronous server", "arrivals_first.gradients.Values.add"),
+        ("synchronous server", "vectorized.server.VectorizedServerNode._repeat_events"),
+        ("asynchronous server", "arrivals_first.gradients._update_loop"),
+        ("asynchronous server", "arrivals_first.gradients.AsyncUpdateRunner.add"),
     ],
 )
 def test_a_bug_in_an_engine_is_named_and_the_result_is_right(name, place, monkeypatch):

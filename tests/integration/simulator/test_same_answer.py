@@ -16,7 +16,7 @@ from psgdsim.codecs.sparse_packing import num_kept
 from psgdsim.core import optimizers
 from psgdsim.runs import dry_run
 from psgdsim.scenario import dump, from_dict
-from psgdsim.scenario.catalogue import catalogue
+from psgdsim.scenario.catalogue import catalogue_rows
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.sim.run import run_sim
@@ -231,7 +231,7 @@ def test_batch_normalisation_of_one_sample_gets_a_warning(tiny, batch_size, is_w
 
 @pytest.mark.parametrize(("key", "family"), [("data", "datasets"), ("model", "models"), ("strategy", "strategies")])
 def test_list_takes_the_keys_of_a_scenario(key, family):
-    assert catalogue([key]) == catalogue([family])
+    assert catalogue_rows([key]) == catalogue_rows([family])
 
 
 @pytest.mark.parametrize("strategy", [{"kind": "async_diloco", "period": 2}, {"kind": "asgd"}, {"kind": "easgd"}])

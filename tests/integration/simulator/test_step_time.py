@@ -11,7 +11,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim import step_time
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.step_time import StepTimer
-from psgdsim.sim.values import shapes
+from psgdsim.sim.values import tracing
 
 JOB: dict[str, Any] = {
     "name": "job",
@@ -64,6 +64,6 @@ def test_many_workers_take_the_group_clock_and_one_trace(
     timer = StepTimer()
     timer(given)
     monkeypatch.delattr(step_time, "build")
-    monkeypatch.delattr(shapes, "trace")
+    monkeypatch.delattr(tracing, "trace_kernel")
     again = timer(scenario.read(given, ["topology.bandwidth=2 Gbit/s", "compute.time=50 ms"]))
     assert again.seconds == pytest.approx(0.05 + 2 * 127 / 128 * num_bits / 2e9, rel=2e-3)

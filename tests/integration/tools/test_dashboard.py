@@ -18,7 +18,7 @@ from psgdsim.report.html.dashboard import DashboardPages
 from psgdsim.report.html.server import DashboardServer
 from psgdsim.runs.results import live
 from psgdsim.runs.results.tail import ActiveRunCache
-from psgdsim.runs.sweeps.table import PLAN_FILE, TABLE_FILE, SweepRecord, SweepTableWriter, row_of
+from psgdsim.runs.sweeps.table import PLAN_FILE, TABLE_FILE, SweepRecord, SweepTableWriter, summary_row
 
 ODD = "<b>$x$ 100%25?#ü'\""
 
@@ -124,7 +124,7 @@ def test_a_sweep_says_how_many_runs_there_are(tiny, tmp_path):
         psgdsim.run({**tiny, "max_steps": 1, "world_size": int(size)}, out=folder)
         record = SweepRecord(folder, size, {"world_size": size, "seed": "1"}, None)
         record.write()
-        rows.append(row_of(record))
+        rows.append(summary_row(record))
     (tmp_path / "sizes" / TABLE_FILE).write_text(dicts_to_csv([], rows))
     pages = DashboardPages(tmp_path)
     assert "sweep of 2 runs" in pages.page("/")

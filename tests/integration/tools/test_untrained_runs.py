@@ -14,7 +14,7 @@ from psgdsim.base.output.terminal import TextLayout
 from psgdsim.report.html import report
 from psgdsim.report.html.answers import comparison_headline
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.sweeps.table import SweepRecord, row_of
+from psgdsim.runs.sweeps.table import SweepRecord, summary_row
 
 JOB: dict[str, Any] = {
     "name": "job",
@@ -46,7 +46,7 @@ def test_one_period_ranks_streaming_first_although_it_ends_later(runs: list[Stor
     assert "time per step  utilisation" in found.text(TextLayout(100))
     assert "the ranking are those of a long run" in str(found)
     assert [*comparison_headline(found, [0])][:2] == [("250 ms", "per step"), ("40 %", "utilisation")]
-    assert row_of(SweepRecord(runs[1].folder, "", {}, None))["step_s"] == pytest.approx(0.25, rel=1e-3)
+    assert summary_row(SweepRecord(runs[1].folder, "", {}, None))["step_s"] == pytest.approx(0.25, rel=1e-3)
 
 
 def test_steps_of_different_sizes_are_ranked_by_their_throughput(runs: list[StoredRun], tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ SHARDED = {"kind": "ssgd", "servers": 3}
 
 def test_idle_servers_are_no_waiting_workers(tiny, tmp_path):
     run = psgdsim.run(tiny | COMPUTING | {"strategy": SHARDED, "trace": "off"}, out=tmp_path / "run")
-    assert series.breakdown([[run]])["compute"][0] > 99
+    assert series.time_breakdown([[run]])["compute"][0] > 99
     assert psgdsim.compare(run).rows[0].measures["waiting"].mean < 0.01
     assert main_bottleneck(run) is None
 
@@ -27,9 +27,9 @@ def test_idle_servers_are_no_waiting_workers(tiny, tmp_path):
 def test_dismissed_workers_do_not_wait_for_a_stragglers_last_gradient(tiny, tmp_path):
     compute = {"kind": "fixed_slow_set", "time": "100 ms", "delay": "5 s", "ranks": [0]}
     run = psgdsim.run(tiny | COMPUTING | {"strategy": "asgd", "compute": compute}, out=tmp_path / "run")
-    assert series.breakdown([[run]])["wait"][0] < 1
+    assert series.time_breakdown([[run]])["wait"][0] < 1
     del run.summary["worker_seconds"]
-    assert series.breakdown([[run]])["wait"][0] < 1
+    assert series.time_breakdown([[run]])["wait"][0] < 1
 
 
 @pytest.mark.parametrize(("strategy", "trace"), [("ssgd", "steps"), (SHARDED, "off")])

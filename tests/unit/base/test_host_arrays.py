@@ -21,9 +21,9 @@ def test_memory_is_aligned(nbytes):
 
 def test_aligned_array_is_not_copied():
     array = host_arrays.empty(64).view(np.float32)
-    assert host_arrays.aligned(array) is array
+    assert host_arrays.ensure_aligned(array) is array
     array[:] = range(16)
-    copy = host_arrays.aligned(array[1:])
+    copy = host_arrays.ensure_aligned(array[1:])
     assert copy.ctypes.data % host_arrays.ALIGNMENT == 0
     assert copy.tolist() == array[1:].tolist()
 

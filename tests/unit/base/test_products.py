@@ -10,7 +10,7 @@ import numpy as np
 
 import psgdsim
 from psgdsim import codecs
-from psgdsim.base.xla.jaxprs import equations
+from psgdsim.base.xla.jaxprs import iter_equations
 
 PLAIN_PRODUCT = re.compile(r"(?m)^[^`#\n]*(\S @=? |(jnp|lax)\.(matmul|v?dot|dot_general|einsum|tensordot|inner)\()")
 
@@ -18,7 +18,9 @@ PLAIN_PRODUCT = re.compile(r"(?m)^[^`#\n]*(\S @=? |(jnp|lax)\.(matmul|v?dot|dot_
 def test_a_codecs_products_ask_for_the_highest_precision():
     codec, update = codecs.power_sgd(), np.ones((8, 8), np.float32)
     traced = jax.make_jaxpr(lambda x: codec.decode(*codec.encode(x, codec.init(x), jax.random.key(0)), x))(update)
-    precisions = {each.params["precision"] for each in equations(traced.jaxpr) if each.primitive.name == "dot_general"}
+    precisions = {
+        each.params["precision"] for each in iter_equations(traced.jaxpr) if each.primitive.name == "dot_general"
+    }
     assert precisions == {(jax.lax.Precision.HIGHEST,) * 2}
 
 

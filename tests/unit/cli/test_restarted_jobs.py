@@ -10,7 +10,7 @@ from small_scenario import SMALL
 from psgdsim import scenario
 from psgdsim.cli.launched import should_resume
 from psgdsim.core import run_checkpoints
-from psgdsim.runs.results.identity import identify
+from psgdsim.runs.results.identity import compute_identity
 
 
 @pytest.fixture
@@ -87,7 +87,7 @@ def test_torchrun_resumes_only_the_folder_of_its_job(folder, monkeypatch, earlie
     file.write_text(json.dumps({**SMALL, "strategy": {"kind": "all_reduce"}}))
     with monkeypatch.context() as patch:
         patch.setattr(os, "environ", {**os.environ, **earlier})
-        identity = identify(scenario.load(file, ["real.port=4711"]), "real")
+        identity = compute_identity(scenario.load(file, ["real.port=4711"]), "real")
     moved = {"machine": earlier["machine"]} if "machine" in earlier else {}
     replace(identity, job={**identity.job, **moved}).write(folder)
     end(folder, "stopped")

@@ -18,7 +18,7 @@ from psgdsim.core.views.protocol import (
     tag_with_view,
 )
 from psgdsim.core.views.quorum import Quorum
-from psgdsim.core.views.rules import Elasticity, EvictMember, QuorumState, decide
+from psgdsim.core.views.rules import Elasticity, EvictMember, QuorumState, next_decision
 
 
 def started(size=3, **elasticity):
@@ -156,8 +156,8 @@ def test_only_the_last_request_before_a_pause_or_a_view_looks_at_the_members(mon
     quorum = started(512, groups=RankGroups(8), waits=True)
     for rank in range(256):
         quorum.record_loss(rank, "it crashed", returns=True)
-    decisions = Mock(wraps=decide)
-    monkeypatch.setattr("psgdsim.core.views.quorum.decide", decisions)
+    decisions = Mock(wraps=next_decision)
+    monkeypatch.setattr("psgdsim.core.views.quorum.next_decision", decisions)
     for rank in reversed(range(512)):
         ask(quorum, [rank], MembershipRequest("regroup", 1, 1) if rank >= 256 else MembershipRequest("regroup", 0))
     assert (len(quorum.state.view.copies), decisions.call_count) == (256, 2)

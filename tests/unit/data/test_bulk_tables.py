@@ -96,7 +96,7 @@ def cache(tmp_path, monkeypatch):
 
 def test_the_cache_gives_the_same_table_without_parsing(cache, tmp_path, monkeypatch):
     expected = facts(tmp_path / "t.csv", group="zip")
-    forbid(monkeypatch, (delimited, "detect"))
+    forbid(monkeypatch, (delimited, "detect_dialect"))
     assert facts(tmp_path / "t.csv", group="zip") == expected
 
 
@@ -121,7 +121,7 @@ def test_an_old_file_is_read_again_only_if_it_has_changed(cache, tmp_path, monke
     monkeypatch.setattr(table_cache, "MIN_AGE", -60)
     first, before = facts(path := tmp_path / "t.csv"), path.stat()
     with monkeypatch.context() as patch:
-        forbid(patch, (table_cache, "_checksums"))
+        forbid(patch, (table_cache, "_block_checksums"))
         assert facts(path) == first
     while path.stat().st_ctime_ns == before.st_ctime_ns:  # an edit that keeps size, inode and time of modification
         time.sleep(0.01)
@@ -133,7 +133,7 @@ def test_an_old_file_is_read_again_only_if_it_has_changed(cache, tmp_path, monke
 def test_a_new_file_is_always_read(cache, tmp_path, monkeypatch):
     monkeypatch.setattr(table_cache, "MIN_AGE", 3600)
     first = table_cache.entry_path([tmp_path / "t.csv"], None)
-    monkeypatch.setattr(table_cache, "_checksums", lambda _: [0])
+    monkeypatch.setattr(table_cache, "_block_checksums", lambda _: [0])
     assert table_cache.entry_path([tmp_path / "t.csv"], None) != first
 
 

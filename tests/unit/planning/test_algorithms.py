@@ -10,7 +10,7 @@ import pytest
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.core.metrics.base import MetricCriterion
-from psgdsim.planning.algorithms import algorithm_of, choose_exchanges
+from psgdsim.planning.algorithms import algorithm_name, choose_exchanges
 from psgdsim.planning.axis import PlanAxis, read_axis
 from psgdsim.planning.candidates import PlanVariants
 from psgdsim.planning.methods import MethodVariant
@@ -107,8 +107,8 @@ def test_after_the_budget_only_algorithms_that_have_won_are_timed(tiny, tmp_path
     timed = set()
 
     def timer(_, own):
-        timed.add((own.strategy.kind, algorithm_of(own)))
-        return SteadyStep(1.0 if algorithm_of(own) == "direct" else 2.0, 1.0)
+        timed.add((own.strategy.kind, algorithm_name(own)))
+        return SteadyStep(1.0 if algorithm_name(own) == "direct" else 2.0, 1.0)
 
     monkeypatch.setattr(StepTimer, "__call__", timer)
     variants = [MethodVariant(kind, setting={"strategy": f"{{kind: {kind}}}"}) for kind in ("all_reduce", "diloco")]

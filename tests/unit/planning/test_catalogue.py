@@ -10,7 +10,7 @@ from psgdsim.scenario import read
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.strategies.catalogue.entry import MethodEntry, PlanSettings
 from psgdsim.strategies.catalogue.methods import METHODS
-from psgdsim.strategies.catalogue.variants import over_periods, streaming_keys
+from psgdsim.strategies.catalogue.variants import streaming_keys, vary_period
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_a_title_is_drawn_in_its_own_colour():
 
 
 def test_a_new_entry_joins_the_shortlist(monkeypatch):
-    entry = MethodEntry("BMUF", strategy={"kind": "bmuf"}, plan=PlanSettings(over_periods(8)))
+    entry = MethodEntry("BMUF", strategy={"kind": "bmuf"}, plan=PlanSettings(vary_period(8)))
     monkeypatch.setattr(shortlist, "METHODS", (*METHODS, entry))
     tried_first = [
         candidate for candidate in shortlist.shortlist_entries(read("ring_8nodes")) if not candidate.is_reserve

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from psgdsim import scenario
-from psgdsim.planning.libraries import library_of
+from psgdsim.planning.libraries import library_name
 
 POWER_SGD = "{kind: error_feedback, codec: {kind: power_sgd}}"
 
@@ -37,4 +37,4 @@ POWER_SGD = "{kind: error_feedback, codec: {kind: power_sgd}}"
 )
 def test_the_library_of_a_method(strategy, codec, library, tiny):
     overrides = [f"strategy={{kind: {strategy}}}", f"codec={codec}", "timed_as={parameters: 100000}"]
-    assert library_of(scenario.read(tiny, overrides)) == library
+    assert library_name(scenario.read(tiny, overrides)) == library

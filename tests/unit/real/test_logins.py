@@ -37,7 +37,7 @@ async def as_a_run():
     started = asyncio.Event()
     options = {"is_here": False, "token": "t", "ports": range(1)}
     machine = ssh.MachineConnection(HOST, [0], [0], [], address=str, **options)
-    machine._start = lambda *_, **__: started.set()
+    machine._send_start = lambda *_, **__: started.set()
     try:
         await asyncio.wait_for(started.wait(), 60)
     finally:
@@ -46,7 +46,7 @@ async def as_a_run():
 
 async def as_the_doctor():
     examination = ClusterExamination([HOST], ("127.0.0.1", 0), "")
-    await (await examination._log_in(examination.reports[0])).close()
+    await (await examination._start_probe(examination.reports[0])).close()
 
 
 @pytest.mark.real

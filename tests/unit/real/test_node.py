@@ -127,7 +127,7 @@ def test_rows_sent_in_a_heartbeat_hold_floats_not_arrays():
     async def program(node):
         node.record(loss=np.ones(()))
         await node.checkpoint(1, [])
-        return heartbeat.heartbeat(node, is_running=True).rows[0]["loss"], type(node.log.rows[0]["loss"])
+        return heartbeat.make_heartbeat(node, is_running=True).rows[0]["loss"], type(node.log.rows[0]["loss"])
 
     assert run(1, program)[0] == [(1.0, float)]
 

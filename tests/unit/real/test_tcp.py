@@ -17,7 +17,7 @@ from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.output.log import messages_to
 from psgdsim.real.net import tcp, tls
 from psgdsim.real.net.certificates import make_certificates
-from psgdsim.real.net.connection import ConnectionEnded, ConnectionNotAuthentic, coalesce
+from psgdsim.real.net.connection import ConnectionEnded, ConnectionNotAuthentic, coalesce_buffers
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
 from psgdsim.real.net.seal import CertificateError
 from psgdsim.real.net.tcp import TcpListener, connect, connect_with_retry
@@ -126,7 +126,7 @@ def test_the_end_of_a_connection_is_told_to_reader_and_writer(protection):
 
 def test_small_parts_are_joined_and_large_ones_pass():
     large = memoryview(bytes(100_000))
-    pieces = list(coalesce([b"a", b"b", large, b"c", b"d" * 65_536, b"e"]))
+    pieces = list(coalesce_buffers([b"a", b"b", large, b"c", b"d" * 65_536, b"e"]))
     assert [bytes(piece[:2]) for piece in pieces] == [b"ab", b"\0\0", b"c", b"dd", b"e"]
     assert pieces[1] is large
 

@@ -13,7 +13,7 @@ from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.barriers import TrainingController
 from psgdsim.real.coordinator.members import MessageReceived
-from psgdsim.real.fingerprint import fingerprint
+from psgdsim.real.fingerprint import rounding_fingerprint
 from psgdsim.scenario.fields import RealMode
 from psgdsim.strategies.base import Strategy
 
@@ -62,7 +62,7 @@ def test_unlike_machines_are_refused_where_all_must_compute_the_same_bits():
 
 
 def test_one_machine_is_like_itself():
-    assert fingerprint() == fingerprint()
+    assert rounding_fingerprint() == rounding_fingerprint()
 
 
 def test_replicas_are_kept_close_unless_they_are_to_be_exact():

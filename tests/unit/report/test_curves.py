@@ -8,7 +8,7 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.errors import ScenarioError
 from psgdsim.fidelity import CurveComparison, compare_curves
-from psgdsim.report.compare.groups import folders_in
+from psgdsim.report.compare.groups import source_folders
 from psgdsim.report.fidelity.calibration import MachineCalibration
 from psgdsim.report.fidelity.cluster import MeasuredCluster
 from psgdsim.report.fidelity.link_probe import HostLink, steady_rate
@@ -80,7 +80,7 @@ def test_errors_and_orders_by_hand(tmp_path):
     rows = list(csv.reader((tmp_path / "errors.csv").read_text().splitlines()))
     assert [rows[1][:4], rows[3][:4]] == [["plain SGD", "1", "8.0", "8.0"], ["a", "4", "3.0", ""]]
     assert (tmp_path / "speedup.png").read_bytes().startswith(b"\x89PNG")
-    assert folders_in([tmp_path]) == [tmp_path / "sim", tmp_path / "real"]
+    assert source_folders([tmp_path]) == [tmp_path / "sim", tmp_path / "real"]
 
 
 def test_heavy_checkpoints_between_machines_are_named():

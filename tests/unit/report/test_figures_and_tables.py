@@ -24,7 +24,7 @@ from psgdsim.report.html.page import page_text
 from psgdsim.report.html.question import ReportOptions
 from psgdsim.report.plots.colours import method_styles
 from psgdsim.report.plots.dispatch import plot
-from psgdsim.report.plots.text import in_words, setting_in_words
+from psgdsim.report.plots.text import keys_in_words, setting_in_words
 from psgdsim.runs.results.summary import EVAL_COLUMNS
 from psgdsim.runs.sweeps.table import SweepRecord
 
@@ -284,9 +284,9 @@ def test_an_interval_that_is_cut_ends_in_an_arrowhead(tmp_path):
 
 
 def test_keys_are_put_into_words_and_stay_distinct(grid):
-    assert [in_words(each) for each in (BANDWIDTH, "test_loss ≤ 1e-3")] == ["bandwidth", "test loss ≤ 1e-3"]
+    assert [keys_in_words(each) for each in (BANDWIDTH, "test_loss ≤ 1e-3")] == ["bandwidth", "test loss ≤ 1e-3"]
     keys = [RATE, f"strategy.outer_{RATE}", BANDWIDTH, "topology.uplink.bandwidth", "codec.kind", "strategy.kind"]
-    assert len({*map(in_words, keys)}) == len(keys)
+    assert len({*map(keys_in_words, keys)}) == len(keys)
     texts = plot(*grid[:4], x="time").get_legend().get_texts()
     assert [text.get_text() for text in texts] == ["learning rate = 0.1", "learning rate = 0.3"]
 

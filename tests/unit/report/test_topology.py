@@ -9,8 +9,8 @@ from itertools import combinations
 import pytest
 
 from psgdsim.cli import main
-from psgdsim.report.plots.network_layout import cables, node_positions
-from psgdsim.report.plots.topology import format_link, plot_topology, routes
+from psgdsim.report.plots.network_layout import drawn_cables, node_positions
+from psgdsim.report.plots.topology import format_link, plot_topology, route_rows
 from psgdsim.scenario import dump, from_dict
 from psgdsim.topologies import (
     Hosts,
@@ -70,12 +70,12 @@ def test_every_place_and_cable_is_drawn(network):
     lines = sum(
         len(collection.get_segments()) for collection in axes.collections if hasattr(collection, "get_segments")
     )
-    assert lines + len(axes.patches) == len(cables(network))
+    assert lines + len(axes.patches) == len(drawn_cables(network))
 
 
 def test_cables_are_the_links_in_pairs_unless_the_directions_differ():
     part, num_hosts = NETWORKS["wan"]
-    found = cables(part.build(num_hosts))
+    found = drawn_cables(part.build(num_hosts))
     assert [(c.src, c.dst, c.latency) for c in found if c.is_one_way] == [
         ("b.router", "c.router", 0.3),
         ("c.router", "b.router", 0.4),
@@ -85,7 +85,7 @@ def test_cables_are_the_links_in_pairs_unless_the_directions_differ():
 
 def test_parallel_cables_lie_side_by_side():
     part, num_hosts = NETWORKS["parallel cables"]
-    assert [(c.src + c.dst, c.bandwidth, c.is_one_way, c.lane) for c in cables(part.build(num_hosts))] == [
+    assert [(c.src + c.dst, c.bandwidth, c.is_one_way, c.lane) for c in drawn_cables(part.build(num_hosts))] == [
         ("ab", 1e9, False, 0),
         ("ab", 1e8, False, 1),
         ("bc", 1e8, True, 0),
@@ -97,7 +97,7 @@ def test_parallel_cables_lie_side_by_side():
 def test_loopbacks_are_not_drawn_and_ranks_share_a_square():
     hosts = Hosts(ranks_per_host=2, loopback={"bandwidth": "1 Gbit/s"}, kinds=({"count": 1, "speed": 0.5},))
     network = hosts.place(star(1e9, 1e-3)).build(5)
-    assert len(cables(network)) == 3
+    assert len(drawn_cables(network)) == 3
     axes = plot_topology(network, 5)
     assert {"0-1", "2-3", "4"} <= {text.get_text() for text in axes.texts}
     legend = [text.get_text() for text in axes.get_legend().get_texts()]
@@ -116,7 +116,7 @@ def test_a_large_network_has_no_names():
 
 def test_routes_as_rows():
     network = leaf_spine(2, 1, 2, 1e9, 1e-3, 2.0).build(4)
-    near, far = routes(network, [(0, 1), (0, 3)])
+    near, far = route_rows(network, [(0, 1), (0, 3)])
     assert str(near) == "0 -> 1: host0 > leaf0 > host1  (1 Gbit/s, 2 ms)"
     assert far.path == ("host0", "leaf0", "spine0", "leaf1", "host3")
     assert far.links == ("host0->leaf0", "leaf0->spine0", "spine0->leaf1", "leaf1->host3")
@@ -125,7 +125,7 @@ def test_routes_as_rows():
 
 def test_routes_over_a_medium_and_inside_a_host():
     network = Hosts(ranks_per_host=2).place(shared_medium(None, 1e-3)).build(4)
-    assert [str(row) for row in routes(network, [(0, 1), (3, 1)])] == [
+    assert [str(row) for row in route_rows(network, [(0, 1), (3, 1)])] == [
         "0 -> 1: host0  (no limit, 0 s)",
         "3 -> 1: host1 > medium > host0  (no limit, 1 ms)",
     ]

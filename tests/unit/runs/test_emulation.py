@@ -110,7 +110,7 @@ def test_lag_warning_is_given_once_and_overlapping_delays_count_once():
 
 def test_packets_cross_the_links_of_their_route_and_then_the_delay_line(tiny):
     topology = placed_topology(scenario.from_dict(tiny)).build(2)
-    routes = kernel_links.routes_of(topology, 2)
+    routes = kernel_links.process_routes(topology, 2)
     assert routes == {(0, 1): (0, 3), (1, 0): (1, 2), (0, 2): (0,), (2, 0): (2,), (1, 2): (1,), (2, 1): (3,)}
     devices = [command.split()[-3] for command in kernel_links.routing_commands(topology, {(0, 1): routes[0, 1]})]
     assert devices == ["rank0", "in0", "out0", "in3", "out3", "delay"]

@@ -9,7 +9,7 @@ import pytest
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.runs.results.identity import identify
+from psgdsim.runs.results.identity import compute_identity
 from psgdsim.scenario.disturbances.availability import AvailabilityOptions, read_outages
 
 DAY = 86400
@@ -141,10 +141,10 @@ def test_the_keys_reach_the_reader_and_the_file_is_an_input(tiny, tmp_path):
 
     (path := tmp_path / "spot.csv").write_text(SPOT)
     given = load(offset="1 d", time_unit="s", replace_after="never", workers_per_machine=2)
-    fault, before = given.faults[0].build().load(2), identify(given, "sim").key
+    fault, before = given.faults[0].build().load(2), compute_identity(given, "sim").key
     assert fault.outages == {0: [(13600, inf)], 1: [(13600, inf)]}
     assert fault.lines()[1].endswith("never change; 2 workers on each machine")
     path.write_text(f"{SPOT}600000,add,n5\n")
-    assert identify(given, "sim").key != before
+    assert compute_identity(given, "sim").key != before
     with pytest.raises(ScenarioError, match="replace_after: expected more than 0 s, or never"):
         load(replace_after="0 s")

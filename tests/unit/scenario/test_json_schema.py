@@ -9,9 +9,9 @@ import pytest
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import dump, from_dict, json_schema
-from psgdsim.scenario.catalogue import catalogue, type_text
+from psgdsim.scenario.catalogue import catalogue_rows, type_text
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.vocabulary import presets_of
+from psgdsim.scenario.vocabulary import preset_rows
 from psgdsim.scenario.yaml.reader import parse
 
 
@@ -68,7 +68,7 @@ def test_every_part_is_there_with_help_and_written_defaults() -> None:
     definitions = json_schema()["$defs"]
     for family in FAMILIES.values():
         kinds = [part["properties"]["kind"]["const"] for part in definitions[family.name.replace(" ", "_")]["oneOf"]]
-        assert kinds == [*(part.name for part in family), *(row.names[0] for row in presets_of(family))]
+        assert kinds == [*(part.name for part in family), *(row.names[0] for row in preset_rows(family))]
     real = definitions["RealMode"]["properties"]
     assert real["heartbeat_timeout"]["default"] == "10 s"
     sgd = next(part for part in definitions["optimizer"]["oneOf"] if part["title"] == "sgd")
@@ -87,14 +87,14 @@ def test_schema_has_no_internal_x_psgdsim_keys() -> None:
 
 def test_every_parameter_has_help() -> None:
     """Holds the built-in parts to their docstrings."""
-    for row in catalogue():
+    for row in catalogue_rows():
         if row.module.startswith("psgdsim."):
             assert row.summary.endswith((".", ")", "]")), row
             assert [each.name for each in row.parameters if not each.help] == [], row
 
 
 def test_catalogue_of_one_family() -> None:
-    rows = catalogue(["topologies"])
+    rows = catalogue_rows(["topologies"])
     assert {row.family for row in rows} == {"topologies"}
     star = next(row for row in rows if row.kind == "star")
     bandwidth, latency, multicast, _uplink = star.parameters
@@ -105,7 +105,7 @@ def test_catalogue_of_one_family() -> None:
 
 def test_catalogue_suggests_a_match_for_an_unknown_name() -> None:
     with pytest.raises(ScenarioError, match=r"nothing is called 'codcs'; did you mean 'codecs'\?"):
-        catalogue(["codcs"])
+        catalogue_rows(["codcs"])
 
 
 @pytest.mark.parametrize(

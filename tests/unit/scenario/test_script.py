@@ -10,7 +10,7 @@ import pytest
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.runs.results.identity import identify
+from psgdsim.runs.results.identity import compute_identity
 from psgdsim.scripts import recording
 
 TEXT = """name: mine
@@ -65,9 +65,9 @@ def test_a_script_is_found_beside_its_scenario_and_its_files_are_in_the_fingerpr
     assert found.script.path == "job/train.py"
     counted = []
     for name, text in files.items():
-        before = identify(found, "sim").key
+        before = compute_identity(found, "sim").key
         (tmp_path / name).write_text(text + "\n# changed", encoding="utf-8")
-        counted += [name] * (identify(found, "sim").key != before)
+        counted += [name] * (compute_identity(found, "sim").key != before)
     assert counted == ["job/train.py", "job/net.py", "small.toml"]
 
 

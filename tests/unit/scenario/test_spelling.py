@@ -10,7 +10,7 @@ import pytest
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.codecs import Codec, identity, register_codec
-from psgdsim.runs.results.identity import identify
+from psgdsim.runs.results.identity import compute_identity
 from psgdsim.scenario import dump, load, loads, read_as_written
 from psgdsim.scenario.reading.objects import SourceWithObjects
 from psgdsim.scenario.sweep import combinations
@@ -133,7 +133,7 @@ SAME = [
 def test_other_names_give_the_same_file_and_fingerprint(typed: str, standard: str) -> None:
     got, expected = loads(text(typed)), loads(text(standard))
     assert dump(got) == dump(expected)
-    assert identify(got, "sim").fingerprint == identify(expected, "sim").fingerprint
+    assert compute_identity(got, "sim").fingerprint == compute_identity(expected, "sim").fingerprint
 
 
 OVERRIDDEN = [

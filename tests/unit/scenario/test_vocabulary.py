@@ -12,9 +12,9 @@ from psgdsim.base.errors import ScenarioError, normalize_name
 from psgdsim.base.parts.aliases import PartPreset, RejectedAlias, aliased_key, aliases_of, iter_aliases
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.reading.keys import keys_at, keys_of_part
+from psgdsim.scenario.reading.keys import keys_of_part, schema_at_path
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.vocabulary import presets_of, titles_of
+from psgdsim.scenario.vocabulary import preset_rows, preset_titles
 from psgdsim.scenario.yaml.reader import parse
 
 BASE = {
@@ -79,16 +79,16 @@ def test_every_other_key_stands_for_a_parameter(family) -> None:
 def test_every_other_key_at_the_top_stands_for_a_key() -> None:
     for name, meaning in iter_aliases(aliases_of(Scenario).keys):
         first, _, inner = (aliased_key(meaning) or "name").partition(".")
-        slot = keys_at((), {}).slots[first]
+        slot = schema_at_path((), {}).slots[first]
         choices = [{first: {"kind": part.name}} for part in slot.family] if slot.family else [{}]
-        assert not inner or any(keys_at((first,), data).meaning_of(inner) for data in choices), name
+        assert not inner or any(schema_at_path((first,), data).meaning_of(inner) for data in choices), name
 
 
 @pytest.mark.parametrize("family", WITH_LINES, ids=lambda family: family.name)
 def test_every_preset_and_every_advised_spec_is_valid(family) -> None:
     needs = {"hierarchical_all_reduce": ", group_size: 4", "cosine_with_warmup": ", total_steps: 8"}
     needs |= {"linear_with_warmup": ", total_steps: 8", "nesterov": ", lr: 0.1"}
-    specs = [f"{{kind: {row.names[0]}{needs.get(row.names[0], '')}}}" for row in presets_of(family)]
+    specs = [f"{{kind: {row.names[0]}{needs.get(row.names[0], '')}}}" for row in preset_rows(family)]
     specs += [each.write for each in family.names.kinds.values() if isinstance(each, RejectedAlias) and each.write]
     assert [error for spec in specs if (error := error_with(family.names.usage_line, spec))] == []
 
@@ -116,7 +116,7 @@ def test_any_value_of_a_translated_name_gives_a_scenario_or_its_error(value) -> 
     translated = [name for name, meaning in iter_aliases(aliases_of(Scenario).keys) if callable(meaning)]
     scenarios = [BASE | {name: value} for name in ("rounds", "lr", "metrics", "warmup_steps", "alpha.b", *translated)]
     for key, kind in [*places, ("model", "mlp"), ("data", "digits"), ("strategy", "fedadam")]:
-        meanings = keys_at((key,), {key: {"kind": kind}}).meanings
+        meanings = schema_at_path((key,), {key: {"kind": kind}}).meanings
         scenarios += [BASE | {key: {"kind": kind, name: value}} for name in meanings if callable(meanings[name])]
         scenarios.append(BASE | {key: value, "lr": 1, "partition": "iid", "error_feedback": True})
     for scenario in scenarios:
@@ -129,5 +129,5 @@ def test_a_spec_has_the_title_of_its_paper() -> None:
     for names, preset in strategies.names.kinds.items():
         if isinstance(preset, PartPreset) and preset.title:
             found = from_dict(BASE | {"strategy": names.split()[0], "timed_as": {"parameters": 10**8}})
-            assert titles_of(strategies, found.strategy.document()) == [preset.title]
-    assert titles_of(strategies, from_dict(BASE | {"strategy": "fedavg"}).strategy.document()) == []
+            assert preset_titles(strategies, found.strategy.document()) == [preset.title]
+    assert preset_titles(strategies, from_dict(BASE | {"strategy": "fedavg"}).strategy.document()) == []

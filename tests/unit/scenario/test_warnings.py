@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 import psgdsim
+from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings import rules as warnings
@@ -128,7 +129,7 @@ def uncoded() -> Strategy:
 )
 def test_unused_codec_gets_a_warning(strategy, changes, expected, tiny, tmp_path):
     run = psgdsim.run({**tiny, **changes, "strategy": strategy, "world_size": 4}, out=tmp_path / "run")
-    found = run.summary.get("remarks", [])
+    found = read_remarks(run.summary, "no-effect")
     assert len(found) == len(expected)
     assert all(line.startswith(start) for line, start in zip(found, expected, strict=True))
 

@@ -9,7 +9,7 @@ import pytest
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario.yaml.document import SourceMark
-from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse, scalar
+from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse, parse_scalar
 
 
 @pytest.mark.parametrize(
@@ -42,12 +42,12 @@ from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse, scalar
     ],
 )
 def test_scalar_by_the_core_schema(text: str, value: Any) -> None:
-    assert scalar(text) == value
-    assert type(scalar(text)) is type(value)
+    assert parse_scalar(text) == value
+    assert type(parse_scalar(text)) is type(value)
 
 
 def test_scalar_nan() -> None:
-    assert math.isnan(scalar(".nan"))
+    assert math.isnan(parse_scalar(".nan"))
 
 
 def test_quoted_scalars_are_text() -> None:

@@ -22,7 +22,7 @@ from psgdsim.sim.values import to_numpy, vectorized, wrap
 from psgdsim.sim.values.devices import DeviceMesh
 from psgdsim.sim.values.eager import PURGE_THRESHOLD, EagerBackend
 from psgdsim.sim.values.row_programs import RowPlan
-from psgdsim.sim.values.rows import StackedValue, row_of
+from psgdsim.sim.values.rows import StackedValue, select_row
 from psgdsim.sim.values.vectorized import MAX_PENDING, VectorizedBackend
 
 NUM = 11
@@ -154,7 +154,7 @@ class Ranks:
     def read(self, tree: Any) -> list[Any]:
         """Return the numbers of each rank."""
         if self.is_vectorized:
-            tree = [jax.tree.map(lambda leaf, rank=rank: row_of(leaf, rank), tree) for rank in range(NUM)]
+            tree = [jax.tree.map(lambda leaf, rank=rank: select_row(leaf, rank), tree) for rank in range(NUM)]
         return [np.asarray(leaf) for leaf in jax.tree.leaves(to_numpy(tree))]
 
 

@@ -41,7 +41,7 @@ def test_a_survivor_keeps_only_what_is_private_to_the_sender(codec, expected):
 
 
 def test_only_fields_can_be_carried_over():
-    with pytest.raises(CodecError, match=r"expected fields of the NamedTuple Feedback; got \['error'\]"):
+    with pytest.raises(CodecError, match=r"expected fields of the NamedTuple ErrorFeedbackState; got \['error'\]"):
         codecs.carry_over(private=["error"])(type(FEEDBACK.init(LIKE)))
 
 

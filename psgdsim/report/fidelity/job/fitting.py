@@ -16,7 +16,7 @@ from psgdsim.report.fidelity.job.notes import fit_notes
 from psgdsim.report.fidelity.job.result import FittedRow, StepFit
 from psgdsim.report.fidelity.job.solver import StepTimeSolver
 from psgdsim.report.fidelity.job.steps import Steps, read_steps
-from psgdsim.report.fidelity.job.timing import TIMING_OVERRIDES, RowTimer, Values, overrides_of
+from psgdsim.report.fidelity.job.timing import TIMING_OVERRIDES, RowTimer, Values, value_overrides
 from psgdsim.report.fidelity.job.unknowns import FitParameter
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build
@@ -96,7 +96,7 @@ def fit_steps(source: Source, steps: Steps, *, overrides: Sequence[str] = (), le
     changes = [*overrides, *_with_stated_compute(original)]
     timer = RowTimer(source, changes)
     fit = _best_fit(timer, rows, scenario.read(source, changes))
-    fitted = [*changes, *overrides_of(fit.values)]
+    fitted = [*changes, *value_overrides(fit.values)]
     _, written = read_with_data(source, fitted)
     sections = dict.fromkeys(override.partition("=")[0].partition(".")[0] for override in fitted[len(overrides) :])
     left_out = fit.left_out if leave_out else {}
@@ -125,7 +125,7 @@ def _best_fit(timer: RowTimer, rows: Mapping[int, float], resolved: Scenario) ->
     links = [link for link in (unknowns.bandwidth(resolved), loopback) if link is not None]
     first = {compute: shortest}
     slow = next(filter(None, (_limiting_bandwidth(timer, rows, first, link) for link in links)), {})
-    fit = _solve(timer, rows, first | slow, is_unique=False) if slow else None
+    fit = _fit_candidate(timer, rows, first | slow, is_unique=False) if slow else None
     if fit is None:
         return _fit_one_unknown(timer, rows, compute, slow)
     if len(rows) < ENOUGH_ROWS or fit.error < GOOD_FIT_ERROR:
@@ -134,7 +134,7 @@ def _best_fit(timer: RowTimer, rows: Mapping[int, float], resolved: Scenario) ->
     if loopback is not None and loopback not in slow and min(rows) < resolved.hosts.ranks_per_host:
         further.append(loopback)
     promising = (unknown for unknown in further if 2 * fit.solver.estimate_error_with(rows, unknown) < fit.error)
-    wider = (_solve(timer, rows, {**fit.values, unknown: unknown.start}) for unknown in promising)
+    wider = (_fit_candidate(timer, rows, {**fit.values, unknown: unknown.start}) for unknown in promising)
     return min((other for other in wider if other and other.beats(fit)), key=lambda other: other.error, default=fit)
 
 
@@ -151,7 +151,7 @@ def _limiting_bandwidth(
     return {}
 
 
-def _solve(
+def _fit_candidate(
     timer: RowTimer, rows: Mapping[int, float], start: Values, *, is_unique: bool = True
 ) -> _CandidateFit | None:
     solver = StepTimeSolver(timer, start)
@@ -164,7 +164,7 @@ def _fit_one_unknown(timer: RowTimer, rows: Mapping[int, float], compute: FitPar
     fastest = {unknown: unknown.lower_bound for unknown in slow}
     has_room = bool(slow and compute.start) and all(timer(row, fastest) < rows[row] for row in rows)
     # The compute time begins above the step's, so that overlap cannot hide it.
-    fit = _solve(timer, rows, slow if has_room else {compute: 2 * max(rows.values())})
+    fit = _fit_candidate(timer, rows, slow if has_room else {compute: 2 * max(rows.values())})
     if fit is None:
         raise ScenarioError("steps: expected rows that determine a compute time or a bandwidth; add one of 1 worker")
     return fit

@@ -54,12 +54,12 @@ class StepFit:
 
     def __str__(self) -> str:
         head = ("workers", "measured", "fitted", "error", "error if left out")
-        table = TextTable(head, [_cells(row) for row in self.rows], right=range(len(head)))
+        table = TextTable(head, [_row_cells(row) for row in self.rows], right=range(len(head)))
         comments = [f"Scenario {self.name}, fitted to measured step times.", *table.lines(), *self.notes]
         keys = (f"{key}: {write_flow(value)}" for key, value in self.settings.items())
         return "\n".join([*(f"# {line}" for line in comments), "", *keys, ""])
 
 
-def _cells(row: FittedRow) -> tuple[str, ...]:
+def _row_cells(row: FittedRow) -> tuple[str, ...]:
     left_out = "-" if row.left_out_error is None else f"{row.left_out_error:+z.1%}"
     return str(row.workers), f"{row.measured:#.4g} s", f"{row.fitted:#.4g} s", f"{row.error:+z.1%}", left_out

@@ -39,31 +39,32 @@ class StepTimeSolver:
         if len(rows) < len(self._unknowns):
             return None
         at, measured = self._start, np.array(list(rows.values()))
-        planes = {workers: self._planes.get(workers) or self._tangent(workers, at) for workers in rows}
+        planes = {workers: self._planes.get(workers) or self._linearise_row(workers, at) for workers in rows}
         for _ in range(MAX_ITERATIONS):
             slopes, offsets = (np.array(column) for column in zip(*planes.values(), strict=True))
             aim = _solve_linear(slopes / measured[:, None], 1 - offsets / measured, at, self._unknowns)
-            if np.allclose(slopes @ aim + offsets, self._times(rows, aim), rtol=TOLERANCE, atol=0):
+            if np.allclose(slopes @ aim + offsets, self._simulate_rows(rows, aim), rtol=TOLERANCE, atol=0):
                 at = aim
                 break
-            loss = self._loss(rows, at)
+            loss = self._squared_error(rows, at)
             better = next(
-                (point for point in self._line_search(rows, at, aim) if self._loss(rows, point) < 0.99 * loss), None
+                (point for point in self._line_search(rows, at, aim) if self._squared_error(rows, point) < 0.99 * loss),
+                None,
             )
             if better is None:
                 break
-            at, is_met = better, np.isclose(slopes @ better + offsets, self._times(rows, better), TOLERANCE, 0)
-            planes |= {workers: self._tangent(workers, at) for workers in itertools.compress(rows, ~is_met)}
+            at, is_met = better, np.isclose(slopes @ better + offsets, self._simulate_rows(rows, better), TOLERANCE, 0)
+            planes |= {workers: self._linearise_row(workers, at) for workers in itertools.compress(rows, ~is_met)}
         if not self._has_result:
             self._start, self._planes, self._has_result = at, planes, True
         is_open = is_unique and not _are_independent(np.array([slope for slope, _ in planes.values()]))
-        return None if is_open else self._values(at)
+        return None if is_open else self._values_by_unknown(at)
 
     def estimate_error_with(self, rows: Mapping[int, float], further: FitParameter) -> float:
         """Estimate the mean error with one more unknown, near the first result; infinite if a bound is hit."""
-        values, step = self._values(self._start), 0.02 * max(further.start, further.small)
+        values, step = self._values_by_unknown(self._start), 0.02 * max(further.start, further.small)
         at, measured = np.append(self._start, further.start), np.array(list(rows.values()))
-        times = self._times(rows, self._start)
+        times = self._simulate_rows(rows, self._start)
         rises = np.array([self._time(workers, {**values, further: further.start + step}) for workers in rows]) - times
         slopes = np.column_stack([[self._planes[workers][0] for workers in rows], rises / step])
         matrix, target = slopes / measured[:, None], 1 - (times - slopes @ at) / measured
@@ -75,26 +76,26 @@ class StepTimeSolver:
         """Yield ever shorter steps towards an aim beyond a kink, as where overlap begins to hide the exchange."""
         for share in (1, 1 / 4, 1 / 16):
             point = at + share * (aim - at)
-            ratios = self._times(rows, point) / list(rows.values())
+            ratios = self._simulate_rows(rows, point) / list(rows.values())
             # Scaling all unknowns scales the step almost alike, on either side of a kink.
             scaled = np.maximum(
                 point * ratios.sum() / (ratios @ ratios), [unknown.lower_bound for unknown in self._unknowns]
             )
-            yield min(point, scaled, key=lambda trial: self._loss(rows, trial))
+            yield min(point, scaled, key=lambda trial: self._squared_error(rows, trial))
 
-    def _times(self, rows: Mapping[int, float], at: Floats) -> Floats:
+    def _simulate_rows(self, rows: Mapping[int, float], at: Floats) -> Floats:
         return np.array([self._simulate_row(workers, at) for workers in rows])
 
-    def _loss(self, rows: Mapping[int, float], at: Floats) -> float:
-        return float(np.square(self._times(rows, at) / list(rows.values()) - 1).sum())
+    def _squared_error(self, rows: Mapping[int, float], at: Floats) -> float:
+        return float(np.square(self._simulate_rows(rows, at) / list(rows.values()) - 1).sum())
 
-    def _values(self, at: Floats) -> Values:
+    def _values_by_unknown(self, at: Floats) -> Values:
         return dict(zip(self._unknowns, at.tolist(), strict=True))
 
     def _simulate_row(self, workers: int, at: Floats) -> float:
-        return self._time(workers, self._values(at))
+        return self._time(workers, self._values_by_unknown(at))
 
-    def _tangent(self, workers: int, at: Floats) -> tuple[Floats, float]:
+    def _linearise_row(self, workers: int, at: Floats) -> tuple[Floats, float]:
         steps = 0.02 * np.maximum(at, [unknown.small for unknown in self._unknowns])
         time = self._simulate_row(workers, at)
         rises = np.array([self._simulate_row(workers, at + step) - time for step in np.diag(steps)])

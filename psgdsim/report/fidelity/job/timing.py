@@ -20,7 +20,7 @@ TIMING_OVERRIDES: Final = (
 )  # fmt: skip
 
 
-def overrides_of(values: Values, digits: int = 4) -> list[str]:
+def value_overrides(values: Values, digits: int = 4) -> list[str]:
     """Return the overrides that set the values."""
     return [override for unknown, value in values.items() for override in unknown.overrides(value, digits)]
 
@@ -41,7 +41,7 @@ class RowTimer:
 
     def __call__(self, workers: int, values: Values, digits: int = 9) -> float:
         """Return the mean time of a step in a long run [s], with values rounded to `digits`."""
-        changes = overrides_of(values, digits)
+        changes = value_overrides(values, digits)
         if (key := (workers, *changes)) not in self._cache:
             try:
                 self._cache[key] = self._simulate(workers, changes)

@@ -56,7 +56,7 @@ class FitParameter:
 
 def compute_time(resolved: Scenario, shortest: float) -> FitParameter:
     """Return the time of a batch; all times of a random model are scaled alike, which preserves stragglers."""
-    times = dict(_quantities(_section_data(resolved, "compute") | {"device": None}, "compute", TIME))
+    times = dict(_find_quantities(_section_data(resolved, "compute") | {"device": None}, "compute", TIME))
     first = next(iter(times.values()), 0.0)
     keys = {key: time / first for key, time in times.items()} if first else {"compute.time": 1.0}
     return FitParameter("compute time", first, shortest / 100, keys)
@@ -65,7 +65,7 @@ def compute_time(resolved: Scenario, shortest: float) -> FitParameter:
 def bandwidth(resolved: Scenario) -> FitParameter | None:
     """Return the network's bandwidth, if the scenario states it; several bandwidths keep their ratios."""
     topology = _section_data(resolved, "topology")
-    stated = _quantities(topology, "topology", BANDWIDTH)
+    stated = _find_quantities(topology, "topology", BANDWIDTH)
     rates = {key: rate for key, rate in stated if _is_link_rate(key)}
     if not rates and topology.get("bandwidth", ()) is not None:
         return None
@@ -102,11 +102,11 @@ def _section_data(resolved: Scenario, key: str) -> dict[str, Any]:
     return dict(resolved.model_dump(mode="json", include={key})[key])
 
 
-def _quantities(data: Any, key: str, dimension: Dimension) -> Iterator[tuple[str, float]]:
+def _find_quantities(data: Any, key: str, dimension: Dimension) -> Iterator[tuple[str, float]]:
     """Yield the keys and values of the positive quantities of one dimension."""
     if isinstance(data, dict | list):
         for name, child in data.items() if isinstance(data, dict) else enumerate(data):
-            yield from _quantities(child, f"{key}.{name}", dimension)
+            yield from _find_quantities(child, f"{key}.{name}", dimension)
     else:
         with contextlib.suppress(ValueError):
             if value := dimension.parse(data):

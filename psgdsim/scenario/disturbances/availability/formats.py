@@ -113,10 +113,10 @@ def _parse_field(record: object, key: str, parse: Callable[[Any], Any], place: s
     if not isinstance(record, dict) or record.get(key) is None:
         expected = "SkyPilot's metadata.gap_seconds and data, or a list with node_id, event_time and event_type"
         raise ValueError(f"{place}: {key} is missing; expected {expected}")
-    return _parse_at(record[key], parse, f"{place}: {key}")
+    return _parse_with_location(record[key], parse, f"{place}: {key}")
 
 
-def _parse_at(value: object, parse: Callable[[Any], Any], place: str) -> Any:
+def _parse_with_location(value: object, parse: Callable[[Any], Any], place: str) -> Any:
     try:
         return parse(value)
     except ValueError as error:
@@ -138,7 +138,7 @@ def _read_skypilot(document: Any, path: str) -> AvailabilityTrace:
     if not isinstance(data, list) or not 0 < len(data) <= MAX_ROWS:
         raise ValueError(f"{path}: data: expected a list of 1 to {MAX_ROWS} counts; got {format_value(data)}")
     rows = [
-        AvailabilityRow(path, i * gap, number=_parse_at(count, parse_count, f"{path}: data.{i}"))
+        AvailabilityRow(path, i * gap, number=_parse_with_location(count, parse_count, f"{path}: data.{i}"))
         for i, count in enumerate(data)
     ]
     return AvailabilityTrace(rows, f"SkyPilot's counts, one every {gap:g} s", last_for=gap)
@@ -148,7 +148,7 @@ def _read_spotserve(text: str, path: str, unit: str | None) -> AvailabilityTrace
     rows: list[AvailabilityRow] = []
     for number, line in enumerate(text.splitlines(), 1):
         rows += (
-            _parse_at(line, partial(_parse_event_line, f"{path}:{number}", unit or "ms"), f"{path}:{number}")
+            _parse_with_location(line, partial(_parse_event_line, f"{path}:{number}", unit or "ms"), f"{path}:{number}")
             if line.strip()
             else ()
         )

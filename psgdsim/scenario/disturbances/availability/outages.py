@@ -64,7 +64,8 @@ def read_outages(options: AvailabilityOptions, world_size: int) -> tuple[Outages
     if offset and offset >= end:
         raise ValueError(f"offset: expected less than the trace's length, {time_text(end)}; got {time_text(offset)}")
     shifted = [
-        [(since(offset, max(offset, a)), _since(offset, b)) for a, b in periods if b > offset] for periods in down
+        [(since(offset, max(offset, a)), _seconds_since(offset, b)) for a, b in periods if b > offset]
+        for periods in down
     ]
     spans = [shifted[rank // options.workers_per_machine] for rank in range(world_size)]
     lines = [
@@ -73,9 +74,11 @@ def read_outages(options: AvailabilityOptions, world_size: int) -> tuple[Outages
         + (f"; the run starts at {time_text(offset)}" if offset else ""),
         *trace.notes,
         rule + (f"; {options.workers_per_machine} workers on each machine" if options.workers_per_machine > 1 else ""),
-        *_statistics(spans, since(offset, end)),
+        *_statistics_lines(spans, since(offset, end)),
     ]
-    outages = {rank: [Outage(a, _since(a, b)) for a, b in periods] for rank, periods in enumerate(spans) if periods}
+    outages = {
+        rank: [Outage(a, _seconds_since(a, b)) for a, b in periods] for rank, periods in enumerate(spans) if periods
+    }
     return outages, [f"availability: {options.path}: {lines[0]}", *(f"availability: {line}" for line in lines[1:])]
 
 
@@ -114,7 +117,7 @@ def _map_by_number(
     return slots.machine_switches([row for row in rows if numbers[row.machine] < size], numbers, size), rule
 
 
-def _statistics(spans: Sequence[Sequence[tuple[float, float]]], length: float) -> list[str]:
+def _statistics_lines(spans: Sequence[Sequence[tuple[float, float]]], length: float) -> list[str]:
     """Describe the workers' outages up to the end of the trace, which is at `length` [s]."""
     steps: Counter[float] = Counter({0.0: 0})
     for start, end in (span for periods in spans for span in periods):
@@ -137,5 +140,5 @@ def _statistics(spans: Sequence[Sequence[tuple[float, float]]], length: float) -
     return lines
 
 
-def _since(begin: float, time: float) -> float:
+def _seconds_since(begin: float, time: float) -> float:
     return time if time == math.inf else since(begin, time)

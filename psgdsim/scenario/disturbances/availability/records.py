@@ -128,7 +128,7 @@ def table_records(text: str, path: str, fit: Callable[[Sequence[str]], int]) -> 
 def json_records(entries: Sequence[object], path: str) -> TraceRecords:
     """Return the records in a list of objects, or of pairs of a time and a count."""
     _check_length(entries, path)
-    objects = [_as_object(entry, f"{path}: entry {number}") for number, entry in enumerate(entries, 1)]
+    objects = [_entry_as_mapping(entry, f"{path}: entry {number}") for number, entry in enumerate(entries, 1)]
     titles = list(dict.fromkeys(key for record in objects[: dialect.NUM_HEAD_ROWS] for key in record))
     rows = [
         dialect.TextRow(number, ["" if record.get(title) is None else str(record[title]) for title in titles])
@@ -137,7 +137,7 @@ def json_records(entries: Sequence[object], path: str) -> TraceRecords:
     return TraceRecords(titles, rows, lambda number: f"{path}: entry {number}")
 
 
-def _as_object(entry: object, place: str) -> Mapping[str, object]:
+def _entry_as_mapping(entry: object, place: str) -> Mapping[str, object]:
     match entry:
         case dict():
             return entry

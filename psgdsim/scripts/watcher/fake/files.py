@@ -44,12 +44,12 @@ class CheckpointSkipper:
     def __init__(self, reporter: RecordReporter) -> None:
         self._reporter = reporter
         self._skipped: set[str] = set()
-        wrap_function(torch, "save")(self._save)
-        wrap_function(builtins, "open")(self._open)
-        wrap_function(io, "open")(self._open)
+        wrap_function(torch, "save")(self._patched_save)
+        wrap_function(builtins, "open")(self._patched_open)
+        wrap_function(io, "open")(self._patched_open)
         for module, names in COPIERS.items():
             for name in names:
-                wrap_function(module, name)(self._copy)
+                wrap_function(module, name)(self._patched_copy)
         for name in WRITERS:
             after_import(name, self._skip_writers)
 
@@ -58,7 +58,7 @@ class CheckpointSkipper:
         if isinstance(file, str | os.PathLike):
             self._skipped.add(os.path.realpath(file))
 
-    def _save(self, original: Wrapper, obj: Any, f: Any, *args: Any, **kwargs: Any) -> None:
+    def _patched_save(self, original: Wrapper, obj: Any, f: Any, *args: Any, **kwargs: Any) -> None:
         """Write only to memory, or data with values to a new file, such as a cache of tokens."""
         is_path = isinstance(f, str | os.PathLike)
         is_new = not (is_path and os.path.exists(f))  # noqa: PTH110 - any text, without an error
@@ -67,13 +67,13 @@ class CheckpointSkipper:
         else:
             self._skip(f if is_path else getattr(f, "name", None))
 
-    def _open(self, original: Wrapper, file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:
+    def _patched_open(self, original: Wrapper, file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:
         if "w" in mode and isinstance(file, str | os.PathLike) and str(file).endswith(CHECKPOINT_SUFFIXES):
             self._skip(file)
             return original(os.devnull, mode, *args, **kwargs)
         return original(file, mode, *args, **kwargs)
 
-    def _copy(self, original: Wrapper, src: Any, dst: Any, *args: Any, **kwargs: Any) -> Any:
+    def _patched_copy(self, original: Wrapper, src: Any, dst: Any, *args: Any, **kwargs: Any) -> Any:
         """Skip the second half of an atomic write, and copies of a skipped file, such as the best model."""
         if os.path.realpath(src) not in self._skipped:
             return original(src, dst, *args, **kwargs)

@@ -19,7 +19,7 @@ from psgdsim.scripts.watcher.fake.group import FakeCollectives, replace_back_end
 from psgdsim.scripts.watcher.fake.memory import PeakMemoryTracker
 from psgdsim.scripts.watcher.fake.reads import StandInReader, stand_in_truth
 from psgdsim.scripts.watcher.fake.shapes import NeedsValuesError, ResultSpec, infer_results
-from psgdsim.scripts.watcher.fake.tensors import FakeAllocator, TensorLayout, mark_of
+from psgdsim.scripts.watcher.fake.tensors import FakeAllocator, TensorLayout, storage_mark
 from psgdsim.scripts.watcher.lines import is_called_by, script_location
 from psgdsim.scripts.watcher.reporter import RecordReporter, ScriptRefused
 
@@ -57,9 +57,9 @@ def install(reporter: RecordReporter) -> None:
 
 
 @cache
-def _kind_of(op: Any) -> _OpKind:
+def _op_kind(op: Any) -> _OpKind:
     if not isinstance(op, torch._ops.OpOverload):
-        raise _refusal(f"{op.name()} cannot run on fake tensors; use plain operations")
+        raise _refusal_error(f"{op.name()} cannot run on fake tensors; use plain operations")
     name = op.overloadpacket.__name__
     if name in _KINDS:
         return _KINDS[name]
@@ -82,12 +82,12 @@ def _written_arguments(op: Any) -> list[tuple[int, str]]:
     return [(i, arg.name) for i, arg in writes if arg.name != "found_inf"]  # or GradScaler would skip every step
 
 
-def _refusal(problem: str) -> ScriptRefused:
+def _refusal_error(problem: str) -> ScriptRefused:
     return ScriptRefused(f"{script_location()}: {problem}, or script.values: true")
 
 
 def _lacks_values(tensor: torch.Tensor) -> bool:
-    return bool(mark_of(tensor) is not None or tensor.requires_grad or tensor.is_meta)
+    return bool(storage_mark(tensor) is not None or tensor.requires_grad or tensor.is_meta)
 
 
 def _is_large(result: Any) -> bool:
@@ -110,7 +110,7 @@ class NoValuesMode(WatcherMode):
         if types and self.has_wrappers(types):
             return NotImplemented
         kwargs = kwargs or {}
-        kind = "native" if self.infers_shapes() else _kind_of(op)
+        kind = "native" if self.infers_shapes() else _op_kind(op)
         if kind == "native":
             return op(*args, **kwargs)
         if kind == "composite":  # under inference_mode, `reshape` and others come whole
@@ -135,7 +135,7 @@ class NoValuesMode(WatcherMode):
             returned = self._allocate_results(_infer_or_refuse(op, args, kwargs), inputs)
         else:
             returned = args[0] if op._schema.returns else None
-        if isinstance(returned, torch.Tensor) and returned.dtype is torch.bool and (mark := mark_of(returned)):
+        if isinstance(returned, torch.Tensor) and returned.dtype is torch.bool and (mark := storage_mark(returned)):
             mark.truth = stand_in_truth(op, args, kwargs)
         return returned
 
@@ -179,16 +179,16 @@ def _has_large_result(op: Any, args: Any, kwargs: Any) -> bool:
 
 def _infer_or_refuse(op: Any, args: Any, kwargs: Any) -> Any:
     if op is _aten.index.Tensor:
-        args = (args[0], [index for indexer in args[1] for index in _as_indices(indexer)])
+        args = (args[0], [index for indexer in args[1] for index in _mask_to_indices(indexer)])
     try:
         return infer_results(op, args, kwargs)
     except NeedsValuesError:
         name = "a boolean mask" if op is _aten.index.Tensor else op.overloadpacket.__name__
         problem = f"{name} gives a result whose size depends on values that are not computed"
-        raise _refusal(f"{problem}; use dense tensors of fixed shapes") from None
+        raise _refusal_error(f"{problem}; use dense tensors of fixed shapes") from None
 
 
-def _as_indices(index: torch.Tensor | None) -> tuple[torch.Tensor | None, ...]:
+def _mask_to_indices(index: torch.Tensor | None) -> tuple[torch.Tensor | None, ...]:
     """Convert a mask with values to indices, whose number gives the shape."""
     is_known_mask = index is not None and index.dtype is torch.bool and index.ndim and not _lacks_values(index)
     return index.nonzero(as_tuple=True) if index is not None and is_known_mask else (index,)

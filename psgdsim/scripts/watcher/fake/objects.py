@@ -32,7 +32,7 @@ class ObjectTransport:
         self._counts = Counter[tuple[int, str]]()
         for name in ("broadcast_object_list", "send_object_list", "recv_object_list"):
             _wrap_dist_function(name, self._call_with_objects)
-        _wrap_dist_function("scatter_object_list", _refuse)
+        _wrap_dist_function("scatter_object_list", _refuse_call)
         atexit.register(self._mailbox.close, rank)
 
     def _call_with_objects(self, original: Wrapper, *args: Any, **kwargs: Any) -> Any:
@@ -66,6 +66,6 @@ def _wrap_dist_function(name: str, wrapper: Wrapper) -> None:
     setattr(dist, name, getattr(distributed_c10d, name))
 
 
-def _refuse(original: Wrapper, *_: Any, **__: Any) -> None:
+def _refuse_call(original: Wrapper, *_: Any, **__: Any) -> None:
     problem = f"{original.__name__} does not work without values"
     raise ScriptRefused(f"{script_location()}: {problem}; use broadcast_object_list, or script.values: true")

@@ -9,7 +9,7 @@ import torch
 from torch.utils._python_dispatch import _disable_current_modes
 from torch.utils._pytree import tree_map_only
 
-from psgdsim.scripts.watcher.fake.tensors import mark_of
+from psgdsim.scripts.watcher.fake.tensors import storage_mark
 from psgdsim.scripts.watcher.lines import is_called_by, script_location
 from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
 from psgdsim.scripts.watcher.reporter import RecordReporter
@@ -21,10 +21,10 @@ _MAX_FILLED_ELEMENTS: Final = 2**24
 """A tensor with more elements is read unfilled, which gives zeros and takes no memory."""
 
 
-def stand_in(tensor: torch.Tensor) -> bool | int | float:
+def placeholder_value(tensor: torch.Tensor) -> bool | int | float:
     """Return the value that all elements of a tensor without values are taken to have."""
     if tensor.dtype is torch.bool:
-        mark = mark_of(tensor)
+        mark = storage_mark(tensor)
         return mark is not None and mark.truth
     return 1.0 if tensor.is_floating_point() else 1
 
@@ -33,9 +33,9 @@ def stand_in_truth(op: Any, args: Any, kwargs: dict[str, Any]) -> bool:
     """Return the boolean that an operation gives for stand-ins, so that a loss is finite and not NaN."""
 
     def single(tensor: torch.Tensor) -> torch.Tensor:
-        if tensor.numel() == 1 and mark_of(tensor) is None:
+        if tensor.numel() == 1 and storage_mark(tensor) is None:
             return tensor.detach().clone()
-        return torch.full((1,) * tensor.ndim, stand_in(tensor), dtype=tensor.dtype, device="cpu")
+        return torch.full((1,) * tensor.ndim, placeholder_value(tensor), dtype=tensor.dtype, device="cpu")
 
     args, kwargs = tree_map_only(torch.Tensor, single, (args, kwargs))
     if torch.Tag.pointwise in op.tags or op.overloadpacket.__name__ in ("all", "any", "stack", "cat", "_to_copy"):
@@ -57,7 +57,7 @@ class StandInReader:
         """Return the stand-in for a tensor's element."""
         if tensor.dtype is torch.bool and is_called_by("torch.nn.init"):  # it draws again while a value is too large
             return False
-        return self.report_stand_in(stand_in(tensor))
+        return self.report_stand_in(placeholder_value(tensor))
 
     def report_stand_in(self, value: bool | int | float) -> bool | int | float:  # noqa: FBT001 - any stand-in
         """Tell the user that the running line gets the stand-in `value`, and return the value."""
@@ -67,7 +67,7 @@ class StandInReader:
         return value
 
     def _read_whole(self, original: Wrapper, tensor: torch.Tensor, *args: Any, **kwargs: Any) -> Any:
-        if type(tensor) not in (torch.Tensor, torch.nn.Parameter) or mark_of(tensor) is None:
+        if type(tensor) not in (torch.Tensor, torch.nn.Parameter) or storage_mark(tensor) is None:
             return original(tensor, *args, **kwargs)
         if tensor.numel() > _MAX_FILLED_ELEMENTS:
             self.report_stand_in(0)

@@ -48,7 +48,7 @@ def infer_results(op: Any, args: Any, kwargs: dict[str, Any]) -> Any:
     Raises:
         NeedsValuesError: a shape depends on the values.
     """
-    return _infer(
+    return _infer_result_specs(
         op, _to_cache_key(args), tuple(kwargs), _to_cache_key(tuple(kwargs.values())), torch.get_default_dtype()
     )
 
@@ -80,7 +80,9 @@ def _fake_tensor_mode() -> Any:
 
 
 @lru_cache(maxsize=2**16)
-def _infer(op: Any, frozen_args: Any, names: tuple[str, ...], frozen_values: Any, _default: torch.dtype) -> Any:
+def _infer_result_specs(
+    op: Any, frozen_args: Any, names: tuple[str, ...], frozen_values: Any, _default: torch.dtype
+) -> Any:
     with _fake_tensor_mode():
         args, values = _from_cache_key(frozen_args), _from_cache_key(frozen_values)
         try:

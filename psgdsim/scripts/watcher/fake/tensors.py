@@ -59,14 +59,14 @@ class FakeStorageMark:
         self.memory.add(-self.nbytes)
 
 
-def mark_of(tensor: torch.Tensor) -> FakeStorageMark | None:
+def storage_mark(tensor: torch.Tensor) -> FakeStorageMark | None:
     """Return the mark of a plain tensor; None for a tensor with values."""
     return getattr(tensor.untyped_storage(), "fake_mark", None) if tensor.layout is torch.strided else None
 
 
 def is_fake(tensor: torch.Tensor) -> bool:
     """Return whether a tensor, or this rank's part of a DTensor, has no values."""
-    return mark_of(getattr(tensor, "_local_tensor", tensor)) is not None
+    return storage_mark(getattr(tensor, "_local_tensor", tensor)) is not None
 
 
 class FakeAllocator:
@@ -77,9 +77,9 @@ class FakeAllocator:
         self._reserved = reserve_address_range(_RESERVED_NBYTES)
         self._start = ctypes.addressof(ctypes.c_char.from_buffer(self._reserved))
         self._numbers = itertools.count()
-        wrap_function(torch.UntypedStorage, "resize_")(_resize)
-        wrap_function(torch.UntypedStorage, "size")(_size)
-        wrap_function(torch.UntypedStorage, "nbytes")(_size)
+        wrap_function(torch.UntypedStorage, "resize_")(_resize_storage)
+        wrap_function(torch.UntypedStorage, "size")(_storage_nbytes)
+        wrap_function(torch.UntypedStorage, "nbytes")(_storage_nbytes)
 
     def allocate(self, layout: TensorLayout, nbytes: int) -> torch.Tensor:
         """Return a fake tensor with a new storage."""
@@ -97,12 +97,12 @@ class FakeAllocator:
 
     def forget_values(self, tensor: torch.Tensor) -> None:
         """Make a tensor fake, along with all tensors on the same storage."""
-        if mark_of(tensor) is None and tensor.layout is torch.strided and not tensor.is_meta:
+        if storage_mark(tensor) is None and tensor.layout is torch.strided and not tensor.is_meta:
             storage = tensor.untyped_storage()
             storage.fake_mark = FakeStorageMark(self._memory, storage.nbytes())
 
 
-def _resize(original: Wrapper, storage: Any, nbytes: int) -> Any:
+def _resize_storage(original: Wrapper, storage: Any, nbytes: int) -> Any:
     """Count the storage resize with which FSDP frees and restores parameters."""
     mark = getattr(storage, "fake_mark", None)
     if mark is None or storage.resizable():
@@ -113,6 +113,6 @@ def _resize(original: Wrapper, storage: Any, nbytes: int) -> Any:
     return storage
 
 
-def _size(original: Wrapper, storage: Any) -> Any:
+def _storage_nbytes(original: Wrapper, storage: Any) -> Any:
     mark = getattr(storage, "fake_mark", None)
     return original(storage) if mark is None else mark.nbytes

@@ -140,14 +140,14 @@ class BurstCostModel(CollectiveCostModel):
         for burst in sorted(bursts, key=lambda burst: burst.contended_seconds.max()):
             self._add_peers(burst)
         self.seconds = np.sum([self._burst_seconds(burst) for burst in bursts], axis=0)
-        self.demand = self._demand()
+        self.demand = self._link_demand()
 
     def _burst_seconds(self, burst: MessageBurst) -> Floats:
         seconds = np.zeros(self.groups.members.shape[1])
         np.maximum.at(seconds, self.groups.group_of[burst.flows.src], burst.flows.delay + burst.contended_seconds)
         return seconds
 
-    def _demand(self) -> LinkDemand:
+    def _link_demand(self) -> LinkDemand:
         """Divide each link's load among the groups, in proportion to each group's flows on the link."""
         group = np.concatenate([self.groups.group_of[burst.flows.src[burst.flows.flow]] for burst in self._bursts])
         link = np.concatenate([burst.flows.link for burst in self._bursts])
@@ -163,7 +163,7 @@ class BurstCostModel(CollectiveCostModel):
         self.peers[senders] = burst.flows.dst[slowest_first[first]]
         self.peer_seconds[senders] += seconds[slowest_first[first]]
 
-    def _ends(self, burst: MessageBurst, starts: Floats, arrivals: Floats) -> Floats:
+    def _end_times(self, burst: MessageBurst, starts: Floats, arrivals: Floats) -> Floats:
         ends = starts.copy()
         np.maximum.at(ends, burst.flows.src, arrivals)
         if self.is_dense:
@@ -179,19 +179,19 @@ class BurstCostModel(CollectiveCostModel):
         """Return the collective's timing, given when each worker enters [s]."""
         ends = starts
         for burst in self._bursts:
-            ends = self._ends(burst, ends, burst.arrivals(ends, burst.windows))
+            ends = self._end_times(burst, ends, burst.arrivals(ends, burst.windows))
         if self.is_dense:
-            return CollectiveTiming(ends, ends - starts - self._gaps(starts))
+            return CollectiveTiming(ends, ends - starts - self._idle_seconds(starts))
         return CollectiveTiming(ends, np.minimum(ends - starts, self.groups.broadcast(self.seconds)))
 
     def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
         """Return each worker's approximate end time under `conditions` [s]."""
         for burst in self._bursts:
             arrivals = burst.rough_model.arrivals(starts[burst.flows.src], conditions)
-            starts = conditions.ready_times(self._ends(burst, starts, arrivals))
+            starts = conditions.ready_times(self._end_times(burst, starts, arrivals))
         return starts
 
-    def _gaps(self, starts: Floats) -> Floats:
+    def _idle_seconds(self, starts: Floats) -> Floats:
         """Return how long each worker waits with no message in flight, between the entries of later ones [s]."""
         entries = starts[self.groups.members]
         order = np.argsort(-entries, axis=0)
@@ -207,5 +207,5 @@ class BurstCostModel(CollectiveCostModel):
         sent = np.zeros_like(self.sent)
         for burst in self._bursts:
             sent += burst.sent * (starts < stops)[:, None]
-            starts = self._ends(burst, starts, burst.arrivals(starts, burst.windows and burst.windows.idle_copy()))
+            starts = self._end_times(burst, starts, burst.arrivals(starts, burst.windows and burst.windows.idle_copy()))
         return sent

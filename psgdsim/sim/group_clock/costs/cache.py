@@ -103,7 +103,7 @@ class CostCache:
         num = len(exchange.ranks)
         match exchange.pattern:
             case CollectivePattern.RING_REDUCE_SCATTER:
-                groups = self._groups_of(exchange.ranks)
+                groups = self._group_layout(exchange.ranks)
                 return ScatteredPart(value, groups.by_worker(self._part_lengths(groups, value)))
             case CollectivePattern.RING_ALL_GATHER if isinstance(value, ScatteredPart):
                 return [
@@ -120,14 +120,14 @@ class CostCache:
         """Return the cost model of sending all payloads at once for each (sender, receiver) pair of ranks."""
         src, dst = np.searchsorted(self._ranks, pairs).repeat(len(payloads), axis=0).T
         frames = np.array([self._sizes.measure(payload) for payload in payloads] * len(pairs))
-        return BurstCostModel(self._groups_of(range(len(self._ranks))), [self._burst(src, dst, frames)])
+        return BurstCostModel(self._group_layout(range(len(self._ranks))), [self._make_burst(src, dst, frames)])
 
-    def _groups_of(self, first: Sequence[int]) -> GroupLayout:
+    def _group_layout(self, first: Sequence[int]) -> GroupLayout:
         if first not in self._groups:
             self._groups[first] = GroupLayout(first, len(self._ranks))
         return self._groups[first]
 
-    def _connect(self, src: Ints, dst: Ints) -> tuple[FlowArrays, CongestionWindows | None]:
+    def _flows_and_windows(self, src: Ints, dst: Ints) -> tuple[FlowArrays, CongestionWindows | None]:
         key = src.shape, src.tobytes(), dst.tobytes()
         if key not in self._current.flows:
             self._links.apply(self._current.state)
@@ -139,14 +139,14 @@ class CostCache:
         return self._current.flows[key], self._windows.get(key)
 
     def _build_cost_model(self, exchange: CollectiveSpec, value: Payload) -> CollectiveCostModel:
-        groups = self._groups_of(exchange.ranks)
+        groups = self._group_layout(exchange.ranks)
         pattern = exchange.pattern
         if pattern.is_ring:
             return self._ring_cost(exchange, groups, value)
         if pattern in SCHEDULED_PATTERNS:
             scattered = value.lengths[groups.members[0]] if isinstance(value, ScatteredPart) else None
             frames = PayloadSizes(self._sizes.measure, value, scattered)
-            return scheduled_cost_model(self._network, self._connect, exchange, groups, frames)
+            return scheduled_cost_model(self._network, self._flows_and_windows, exchange, groups, frames)
         if pattern is CollectivePattern.ALL_GATHER and self._network.topology.multicast != "unicast":
             raise EngineNotApplicable("topology.multicast")
         stages = all_to_all_stages(self._sizes.measure, pattern, value, groups.size)
@@ -155,7 +155,7 @@ class CostCache:
     # --- rings ------------------------------------------------------------------------------------------------
 
     def _ring_cost(self, exchange: CollectiveSpec, groups: GroupLayout, value: Payload) -> CollectiveCostModel:
-        hops = RingHops(groups, *self._connect(groups.members, np.roll(groups.members, -1, axis=0)))
+        hops = RingHops(groups, *self._flows_and_windows(groups.members, np.roll(groups.members, -1, axis=0)))
         frames = self._first_frames(exchange.pattern, groups, value)
         if exchange.chunk is None:
             return PlainRingCost(self._network, exchange, hops, frames)
@@ -179,19 +179,19 @@ class CostCache:
 
     # --- bursts -----------------------------------------------------------------------------------------------
 
-    def _burst(self, src: Ints, dst: Ints, frames: Ints) -> MessageBurst:
+    def _make_burst(self, src: Ints, dst: Ints, frames: Ints) -> MessageBurst:
         sent = np.zeros((len(self._ranks), 2), np.int64)
         np.add.at(sent, src, frames)
-        return MessageBurst(*self._connect(src, dst), self._network.nbits(frames[:, 0]), sent)
+        return MessageBurst(*self._flows_and_windows(src, dst), self._network.nbits(frames[:, 0]), sent)
 
     def _all_to_all(self, groups: GroupLayout, stage: AllToAllStage) -> MessageBurst:
         members = groups.members
         src, dst, weight = sample_pairs(groups)
         nbits = self._network.nbits(stage.frames[src, dst, 0]).repeat(members.shape[1])
         sent = groups.by_worker(np.broadcast_to(stage.sent[:, None], (*members.shape, 2)))
-        burst = MessageBurst(*self._connect(members[src].ravel(), members[dst].ravel()), nbits, sent, weight)
+        burst = MessageBurst(*self._flows_and_windows(members[src].ravel(), members[dst].ravel()), nbits, sent, weight)
         if weight > 1 and self._network.topology.twins:
-            burst.balance_over(self._bundles, self._flows_per_route(groups))
+            burst.balance_over(self._link_bundles, self._flows_per_route(groups))
         if weight > 1 and burst.sampling_error > MAX_SAMPLING_ERROR:  # as in a torus or a full mesh
             raise EngineNotApplicable("topology")
         return burst
@@ -204,5 +204,5 @@ class CostCache:
         return senders * receivers
 
     @cached_property
-    def _bundles(self) -> LinkBundles:
+    def _link_bundles(self) -> LinkBundles:
         return LinkBundles(self._network.topology)

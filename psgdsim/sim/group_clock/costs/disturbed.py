@@ -14,7 +14,7 @@ from psgdsim.sim.group_clock.costs.flows import FlowArrays
 from psgdsim.sim.group_clock.delays import DelayEffects, RandomDelays
 from psgdsim.sim.group_clock.link_states import NetworkState
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.ring_model import from_predecessors
+from psgdsim.sim.network.ring_model import predecessor_values
 
 NUM_CACHED_STATES: Final = 16
 """The number of states of the links whose times a model keeps."""
@@ -146,7 +146,7 @@ class CoarseRing:
         self._stride_seconds = lru_cache(NUM_CACHED_STATES)(self._find_stride_seconds)
 
     @cached_property
-    def _entry_of(self) -> Ints:
+    def _flat_indices(self) -> Ints:
         """Each worker's flat index in an array with a row for each block and a column for each group."""
         num_groups = self._groups.members.shape[1]
         return self._groups.by_worker(np.add.outer(self._block_of * num_groups, np.arange(num_groups)))
@@ -170,12 +170,12 @@ class CoarseRing:
         times = np.maximum.reduceat(starts[members], self._firsts)
         for _ in range(self._num_strides):
             arrivals = conditions.finish_times(times, lambda state: stretch * self._stride_seconds(delays, state))
-            times = conditions.ready_times(np.maximum(arrivals, from_predecessors(arrivals)), self._entry_of)
+            times = conditions.ready_times(np.maximum(arrivals, predecessor_values(arrivals)), self._flat_indices)
         if delays is not None:
             hops = conditions.values_at(starts[members], partial(self._hop_seconds, delays))
             hops = np.where(hops < np.inf, hops, self._hop_seconds(delays, self._flows.state))
             times = times + self._num_phases * self._delay_per_phase(stretch * hops, delays)
-        return times.take(self._entry_of)
+        return times.take(self._flat_indices)
 
     def _delay_per_phase(self, hops: Floats, delays: RandomDelays) -> Floats:
         """Return each ring's random delay per phase [s], sampled on a small ring around the slowest hop."""
@@ -187,6 +187,6 @@ class CoarseRing:
         times = np.zeros_like(near)
         for drawn in delays.draw(np.take_along_axis(pools, rows[None], axis=1), self._num_strides):
             arrivals = times + near + drawn
-            times = np.maximum(arrivals, from_predecessors(arrivals))
+            times = np.maximum(arrivals, predecessor_values(arrivals))
         added: Floats = times.max(axis=0) / self._num_strides - near.max(axis=0)
         return np.maximum(added, 0.0)

@@ -53,7 +53,7 @@ class _DisturbedTrafficSolver(TrafficSolver):
             time = self._now if len(self._live) else max(self._now, float(self._enters[self._waiting].min()))
             interval = self._conditions.interval_at(time)
             self._advance(self._bit_time_in(interval.state), step, interval.end)
-        return self._times()
+        return self._message_times()
 
     def _bit_time_in(self, state: NetworkState) -> Floats:
         conditions = self._conditions

@@ -20,7 +20,7 @@ from psgdsim.sim.group_clock.costs.windows import CongestionWindows
 from psgdsim.sim.network.chunked_ring import chunked_phases, critical_path, streams_critical_path
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.network import SimNetwork
-from psgdsim.sim.network.ring_model import from_predecessors
+from psgdsim.sim.network.ring_model import predecessor_values
 from psgdsim.sim.network.slow_start import IDLE_TIMEOUT
 
 PHASES_PER_PATH: Final = 8
@@ -92,7 +92,7 @@ class _BaseRingCost(CollectiveCostModel):
         return self.groups.broadcast(np.maximum(streams.max(axis=0), hops))
 
     @cached_property
-    def _streams(self) -> QueuedMessages:
+    def _queued_messages(self) -> QueuedMessages:
         return QueuedMessages.on_links(self._flows, self._hop_nbits.ravel())
 
     def _stream_ends(self, begins: Floats, conditions: CollectiveConditions, shares: Floats | float = 1.0) -> Floats:
@@ -102,10 +102,10 @@ class _BaseRingCost(CollectiveCostModel):
         sends = np.where(
             is_new, conditions.ready_times(groups.by_worker(begins))[groups.members].ravel(), begins.ravel()
         )
-        arrivals = self._streams.arrivals(sends, conditions, shares).reshape(begins.shape)
+        arrivals = self._queued_messages.arrivals(sends, conditions, shares).reshape(begins.shape)
         # As in `AnalyticChunkedRing`, a chunk's hops have the final latencies, unless the ring fell back midway.
         hops_at = np.where(is_new, arrivals.ravel(), begins.ravel())
-        delays = conditions.values_at(hops_at, self._streams.delay).reshape(begins.shape)
+        delays = conditions.values_at(hops_at, self._queued_messages.delay).reshape(begins.shape)
         return groups.by_worker(begins) + self._chunked_seconds(arrivals - begins, delays)
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
@@ -168,7 +168,7 @@ class _RecurrenceRingCost(_BaseRingCost):
             yield twice[first : first + num]
 
     @cached_property
-    def _paths(self) -> list[LongestPath]:
+    def _longest_paths(self) -> list[LongestPath]:
         """The closed form; empty where the recurrence is cheaper, or noticeably more exact."""
         kinds = distinct_stay_times(self._stay)
         unevenness = (np.ptp(self._nbits, axis=0) * self._bit_time).max()
@@ -178,21 +178,23 @@ class _RecurrenceRingCost(_BaseRingCost):
         return [LongestPath(self._visit, self._stay, self._num_phases, kind) for kind in kinds.tolist()]
 
     @cached_property
-    def _busy(self) -> Floats:
+    def _busy_seconds(self) -> Floats:
         """The time for which each member sends or receives, if sending and receiving overlap [s]."""
         per_phase = np.maximum(self._stay, self._visit)
-        return self._num_phases * np.maximum(per_phase, from_predecessors(per_phase))
+        return self._num_phases * np.maximum(per_phase, predecessor_values(per_phase))
 
     def _closed_form(self, starts: Floats) -> CollectiveTiming:
-        arrivals = np.max([path.arrivals(starts) + self._rest_of_part * path.slowest for path in self._paths], axis=0)
-        ends = np.maximum(arrivals, from_predecessors(arrivals))
-        return CollectiveTiming(ends, np.minimum(self._busy, ends - starts))
+        arrivals = np.max(
+            [path.arrivals(starts) + self._rest_of_part * path.slowest for path in self._longest_paths], axis=0
+        )
+        ends = np.maximum(arrivals, predecessor_values(arrivals))
+        return CollectiveTiming(ends, np.minimum(self._busy_seconds, ends - starts))
 
     def _phase_by_phase(self, starts: Floats, phases: Iterator[tuple[Floats, Floats]]) -> CollectiveTiming:
         gaps = np.zeros_like(starts)
         for begins, arrivals in phases:
-            gaps += np.maximum(from_predecessors(begins) - arrivals, 0.0)
-        ends = np.maximum(arrivals, from_predecessors(arrivals))
+            gaps += np.maximum(predecessor_values(begins) - arrivals, 0.0)
+        ends = np.maximum(arrivals, predecessor_values(arrivals))
         return CollectiveTiming(ends, ends - starts - gaps)
 
 
@@ -207,7 +209,7 @@ class PlainRingCost(_RecurrenceRingCost):
         self.seconds = self._num_phases * self._stay.max(axis=0)
         self._coarse = CoarseRing(self.groups, hops.flows, self._nbits.mean(axis=0), self._num_phases)
 
-    def _phases(
+    def _phase_times(
         self, starts: Floats, windows: CongestionWindows | None, stops: Floats | None = None
     ) -> Iterator[tuple[Floats, Floats]]:
         for nbits in self._phase_nbits():
@@ -217,13 +219,13 @@ class PlainRingCost(_RecurrenceRingCost):
             if stops is not None:  # a message that is never sent holds up its receiver
                 arrivals = np.where(starts < stops, arrivals, np.maximum(arrivals, stops.max()))
             yield starts, arrivals
-            starts = np.maximum(arrivals, from_predecessors(arrivals))
+            starts = np.maximum(arrivals, predecessor_values(arrivals))
 
     def timing(self, starts: Floats) -> CollectiveTiming:
         """Return the collective's timing, given when each worker enters [s]."""
         starts = starts[self.groups.members]
-        if not self._paths or self._may_fall_idle(starts):
-            timing = self._phase_by_phase(starts, self._phases(starts, self._windows))
+        if not self._longest_paths or self._may_fall_idle(starts):
+            timing = self._phase_by_phase(starts, self._phase_times(starts, self._windows))
         elif self._windows is None:
             timing = self._closed_form(starts)
         else:
@@ -271,7 +273,7 @@ class PlainRingCost(_RecurrenceRingCost):
         members = self.groups.members
         stops = stops[members]
         num_begun = np.zeros_like(members)
-        for begins, _ in self._phases(starts[members], self._windows and self._windows.idle_copy(), stops):
+        for begins, _ in self._phase_times(starts[members], self._windows and self._windows.idle_copy(), stops):
             has_begun = begins < stops
             if not has_begun.any():
                 break
@@ -297,7 +299,7 @@ class ChunkedRingCost(_RecurrenceRingCost):
         self.seconds = self._grouped_timing(np.zeros_like(self._delay)).ends.max(axis=0)
 
     def _grouped_timing(self, starts: Floats) -> CollectiveTiming:
-        if self._paths:
+        if self._longest_paths:
             ends, transfer = self._closed_form(starts)
         else:
             lengths = (nbits * self._bit_time for nbits in self._phase_nbits())
@@ -323,7 +325,9 @@ class ChunkedRingCost(_RecurrenceRingCost):
         entries = starts[groups.members]
         ends = self._grouped_timing(entries).ends
         firsts = np.broadcast_to(entries.min(axis=0), entries.shape)
-        changes = conditions.first_change(firsts.ravel(), ends.ravel(), self._streams.signature, self._flows.state)
+        changes = conditions.first_change(
+            firsts.ravel(), ends.ravel(), self._queued_messages.signature, self._flows.state
+        )
         freezes = conditions.first_freeze(groups.by_worker(firsts), groups.by_worker(ends))[groups.members]
         cuts = np.minimum(changes.reshape(entries.shape), freezes).min(axis=0)
         if conditions.stretch is not None:

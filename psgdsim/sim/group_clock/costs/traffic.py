@@ -228,9 +228,9 @@ class TrafficSolver:
         """Return all times, given a function that returns each flow's time per bit, and the step length [s]."""
         while len(self._live) or len(self._waiting):
             self._advance(bit_time_of(self._traffic.flow[self._live]), step)
-        return self._times()
+        return self._message_times()
 
-    def _times(self) -> MessageTimes:
+    def _message_times(self) -> MessageTimes:
         return MessageTimes(self._begins, self._enters, self._arrivals, self._gates.times[self._traffic.order.last])
 
     def _advance(self, bit_time: Floats, step: float, until: float = math.inf) -> None:
@@ -241,7 +241,7 @@ class TrafficSolver:
         self._now = max(self._now, min(event + max(step, EARLY_STEP_SHARE * (self._last_entry - event)), until))
         has_arrived = ends <= self._now
         self._deliver(live[has_arrived], ends[has_arrived])
-        entered = self._admit()
+        entered = self._admit_waiting()
         continuing = live[~has_arrived]
         if len(continuing):
             events = np.concatenate([ends[has_arrived], self._enters[entered]])
@@ -274,7 +274,7 @@ class TrafficSolver:
         self._enters[messages] = self._since[messages] = times + delay
         self._waiting = np.concatenate([self._waiting, messages])
 
-    def _admit(self) -> Ints:
+    def _admit_waiting(self) -> Ints:
         """Return the waiting messages that have entered the links by now."""
         waiting = self._waiting
         has_entered = self._enters[waiting] <= self._now

@@ -37,7 +37,7 @@ from psgdsim.sim.group_clock.costs.windows import CongestionWindows
 from psgdsim.sim.group_clock.load import LinkLoad
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.network import SimNetwork
-from psgdsim.sim.network.ring_model import from_predecessors
+from psgdsim.sim.network.ring_model import predecessor_values
 
 _Number = TypeVar("_Number", bound=np.generic)
 
@@ -99,9 +99,9 @@ class ScheduledCostModel(CollectiveCostModel):
         self._last_check: tuple[Floats, MessageTimes | None] | None = None
         self.has_shared_rounds = flows.has_sharing
         self.sent = self._sent_by_worker(self._frames)
-        self._summarize(np.split(np.arange(len(flow)), np.cumsum(counts)[:-1]))
+        self._set_nominal_cost(np.split(np.arange(len(flow)), np.cumsum(counts)[:-1]))
 
-    def _summarize(self, rounds: Sequence[Ints]) -> None:
+    def _set_nominal_cost(self, rounds: Sequence[Ints]) -> None:
         """Set the attributes that assume that all enter together, given the messages of each round."""
         traffic = self._traffic
         flows = traffic.flows
@@ -110,7 +110,7 @@ class ScheduledCostModel(CollectiveCostModel):
             for messages in rounds
         )
         times = self._shared_times(np.zeros(len(self.sent)), None, rough / self._num_lanes / NUM_ROUGH_STEPS)
-        self.seconds = self.groups.group_max(self._ends(times))
+        self.seconds = self.groups.group_max(self._end_times(times))
         nbits = np.bincount(traffic.flow, traffic.nbits).astype(float)
         seconds = np.bincount(traffic.flow, times.arrivals - times.enters)
         peak = np.max([traffic.count_per_link(messages) for messages in rounds], axis=0)
@@ -123,18 +123,18 @@ class ScheduledCostModel(CollectiveCostModel):
         self.peers = np.roll(np.arange(len(self.sent)), -1)
         self.peers[flows.src[slowest_last]] = flows.dst[slowest_last]
         # Receiving counts too, because a report takes the rest of a collective's time for latency.
-        self.peer_seconds = self._transfer(times._replace(begins=times.enters))
+        self.peer_seconds = self._transfer_seconds(times._replace(begins=times.enters))
 
     def _sent_by_worker(self, frames: Ints) -> Ints:
         sent = np.zeros((self.groups.members.size, 2), np.int64)
         np.add.at(sent, self._src, frames)
         return sent
 
-    def _ends(self, times: MessageTimes) -> Floats:
+    def _end_times(self, times: MessageTimes) -> Floats:
         ends: Floats = times.ends.reshape(self._num_lanes, -1).max(axis=0)
         return ends
 
-    def _transfer(self, times: MessageTimes) -> Floats:
+    def _transfer_seconds(self, times: MessageTimes) -> Floats:
         """Return how long each worker sends or receives, if sending and receiving overlap within a round [s]."""
         order = self._traffic.order
         per_gate = np.zeros(len(order.clock))
@@ -148,7 +148,7 @@ class ScheduledCostModel(CollectiveCostModel):
             return self._traffic.solo_times(clocks, windows)
         return self._traffic.shared_times(clocks, windows, step)
 
-    def _spans(self, times: MessageTimes) -> MessageSpans:
+    def _message_spans(self, times: MessageTimes) -> MessageSpans:
         return MessageSpans(self._traffic.flows, self._traffic.flow, times.enters, times.arrivals)
 
     def _uncontended_times(self, starts: Floats) -> MessageTimes | None:
@@ -157,16 +157,16 @@ class ScheduledCostModel(CollectiveCostModel):
             return None
         if self._last_check is None or self._last_check[0] is not starts:
             times = self._traffic.solo_times(np.tile(starts, self._num_lanes), None)
-            self._last_check = starts, None if is_overloaded(self._spans(times)) else times
+            self._last_check = starts, None if is_overloaded(self._message_spans(times)) else times
         return self._last_check[1]
 
-    def _times(self, starts: Floats, windows: CongestionWindows | None) -> MessageTimes:
+    def _message_times(self, starts: Floats, windows: CongestionWindows | None) -> MessageTimes:
         return self._uncontended_times(starts) or self._shared_times(starts, windows, self.seconds.max() / NUM_STEPS)
 
     def exact_spans(self, starts: Floats) -> tuple[MessageSpans, Floats] | None:
         """Return the messages' spans and each worker's end time [s]; None if the times are only estimates."""
         times = self._uncontended_times(starts)
-        return None if times is None else (self._spans(times), self._ends(times))
+        return None if times is None else (self._message_spans(times), self._end_times(times))
 
     def is_exact(self, starts: Floats, /) -> bool:
         """Return whether the model gives the same times as simulated messages, given the entry times [s]."""
@@ -174,9 +174,9 @@ class ScheduledCostModel(CollectiveCostModel):
 
     def timing(self, starts: Floats) -> CollectiveTiming:
         """Return the collective's timing, given when each worker enters [s]."""
-        times = self._times(starts, self._windows)
-        ends = self._ends(times)
-        return CollectiveTiming(ends, np.minimum(ends - starts, self._transfer(times)))
+        times = self._message_times(starts, self._windows)
+        ends = self._end_times(times)
+        return CollectiveTiming(ends, np.minimum(ends - starts, self._transfer_seconds(times)))
 
     @cached_property
     def _disturbed_model(self) -> DisturbedTraffic:
@@ -188,7 +188,7 @@ class ScheduledCostModel(CollectiveCostModel):
     def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
         """Return each worker's approximate end time under `conditions` [s]."""
         step = self.seconds.max() / NUM_DISTURBED_STEPS
-        return self._ends(self._disturbed_model.times(np.tile(starts, self._num_lanes), conditions, step))
+        return self._end_times(self._disturbed_model.times(np.tile(starts, self._num_lanes), conditions, step))
 
     def first_lane_ends(self, starts: Floats, last_starts: Floats, *, is_trial: bool = False) -> Floats:
         """Return when each worker ends the first lane, given the earliest times of the last rounds' messages [s].
@@ -203,8 +203,8 @@ class ScheduledCostModel(CollectiveCostModel):
 
     def dry_run(self, starts: Floats, stops: Floats) -> tuple[Ints, Floats]:
         """Return the result of `sent_before`, and when each worker would end without the stops [s]."""
-        times = self._times(starts, self._windows and self._windows.idle_copy())
-        return self._sent_by_worker(self._frames * (times.begins < stops[self._src])[:, None]), self._ends(times)
+        times = self._message_times(starts, self._windows and self._windows.idle_copy())
+        return self._sent_by_worker(self._frames * (times.begins < stops[self._src])[:, None]), self._end_times(times)
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
         """Return `sent`, counting only messages begun before the sender's time in `stops` [s]."""
@@ -253,10 +253,10 @@ class LeaderRingCost(CollectiveCostModel):
         self.seconds = up.seconds + ring.seconds + down.seconds
         self.load = LinkLoad.sequential([up.load, ring.load, down.load])
         self.demand = _merge_demands([up.demand, ring.demand, down.demand])
-        self.peers = self._with_leaders(up.peers, self._leaders[ring.peers])
-        self.peer_seconds = self._with_leaders(up.peer_seconds, ring.peer_seconds)
+        self.peers = self._with_leader_values(up.peers, self._leaders[ring.peers])
+        self.peer_seconds = self._with_leader_values(up.peer_seconds, ring.peer_seconds)
 
-    def _with_leaders(self, per_worker: NDArray[_Number], per_leader: NDArray[_Number]) -> NDArray[_Number]:
+    def _with_leader_values(self, per_worker: NDArray[_Number], per_leader: NDArray[_Number]) -> NDArray[_Number]:
         replaced = per_worker.copy()
         replaced[self._leaders] = per_leader
         return replaced
@@ -270,7 +270,7 @@ class LeaderRingCost(CollectiveCostModel):
         ends = self._ring.timing(entries).ends
         flows = self._hops.flows
         ring = MessageSpans(flows, flows.src, entries + flows.delay, np.minimum(ends, ends[flows.dst]))
-        exact = self._broadcast.exact_spans(self._with_leaders(reduced, ends))
+        exact = self._broadcast.exact_spans(self._with_leader_values(reduced, ends))
         return exact is not None and not is_overloaded(up, ring, exact[0])
 
     def timing(self, starts: Floats) -> CollectiveTiming:
@@ -282,7 +282,7 @@ class LeaderRingCost(CollectiveCostModel):
             trial = self._reduce_with_ring.first_lane_ends(starts, self._bulk_starts(up.ends), is_trial=True)
             reduced = self._reduce_with_ring.first_lane_ends(starts, self._bulk_starts(trial))
         ring = self._ring.timing(reduced[self._leaders])
-        down = self._broadcast.timing(self._with_leaders(reduced, ring.ends))
+        down = self._broadcast.timing(self._with_leader_values(reduced, ring.ends))
         transfer = up.transfer + down.transfer
         transfer[self._leaders] += ring.transfer
         return CollectiveTiming(down.ends, transfer)
@@ -291,7 +291,7 @@ class LeaderRingCost(CollectiveCostModel):
         """Return each worker's approximate end time under `conditions` [s]."""
         reduced = self._reduce.rough_ends(starts, conditions)
         ends = self._ring.rough_ends(reduced[self._leaders], conditions.subset(self._leaders))
-        return self._broadcast.rough_ends(self._with_leaders(reduced, ends), conditions)
+        return self._broadcast.rough_ends(self._with_leader_values(reduced, ends), conditions)
 
     @cached_property
     def _reduce_with_ring(self) -> ScheduledCostModel:
@@ -308,7 +308,7 @@ class LeaderRingCost(CollectiveCostModel):
         for num_phases in np.diff(middles, prepend=0):
             for _ in range(num_phases):
                 arrivals = begins + seconds
-                begins = np.maximum(arrivals, from_predecessors(arrivals))
+                begins = np.maximum(arrivals, predecessor_values(arrivals))
             starts.append(begins)
         return np.ravel(starts)
 
@@ -319,7 +319,7 @@ class LeaderRingCost(CollectiveCostModel):
         sent[self._leaders] += self._ring.sent_before(entries, stops[self._leaders])
         windows = self._hops.windows
         ends = self._make_ring(self._hops._replace(windows=windows and windows.idle_copy())).timing(entries).ends
-        return sent + self._broadcast.sent_before(self._with_leaders(reduced, ends), stops)
+        return sent + self._broadcast.sent_before(self._with_leader_values(reduced, ends), stops)
 
 
 def _leader_hops(connect: ConnectFunction, leaders: Ints) -> RingHops:

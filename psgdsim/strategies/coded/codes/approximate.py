@@ -74,7 +74,7 @@ class BernoulliCode(ApproximateCode):
 
     Example:
         >>> code = BernoulliCode(6, 1, 6)
-        >>> list(code.row(2).values()), round(code.error(code.weights([0, 1, 3])), 9)
+        >>> list(code.row(2).values()), round(code.decoding_error(code.weights([0, 1, 3])), 9)
         ([1.0, 1.0, 1.0, 1.0, 1.0, 1.0], 0.0)
     """
 

@@ -33,7 +33,7 @@ def no_straggler_code(num: int, holders: BlockHolders) -> MatrixCode:
     pieces = len(holders[0])
     decoder = tiled_identities(pieces, num)
     if any(abs(np.linalg.det(decoder[:, workers])) < 0.5 for workers in holders):  # they are whole numbers
-        decoder = _harmonics(num, pieces).T
+        decoder = _harmonic_matrix(num, pieces).T
     coefficients = np.zeros((num, len(holders), pieces))
     for block, workers in enumerate(holders):
         coefficients[workers, block] = np.linalg.inv(decoder[:, workers])
@@ -58,7 +58,7 @@ def tiled_identities(rows: int, columns: int) -> np.ndarray:
 
 def single_block_code(stragglers: int, pieces: int) -> MatrixCode:
     """Return the code of s + m workers that all hold the same block."""
-    coefficients = _harmonics(stragglers + pieces, pieces) if stragglers else np.eye(pieces)
+    coefficients = _harmonic_matrix(stragglers + pieces, pieces) if stragglers else np.eye(pieces)
     return MatrixCode(coefficients[:, None], stragglers)
 
 
@@ -82,7 +82,7 @@ def _draw_ring(num: int, stragglers: int, pieces: int, generator: np.random.Gene
     """
     size = num - stragglers
     rotation, triangle = np.linalg.qr(generator.standard_normal((size, size)))
-    mixing = _harmonics(num, size) @ (rotation * np.sign(np.diag(triangle)))  # the same signs with every LAPACK
+    mixing = _harmonic_matrix(num, size) @ (rotation * np.sign(np.diag(triangle)))  # the same signs with every LAPACK
     wanted, spare = mixing[:, :pieces], mixing[:, pieces:]
     coefficients = np.zeros((num, num, pieces))
     for block, lacking in enumerate((neighbour_sets(num, size - pieces) + 1) % num):
@@ -91,7 +91,7 @@ def _draw_ring(num: int, stragglers: int, pieces: int, generator: np.random.Gene
     return MatrixCode(coefficients, stragglers)
 
 
-def _harmonics(num: int, size: int) -> np.ndarray:
+def _harmonic_matrix(num: int, size: int) -> np.ndarray:
     """Return the `size` slowest waves at `num` points of a circle.
 
     Any `size` rows are independent. Neighbours are the closest to dependent, so the hardest stragglers are known.

@@ -9,7 +9,7 @@ from typing import Any, Final
 from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.state.containers import container_base, map_children, with_types_of
-from psgdsim.base.state.serialiser import from_outline, outline
+from psgdsim.base.state.serialiser import from_outline, to_outline
 from psgdsim.base.types import Payload
 from psgdsim.codecs.base import Carried
 from psgdsim.compat.checkpoints import with_present_keys
@@ -64,14 +64,14 @@ def pack_state(state: Any, padding: int = 0) -> list[Payload]:
 
     A state without values may have `padding` [byte], which only adds transfer time.
     """
-    plain, arrays = outline(state)
+    plain, arrays = to_outline(state)
     names: dict[int, str] = {}
     skeleton = from_outline(plain, [names.setdefault(id(array), f"array {len(names)}") for array in arrays])
     by_size = sorted({names[id(array)]: array for array in arrays}.items(), key=lambda pair: -math.prod(pair[1].shape))
     parts = [dict(by_size[i::NUM_STATE_PARTS]) for i in range(NUM_STATE_PARTS)]
     if padding:
         parts[-1][_PADDING_KEY] = shape_struct((padding,), np.uint8)
-    return [(None if i else _for_wire(skeleton), part) for i, part in enumerate(parts)]
+    return [(None if i else _to_wire_tree(skeleton), part) for i, part in enumerate(parts)]
 
 
 def padding_nbytes(payloads: Sequence[Payload]) -> int:
@@ -82,18 +82,18 @@ def padding_nbytes(payloads: Sequence[Payload]) -> int:
 def unpack_state(payloads: Sequence[Payload]) -> Any:
     """Return the state that `pack_state` was given, with plain tuples for named ones."""
     arrays = {name: array for _, part in payloads for name, array in part.items()}
-    return _from_wire(jax.tree.map(lambda leaf: arrays.get(leaf, leaf), payloads[0][0]))
+    return _from_wire_tree(jax.tree.map(lambda leaf: arrays.get(leaf, leaf), payloads[0][0]))
 
 
-def _for_wire(tree: Any, _: None = None) -> Any:
+def _to_wire_tree(tree: Any, _: None = None) -> Any:
     """Substitute an outline for each container that a frame cannot carry."""
     has_text_keys = type(tree) is dict and all(type(key) is str for key in tree)
     if has_text_keys or type(tree) in (list, tuple):
-        return map_children(_for_wire, tree)
-    return {_OUTLINE: outline(tree)[0]} if container_base(tree) else tree
+        return map_children(_to_wire_tree, tree)
+    return {_OUTLINE: to_outline(tree)[0]} if container_base(tree) else tree
 
 
-def _from_wire(tree: Any, _: None = None) -> Any:
+def _from_wire_tree(tree: Any, _: None = None) -> Any:
     if type(tree) is dict and _OUTLINE in tree:
         return from_outline(tree[_OUTLINE], ())
-    return map_children(_from_wire, tree) if container_base(tree) else tree
+    return map_children(_from_wire_tree, tree) if container_base(tree) else tree
