@@ -66,7 +66,7 @@ class HeldArrays:
         self._arrays: dict[Any, Any] = {}  # by default device
 
     def get(self) -> Any:
-        """Return the arrays on jax's default device; within `pass_as_argument`, the traced argument."""
+        """Return the arrays on jax's default device; within `lifted`, the traced argument."""
         if (traced := self._traced.get()) is not None:
             return traced
         device = jax.config.jax_default_device  # type: ignore[attr-defined]

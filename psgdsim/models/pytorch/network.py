@@ -325,7 +325,7 @@ class TorchNetwork:
     def use_tensors(self, arrays: Tensors, *, is_changed: bool = False) -> Iterator[None]:
         """Swap `arrays` into the module within a block; other trained and state tensors get temporary copies.
 
-        Swapping the memory of a parameter keeps ties, hooks and recomputed activations working. With `may_mutate`, the
+        Swapping the memory of a parameter keeps ties, hooks and recomputed activations working. With `is_changed`, the
         parameters in `arrays` are copied too.
         """
         originals = self.original_data = {name: self.tensor(name).data for name in (*self.trained, *self.state)}

@@ -78,7 +78,7 @@ class ProgressLine:
         self._refresh()
 
     def __call__(self, time: float, step: int, last_step: float, loss: float | None, nbytes: int) -> None:
-        """Show the run's progress; see `Progress` for the arguments."""
+        """Show the run's progress; see `ProgressCallback` for the arguments."""
         if clock.monotonic() - self._refreshed_at < REFRESH_SECONDS:
             return
         self._line = progress_line(

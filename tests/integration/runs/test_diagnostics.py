@@ -32,7 +32,7 @@ def test_the_source_uses_exactly_the_listed_codes():
                 case (
                     ast.Call(ast.Name("Diagnostic" | "warn" | "with_code"), [ast.Constant(code), _, *_])
                     | ast.Call(ast.Attribute(_, "warn"), [ast.Constant(code), _])
-                    | ast.Call(ast.Name("read_remarks"), [_, ast.Constant(code)])
+                    | ast.Call(ast.Name("read_remarks" | "add_warning"), [_, ast.Constant(code), *_])
                 ):
                     used.add(code)
     assert used == set(CODES)

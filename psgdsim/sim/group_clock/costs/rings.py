@@ -114,7 +114,7 @@ class _BaseRingCost(CollectiveCostModel):
 
 
 class StreamRingCost(_BaseRingCost):
-    """A ring in chunks as one long message of each member; see `collectives.rings.ChunkedRingMeeting`."""
+    """A ring in chunks as one long message of each member; see `collectives.rings.AnalyticChunkedRing`."""
 
     def __init__(self, network: SimNetwork, exchange: CollectiveSpec, hops: RingHops, frames: Ints) -> None:
         super().__init__(network, exchange, hops, frames)
