@@ -70,4 +70,5 @@ for name, call in CALLS.items():
     meet(f"after {name}")
     counts[name] = sent() - before
 Path(sys.argv[1], f"{rank}.json").write_text(json.dumps(counts))
+meet("counted")  # a closed connection has no counters
 dist.destroy_process_group()
