@@ -94,10 +94,10 @@ class RankProcess:
         """Kill the process and all its descendants."""
         self.placement.agent.send(agent.KillGroup(self._number))
 
-    def _handle_event(self, event: agent.Spawned | agent.StreamData | agent.Ended) -> None:
-        if isinstance(event, agent.Spawned):
+    def _handle_event(self, event: agent.ProcessSpawned | agent.StreamData | agent.ProcessEnded) -> None:
+        if isinstance(event, agent.ProcessSpawned):
             self.pid = event.pid
-        elif isinstance(event, agent.Ended):
+        elif isinstance(event, agent.ProcessEnded):
             ending = RankExit("lost", event.reason or f"its process {_describe_exit(event.exit_code)}")
             self._reports.put(WatcherReport(RankRecord(self.record.rank), ending))
             self.has_exited.set()

@@ -196,7 +196,7 @@ def test_fork_server_reports_a_failed_fork(monkeypatch):
         monkeypatch.setattr(os, "fork", no_fork)
         assert not forkserver.ForkServer(theirs)._fork(os.dup(0))
         reply = msgspec.msgpack.decode(ours.recv(1000), type=forkserver.Reply)
-        assert reply == forkserver.Failed("[Errno 11] Resource temporarily unavailable")
+        assert reply == forkserver.ForkFailed("[Errno 11] Resource temporarily unavailable")
 
 
 def test_only_programs_of_this_interpreter_are_forked():

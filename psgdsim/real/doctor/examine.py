@@ -171,12 +171,16 @@ class ClusterExamination:
             await self._read_clock(report, channel)
             names = [*(other.host.name for other in self.reports), "this machine"]
             is_alone = all(other.is_here for other in self.reports)
-            self._ports[number] = await channel.ask(probe.Begin(number, names, port, is_alone, report.is_here), int)
+            self._ports[number] = await channel.ask(
+                probe.ListenRequest(number, names, port, is_alone, report.is_here), int
+            )
             coordinator = self._coordinator_address(report)
-            results = await channel.ask(probe.Visit({len(self.reports): (coordinator, port)}), dict[int, ConnectResult])
+            results = await channel.ask(
+                probe.ConnectRequest({len(self.reports): (coordinator, port)}), dict[int, ConnectResult]
+            )
             report.home = results[len(self.reports)]
             if self._scenario_text and report.host.role != (RELAY,):
-                report.missing = await channel.ask(probe.Load(self._scenario_text), str)
+                report.missing = await channel.ask(probe.LoadRequest(self._scenario_text), str)
         except (HostUnreachable, TimeoutError, OSError) as error:
             self._channels.pop(number, None)
             report.trouble = str(error) or "it does not answer in time"
@@ -242,7 +246,9 @@ class ClusterExamination:
             for other, (host, port) in addresses.items()
             if other != number
         }
-        self.reports[number].ways = await self._ask_probe(number, probe.Visit(others), dict[int, ConnectResult]) or {}
+        self.reports[number].ways = (
+            await self._ask_probe(number, probe.ConnectRequest(others), dict[int, ConnectResult]) or {}
+        )
 
     async def _ask_probe(self, number: int, request: probe.ProbeRequest, kind: type[AnswerT]) -> AnswerT | None:
         """Send a request to a machine that answered earlier; return None if the machine is gone."""
@@ -262,7 +268,7 @@ class ClusterExamination:
                 return
             both = [pair for src, dst in pairs for pair in ((src, dst), (dst, src))]
             routes = list({frozenset(pair): pair for pair in both if self._can_connect(*pair)}.values())
-            rates = await gather([self._ask_probe(src, probe.Measure(dst), float) for src, dst in routes])
+            rates = await gather([self._ask_probe(src, probe.BandwidthRequest(dst), float) for src, dst in routes])
             for (src, dst), rate in zip(routes, rates, strict=True):
                 self.reports[src].rates[dst] = rate or 0.0
 

@@ -25,7 +25,7 @@ from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import wildcard_address
 
 
-class Begin(msgspec.Struct, tag=True):
+class ListenRequest(msgspec.Struct, tag="Begin"):
     """Asks to listen where a rank of a run would.
 
     Attributes:
@@ -43,19 +43,19 @@ class Begin(msgspec.Struct, tag=True):
     is_here: bool = False
 
 
-class Load(msgspec.Struct, tag=True):
+class LoadRequest(msgspec.Struct, tag="Load"):
     """Asks to load the plugins and the data of a scenario."""
 
     text: str
 
 
-class Visit(msgspec.Struct, tag=True):
+class ConnectRequest(msgspec.Struct, tag="Visit"):
     """A request to connect to other machines, keyed by machine number."""
 
     addresses: dict[int, Address]
 
 
-class Measure(msgspec.Struct, tag=True):
+class BandwidthRequest(msgspec.Struct, tag="Measure"):
     """Asks for the bandwidth to another machine."""
 
     number: int
@@ -77,7 +77,9 @@ class VisitBackends(msgspec.Struct, tag=True):
     endpoints: dict[int, BackendEndpoint]
 
 
-ProbeRequest = Begin | Load | Visit | Measure | TellTime | ListenAsBackend | VisitBackends
+ProbeRequest = (
+    ListenRequest | LoadRequest | ConnectRequest | BandwidthRequest | TellTime | ListenAsBackend | VisitBackends
+)
 
 
 class HostProbe:
@@ -91,7 +93,7 @@ class HostProbe:
 
     async def handle_request(self, request: ProbeRequest) -> object:
         """Handle a request and return the answer."""
-        if isinstance(request, Begin):
+        if isinstance(request, ListenRequest):
             names = dict(enumerate(request.names))
             self._client = ReachabilityClient(request.number, self._secret, names)
             self._backend = BackendProbe(request.number, self._secret, names)
@@ -99,12 +101,12 @@ class HostProbe:
             listener = listen_near(host, request.port, request.port if request.is_here else None)
             self._server = ReachabilityServer(listener, request.number, self._secret)
             return self._server.port
-        if isinstance(request, Load):
+        if isinstance(request, LoadRequest):
             return scenario_load_error(request.text)  # no machine connects until all have answered
-        if isinstance(request, Visit):
+        if isinstance(request, ConnectRequest):
             results = await gather([self._client.check_host(*target) for target in request.addresses.items()])
             return dict(zip(request.addresses, results, strict=True))
-        if isinstance(request, Measure):
+        if isinstance(request, BandwidthRequest):
             return await self._client.measure_bandwidth(request.number)
         if isinstance(request, ListenAsBackend | VisitBackends):
             return await self._act_as_backend(request)

@@ -3,8 +3,8 @@
 `ssh.py` starts the agent, over ssh or locally. The agent reads requests from standard input and writes reports to
 standard output, one line of JSON each. When standard input closes, the agent and its ranks exit.
 
-The ranks of a strategy (`Start`) connect to the coordinator themselves. The ranks of a script (`Spawn`) have only
-standard streams, which the agent forwards.
+The ranks of a strategy (`StartRanks`) connect to the coordinator themselves. The ranks of a script (`SpawnProcess`)
+have only standard streams, which the agent forwards. The messages' tags are fixed, since other versions read them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from psgdsim.base.system.processes import PARENT_VARIABLE, child_environment, ki
 from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.devices import device_environments
 from psgdsim.real.launchers.launch import Child, Launcher
-from psgdsim.real.launchers.survey import Survey, SurveyRequest, survey_machine
+from psgdsim.real.launchers.survey import MachineSurvey, SurveyRequest, survey_machine
 from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
 from psgdsim.real.net.tcp import connect_with_retry
@@ -39,7 +39,7 @@ A longer wait would let the errors of a crashed rank's peers pass for the cause.
 """
 
 
-class Start(msgspec.Struct, tag=True):
+class StartRanks(msgspec.Struct, tag="Start"):
     """A request to start ranks on this machine.
 
     Attributes:
@@ -59,7 +59,7 @@ class Start(msgspec.Struct, tag=True):
     devices: list[str]
 
 
-class Spawn(msgspec.Struct, tag=True):
+class SpawnProcess(msgspec.Struct, tag="Spawn"):
     """A request to start a Python process with the given arguments and forwarded standard streams."""
 
     number: int
@@ -80,14 +80,14 @@ class KillGroup(msgspec.Struct, tag=True):
     number: int
 
 
-class Signal(msgspec.Struct, tag=True):
+class SignalProcess(msgspec.Struct, tag="Signal"):
     """A request to signal a process, if still running."""
 
     number: int
     signum: int
 
 
-class Here(msgspec.Struct, tag=True):
+class AgentReady(msgspec.Struct, tag="Here"):
     """The agent's first report.
 
     Attributes:
@@ -101,27 +101,27 @@ class Here(msgspec.Struct, tag=True):
     caller: str
 
 
-class Unreached(msgspec.Struct, tag=True):
+class CoordinatorUnreached(msgspec.Struct, tag="Unreached"):
     """The coordinator cannot be reached, so that nothing was started."""
 
     cause: str
 
 
-class Spawned(msgspec.Struct, tag=True):
-    """The answer to `Spawn`."""
+class ProcessSpawned(msgspec.Struct, tag="Spawned"):
+    """The answer to `SpawnProcess`."""
 
     number: int
     pid: int
 
 
-class Printed(msgspec.Struct, tag=True):
+class ProcessPrinted(msgspec.Struct, tag="Printed"):
     """A process has printed a line."""
 
     number: int
     text: str
 
 
-class Ended(msgspec.Struct, tag=True):
+class ProcessEnded(msgspec.Struct, tag="Ended"):
     """A process has ended, or could not be started; `reason` gives any details beyond the exit code."""
 
     number: int
@@ -129,8 +129,10 @@ class Ended(msgspec.Struct, tag=True):
     reason: str = ""
 
 
-AgentRequest = Start | Signal | Spawn | StreamData | KillGroup | SurveyRequest
-AgentReport = Here | Unreached | Printed | Ended | Spawned | StreamData | Survey
+AgentRequest = StartRanks | SignalProcess | SpawnProcess | StreamData | KillGroup | SurveyRequest
+AgentReport = (
+    AgentReady | CoordinatorUnreached | ProcessPrinted | ProcessEnded | ProcessSpawned | StreamData | MachineSurvey
+)
 
 
 class _ForwardedProcess(asyncio.SubprocessProtocol):
@@ -143,7 +145,7 @@ class _ForwardedProcess(asyncio.SubprocessProtocol):
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
-        self._report(Spawned(self._number, transport.get_pid()))
+        self._report(ProcessSpawned(self._number, transport.get_pid()))
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
         self._report(StreamData(self._number, fd, data))
@@ -154,7 +156,7 @@ class _ForwardedProcess(asyncio.SubprocessProtocol):
     def connection_lost(self, _error: Exception | None) -> None:
         if not self._has_ended.is_set():
             self._has_ended.set()
-            self._report(Ended(self._number, self._transport.get_returncode()))
+            self._report(ProcessEnded(self._number, self._transport.get_returncode()))
 
     def write(self, data: bytes) -> None:
         self._transport.get_pipe_transport(0).write(data)
@@ -179,13 +181,13 @@ class Agent:
         self._has_ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._token = os.environ.get(launch.TOKEN_VARIABLE, "")
         self._launcher = Launcher(
-            self._token, lambda child, text: report(Printed(child.number, text)), self._report_exit
+            self._token, lambda child, text: report(ProcessPrinted(child.number, text)), self._report_exit
         )
 
     async def serve(self, requests: asyncio.StreamReader) -> None:
         """Handle requests until the input closes or all ranks have ended; then end the remaining processes."""
         caller = os.environ.get("SSH_CONNECTION", "").partition(" ")[0]
-        self._report(Here(__version__, sys.executable, caller))
+        self._report(AgentReady(__version__, sys.executable, caller))
         queue: asyncio.Queue[AgentRequest] = asyncio.Queue()
         tasks = [
             asyncio.create_task(self._queue_requests(requests, queue)),
@@ -214,20 +216,20 @@ class Agent:
 
     async def _handle_request(self, request: AgentRequest) -> None:
         match request:
-            case Start():
+            case StartRanks():
                 await self._start_ranks(request)
-            case Signal(number, signum) if number in self._children:
+            case SignalProcess(number, signum) if number in self._children:
                 self._children[number].send_signal(signum)
             case SurveyRequest():
                 self._report(survey_machine(request))
-            case Spawn():
+            case SpawnProcess():
                 await self._spawn(request)
             case StreamData(number, _, data) if number in self._spawned:
                 self._spawned[number].write(data)
             case KillGroup(number) if number in self._spawned:
                 self._kill_group(number)
 
-    async def _spawn(self, request: Spawn) -> None:
+    async def _spawn(self, request: SpawnProcess) -> None:
         loop = asyncio.get_running_loop()
         for signum in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):  # they do not reach another session
             loop.add_signal_handler(signum, self._finish)
@@ -239,7 +241,7 @@ class Agent:
                 lambda: process, sys.executable, *request.arguments, env=environment, start_new_session=True
             )
         except OSError as error:
-            self._report(Ended(request.number, 1, f"its process cannot be started: {error.strerror}"))
+            self._report(ProcessEnded(request.number, 1, f"its process cannot be started: {error.strerror}"))
         else:
             self._spawned[request.number] = process
 
@@ -248,11 +250,11 @@ class Agent:
         process.kill()
         self._killed.append(process)
 
-    async def _start_ranks(self, request: Start) -> None:
+    async def _start_ranks(self, request: StartRanks) -> None:
         try:
             await self._probe_coordinator(request)
         except ProtocolError as error:
-            self._report(Unreached(str(error)))
+            self._report(CoordinatorUnreached(str(error)))
             return
         command = [sys.executable, *request.arguments, request.address]
         try:
@@ -263,11 +265,11 @@ class Agent:
         except PsgdsimError as error:
             for number in request.numbers:
                 if number not in self._children:
-                    self._report(Ended(number, 1, str(error)))
+                    self._report(ProcessEnded(number, 1, str(error)))
         self._are_started = True
         self._finish_if_idle()
 
-    async def _probe_coordinator(self, request: Start) -> None:
+    async def _probe_coordinator(self, request: StartRanks) -> None:
         """Raise `ProtocolError` if the coordinator cannot be reached, or another program is there."""
         host, _, port = request.address.rpartition(":")
         secret, anonymous = self._token.encode(), IdentityClaim(ConnectionRole.PROXY)
@@ -275,7 +277,7 @@ class Agent:
         await connection.close()
 
     def _report_exit(self, child: Child) -> None:
-        self._report(Ended(child.number, child.exit_code))
+        self._report(ProcessEnded(child.number, child.exit_code))
         self._finish_if_idle()
 
     def _finish_if_idle(self) -> None:

@@ -14,14 +14,14 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.system.processes import child_environment
 from psgdsim.real.launchers import agent, ssh
-from psgdsim.real.launchers.survey import Survey, SurveyRequest
+from psgdsim.real.launchers.survey import MachineSurvey, SurveyRequest
 from psgdsim.real.net.tasks import gather
 from psgdsim.scenario.cluster.hosts import Host
 
 SURVEY_TIMEOUT: Final = 120
 """How long a machine may take to describe itself, the login included [s]."""
 
-ProcessListener = Callable[[agent.Spawned | agent.StreamData | agent.Ended], None]
+ProcessListener = Callable[[agent.ProcessSpawned | agent.StreamData | agent.ProcessEnded], None]
 """Receives the reports about one process, in the thread of the event loop."""
 
 
@@ -50,7 +50,7 @@ class AgentClient(ssh.AgentConnection):
 
     def __init__(self, login: AgentLogin) -> None:
         super().__init__(login.host)
-        self.survey = Future[Survey]()
+        self.survey = Future[MachineSurvey]()
         self._login = login
         self._loop = asyncio.get_running_loop()
         self._numbers = itertools.count()
@@ -61,7 +61,7 @@ class AgentClient(ssh.AgentConnection):
         """Start a Python process on the machine, and return the process number for later requests."""
         number = next(self._numbers)
         self._listeners[number] = listener
-        self.send(agent.Spawn(number, list(arguments)))
+        self.send(agent.SpawnProcess(number, list(arguments)))
         return number
 
     def send(self, order: agent.AgentRequest) -> None:
@@ -77,24 +77,24 @@ class AgentClient(ssh.AgentConnection):
     async def _log_in(self) -> Process:
         return await ssh.start_login(self._login.command, self._login.first_input, self._login.environment)
 
-    def _handle_ready(self, _here: agent.Here, /) -> None:
+    def _handle_ready(self, _here: agent.AgentReady, /) -> None:
         if self._login.survey_request is None:
-            self.survey.set_result(Survey())
+            self.survey.set_result(MachineSurvey())
         else:
             self._send_request(self._login.survey_request)
 
     def _handle_report(self, report: agent.AgentReport) -> None:
-        if isinstance(report, Survey):
+        if isinstance(report, MachineSurvey):
             self.survey.set_result(report)
-        elif isinstance(report, agent.Spawned | agent.StreamData | agent.Ended):
+        elif isinstance(report, agent.ProcessSpawned | agent.StreamData | agent.ProcessEnded):
             self._listeners[report.number](report)
 
     def _mark_lost(self, reason: str) -> None:
         self._loss_reason = reason
         if not self.survey.done():
-            self.survey.set_result(Survey(problem=reason))
+            self.survey.set_result(MachineSurvey(problem=reason))
         for number in list(self._listeners):
-            self._listeners.pop(number)(agent.Ended(number, 1, reason))
+            self._listeners.pop(number)(agent.ProcessEnded(number, 1, reason))
 
 
 @contextmanager
@@ -116,10 +116,10 @@ def connected_agents(logins: Sequence[AgentLogin]) -> Iterator[dict[str, AgentCl
             asyncio.run_coroutine_threadsafe(disconnect(), loop).result()
 
 
-def await_surveys(clients: Mapping[str, AgentClient]) -> dict[str, Survey]:
+def await_surveys(clients: Mapping[str, AgentClient]) -> dict[str, MachineSurvey]:
     """Wait until each agent takes orders or is lost, and return the surveys."""
     wait([client.survey for client in clients.values()], SURVEY_TIMEOUT)
-    silent = Survey(problem=f"no answer in {SURVEY_TIMEOUT} s")
+    silent = MachineSurvey(problem=f"no answer in {SURVEY_TIMEOUT} s")
     return {name: client.survey.result() if client.survey.done() else silent for name, client in clients.items()}
 
 

@@ -96,7 +96,7 @@ class ForkClient:
             PsgdsimError: the process could not be started.
         """
         self._pending_fork, self._output = self._loop.create_future(), asyncio.StreamReader()
-        request = forkserver.Fork(list(arguments), _environment_diff(self._server.environment, environment))
+        request = forkserver.ForkRequest(list(arguments), _environment_diff(self._server.environment, environment))
         output, child_end = os.pipe()
         try:
             protocol = asyncio.StreamReaderProtocol(self._output)
@@ -118,7 +118,7 @@ class ForkClient:
         else:
             self._server.end()
 
-    def _send_request(self, request: forkserver.Fork | forkserver.Signal, *files: int) -> None:
+    def _send_request(self, request: forkserver.ForkRequest | forkserver.SignalChild, *files: int) -> None:
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # it is gone; `_receive` sees that too
             socket.send_fds(self._server.channel, [msgspec.msgpack.encode(request)], files)
 
@@ -133,16 +133,16 @@ class ForkClient:
             self._lose_server()
             return
         reply = msgspec.msgpack.decode(message, type=forkserver.Reply)
-        if isinstance(reply, forkserver.Ended):
+        if isinstance(reply, forkserver.ChildEnded):
             if reply.pid in self._running:
                 self._running.pop(reply.pid).end(reply.exit_code)
             else:  # killed before it could say that it had begun
                 self._fail_pending_fork(f"it ended with exit code {reply.exit_code}")
-        elif isinstance(reply, forkserver.Failed):
+        elif isinstance(reply, forkserver.ForkFailed):
             self._fail_pending_fork(reply.reason)
         elif self._pending_fork is not None and not self._pending_fork.done():
             fork = AsyncProcess(
-                reply.pid, self._output, lambda signum: self._send_request(forkserver.Signal(reply.pid, signum))
+                reply.pid, self._output, lambda signum: self._send_request(forkserver.SignalChild(reply.pid, signum))
             )
             self._running[reply.pid] = fork
             self._pending_fork.set_result(fork)

@@ -43,7 +43,7 @@ PRELOADED_MODULES: Final = (
 """The modules imported before any fork; a failed import is left to raise in the process that needs the module."""
 
 
-class Fork(msgspec.Struct, tag=True):
+class ForkRequest(msgspec.Struct, tag=True):
     """A request for a process; the attached file descriptor becomes standard output and error.
 
     Attributes:
@@ -55,33 +55,33 @@ class Fork(msgspec.Struct, tag=True):
     environment: dict[str, str | None]
 
 
-class Signal(msgspec.Struct, tag=True):
+class SignalChild(msgspec.Struct, tag=True):
     """A request to signal a process, if still running."""
 
     pid: int
     signum: int
 
 
-class Forked(msgspec.Struct, tag=True):
+class ChildStarted(msgspec.Struct, tag=True):
     """A forked process reports that it has started."""
 
     pid: int
 
 
-class Ended(msgspec.Struct, tag=True):
+class ChildEnded(msgspec.Struct, tag=True):
     """The fork server reports that a process has ended; the exit code is negative after a signal."""
 
     pid: int
     exit_code: int
 
 
-class Failed(msgspec.Struct, tag=True):
+class ForkFailed(msgspec.Struct, tag=True):
     """The fork server's report of a failed fork."""
 
     reason: str
 
 
-Reply = Forked | Ended | Failed
+Reply = ChildStarted | ChildEnded | ForkFailed
 
 
 class ForkServer:
@@ -115,14 +115,14 @@ class ForkServer:
                 message, files, _, _ = socket.recv_fds(self._channel, MAX_REQUEST_NBYTES, 1)
                 if not message:
                     os._exit(0)
-                request = msgspec.msgpack.decode(message, type=Fork | Signal)
-                if isinstance(request, Signal):
+                request = msgspec.msgpack.decode(message, type=ForkRequest | SignalChild)
+                if isinstance(request, SignalChild):
                     self._send_signal(request)
                 elif self._fork(files[0]):
                     self._set_up_child(request, files[0])
                     return request.arguments
 
-    def _reply(self, reply: Forked | Ended | Failed) -> None:
+    def _reply(self, reply: ChildStarted | ChildEnded | ForkFailed) -> None:
         self._channel.send(msgspec.msgpack.encode(reply))
 
     def _reap(self) -> None:
@@ -130,9 +130,9 @@ class ForkServer:
             ended, status = os.waitpid(pid, os.WNOHANG)
             if ended:
                 self._running.remove(pid)
-                self._reply(Ended(pid, os.waitstatus_to_exitcode(status)))
+                self._reply(ChildEnded(pid, os.waitstatus_to_exitcode(status)))
 
-    def _send_signal(self, request: Signal) -> None:
+    def _send_signal(self, request: SignalChild) -> None:
         if request.pid in self._running:  # not reaped yet: the number is still this process's
             signals.send(request.pid, request.signum)
 
@@ -141,7 +141,7 @@ class ForkServer:
         try:
             pid = os.fork()
         except OSError as error:
-            self._reply(Failed(str(error)))
+            self._reply(ForkFailed(str(error)))
             pid = -1
         if pid == 0:
             return True
@@ -150,7 +150,7 @@ class ForkServer:
             self._running.add(pid)
         return False
 
-    def _set_up_child(self, request: Fork, output: int) -> None:
+    def _set_up_child(self, request: ForkRequest, output: int) -> None:
         """Set up the new process as requested, and release the fork server's resources."""
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -162,7 +162,7 @@ class ForkServer:
         devices.apply(request.environment)
         os.environ[PARENT_VARIABLE] = str(self._pid)
         # The new process sends this itself, so that its id arrives before anything else about it.
-        self._reply(Forked(os.getpid()))
+        self._reply(ChildStarted(os.getpid()))
         self._channel.close()
         if namespace := os.environ.pop(namespaces.NAMESPACE_VARIABLE, ""):
             namespaces.enter(namespace)

@@ -86,7 +86,7 @@ class AgentConnection(ABC):
         """Start the command that becomes the agent."""
 
     @abstractmethod
-    def _handle_ready(self, here: agent.Here, /) -> None:
+    def _handle_ready(self, here: agent.AgentReady, /) -> None:
         """Send the first requests to the agent."""
 
     @abstractmethod
@@ -196,12 +196,12 @@ class AgentConnection(ABC):
         except msgspec.MsgspecError:
             self._log_line(line)  # what the login shell prints
             return
-        if isinstance(report, agent.Here):
+        if isinstance(report, agent.AgentReady):
             self._accept_agent(report)
         else:
             self._handle_report(report)
 
-    def _accept_agent(self, here: agent.Here) -> None:
+    def _accept_agent(self, here: agent.AgentReady) -> None:
         """Accept the agent, unless the machine has another version."""
         self._python = here.python
         self._known.mark_up(self._host.name)
@@ -318,23 +318,23 @@ class MachineConnection(AgentConnection):
         super()._handle_disconnect(code)
 
     def _handle_report(self, report: agent.AgentReport) -> None:
-        if isinstance(report, agent.Unreached):
+        if isinstance(report, agent.CoordinatorUnreached):
             if self._tunnel_task is None and self._has_ssh:
                 self._tunnel_task = asyncio.create_task(self._open_tunnel(report.cause))
             else:
                 self._mark_lost(f"it cannot reach the coordinator: {report.cause}")
-        elif isinstance(report, agent.Printed):
+        elif isinstance(report, agent.ProcessPrinted):
             self.forks[report.number].stdout.feed_data(f"{report.text}\n".encode())
-        elif isinstance(report, agent.Ended):
+        elif isinstance(report, agent.ProcessEnded):
             self._end_rank(report.number, report.exit_code, report.reason)
 
-    def _handle_ready(self, here: agent.Here) -> None:
+    def _handle_ready(self, here: agent.AgentReady) -> None:
         self._send_start(self._address(here.caller), timeout=0.0)
 
     def _send_start(self, address: str, timeout: float) -> None:
         devices = list(self._host.devices)
         self._send_request(
-            agent.Start(self._live_ranks, self._residents, list(self._arguments), address, timeout, devices)
+            agent.StartRanks(self._live_ranks, self._residents, list(self._arguments), address, timeout, devices)
         )
 
     async def _open_tunnel(self, cause: str) -> None:
@@ -361,7 +361,7 @@ class MachineConnection(AgentConnection):
         if not self._python:
             self._cancel_unstarted(number, signum)
             return
-        self._send_request(agent.Signal(number, signum))
+        self._send_request(agent.SignalProcess(number, signum))
         if signum == signals.KILL:
             asyncio.get_running_loop().call_later(launch.STOP_TIMEOUT, self._disconnect_if_stuck, number)
 

@@ -33,7 +33,7 @@ class SurveyRequest(msgspec.Struct, tag=True):
     devices: tuple[str, ...]
 
 
-class Survey(msgspec.Struct, tag=True):
+class MachineSurvey(msgspec.Struct, tag="Survey"):
     """A machine's answer.
 
     Attributes:
@@ -57,15 +57,15 @@ class Survey(msgspec.Struct, tag=True):
     digests: dict[str, dict[str, str]] = {}
 
 
-def survey_machine(request: SurveyRequest) -> Survey:
+def survey_machine(request: SurveyRequest) -> MachineSurvey:
     """Describe this machine."""
     try:
         digests = _script_digests(request)
         chosen = device_environments(request.devices, len(request.devices)) if request.devices else []
     except PsgdsimError as error:
-        return Survey(problem=str(error))
+        return MachineSurvey(problem=str(error))
     caller, _, called, *_ = [*os.environ.get("SSH_CONNECTION", "").split(), "", "", ""]
-    return Survey(
+    return MachineSurvey(
         interfaces=_interface_by_address(),
         called=called,
         caller=caller,

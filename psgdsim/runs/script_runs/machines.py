@@ -7,7 +7,7 @@ from typing import Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.system.interfaces import LOOPBACK_INTERFACE
-from psgdsim.real.launchers.survey import Survey
+from psgdsim.real.launchers.survey import MachineSurvey
 from psgdsim.scenario.cluster.hosts import Host
 
 LOOPBACK_VARIABLES: Final = {
@@ -33,7 +33,7 @@ def torchrun_variables(
     return {name: str(value) for name, value in numbers.items()}
 
 
-def rank_variables(places: Sequence[Host], surveys: Mapping[str, Survey], network: str) -> list[dict[str, str]]:
+def rank_variables(places: Sequence[Host], surveys: Mapping[str, MachineSurvey], network: str) -> list[dict[str, str]]:
     """Return the variables of each rank.
 
     Args:
@@ -62,7 +62,7 @@ def _gpu_variables(gpus: Sequence[str], local_rank: int) -> dict[str, str]:
 # --- the network --------------------------------------------------------------------------------------------------
 
 
-def network_variables(surveys: Mapping[str, Survey], network: str) -> dict[str, dict[str, str]]:
+def network_variables(surveys: Mapping[str, MachineSurvey], network: str) -> dict[str, dict[str, str]]:
     """Return each machine's variables: the rendezvous address (on the first machine) and gloo's interface."""
     if len(surveys) == 1:
         return {name: dict(LOOPBACK_VARIABLES) for name in surveys}
@@ -79,7 +79,7 @@ def network_variables(surveys: Mapping[str, Survey], network: str) -> dict[str, 
     }
 
 
-def _choose_address(name: str, survey: Survey, network: str, callers: Sequence[str]) -> str:
+def _choose_address(name: str, survey: MachineSurvey, network: str, callers: Sequence[str]) -> str:
     """Return a machine's address: the user's choice, else ssh's, the host name's, or the only address."""
     by_interface = {interface: address for address, interface in survey.interfaces.items()}
     chosen = [network, survey.kept.get("GLOO_SOCKET_IFNAME", "").partition(",")[0]]
@@ -93,5 +93,5 @@ def _choose_address(name: str, survey: Survey, network: str, callers: Sequence[s
     )
 
 
-def _describe_interfaces(name: str, survey: Survey) -> str:
+def _describe_interfaces(name: str, survey: MachineSurvey) -> str:
     return f"an interface of {name} ({', '.join(survey.interfaces.values()) or 'it has only the loopback'})"

@@ -15,7 +15,7 @@ from psgdsim.base.output.log import logger
 from psgdsim.real import inputs
 from psgdsim.real.launchers import agent, namespaces, ssh
 from psgdsim.real.launchers.agent_pool import AgentLogin, await_surveys, connected_agents, local_login
-from psgdsim.real.launchers.survey import Survey, SurveyRequest
+from psgdsim.real.launchers.survey import MachineSurvey, SurveyRequest
 from psgdsim.runs.script_runs import allocation
 from psgdsim.runs.script_runs.machines import LOOPBACK_VARIABLES, rank_variables, torchrun_variables
 from psgdsim.runs.workload import Mode
@@ -128,7 +128,7 @@ def _ssh_command(host: Host, module: str) -> list[str]:
     return ssh.login_command(host, module, is_here=ssh.is_this_machine(host), options=["ServerAliveInterval=15"])
 
 
-def _check_surveys(expected: inputs.InputDigests, surveys: Mapping[str, Survey]) -> list[Diagnostic]:
+def _check_surveys(expected: inputs.InputDigests, surveys: Mapping[str, MachineSurvey]) -> list[Diagnostic]:
     """Raise `PsgdsimError` if a machine has a problem or other code; return warnings about other files that differ."""
     errors = []
     warnings = []

@@ -113,7 +113,7 @@ def test_an_ending_agent_kills_a_frozen_rank(is_terminated):
         rank.suspend()
         if is_terminated:
             rank.parent().terminate()
-            assert events.get(timeout=60) == agent.Ended(0, -signal.SIGKILL)
+            assert events.get(timeout=60) == agent.ProcessEnded(0, -signal.SIGKILL)
     assert not rank.is_running()
 
 
@@ -126,4 +126,4 @@ def test_a_lost_agent_ends_its_ranks_and_later_ones():
         psutil.Process(events.get(timeout=60).pid).parent().kill()
         assert "the process that starts its ranks has ended" in events.get(timeout=60).reason
         clients["localhost"].spawn(["-c", "input()"], events.put)
-        assert isinstance(events.get(timeout=60), agent.Ended)
+        assert isinstance(events.get(timeout=60), agent.ProcessEnded)

@@ -16,7 +16,7 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.real.launchers.slurm import BatchJob
-from psgdsim.real.launchers.survey import Survey
+from psgdsim.real.launchers.survey import MachineSurvey
 from psgdsim.runs.script_runs.allocation import rank_hosts
 from psgdsim.runs.script_runs.machines import network_variables
 from psgdsim.scenario.reading import script_files
@@ -86,8 +86,8 @@ def test_ranks_take_the_tasks_of_an_allocation(variables, expected):
 
 
 SURVEYS = {
-    "here": Survey(interfaces={"10.0.0.1": "eth0", "10.1.0.1": "ib0"}),
-    "there": Survey(interfaces={"10.1.0.2": "ib0", "10.0.0.2": "eno1"}, called="10.0.0.2", caller="10.0.0.1"),
+    "here": MachineSurvey(interfaces={"10.0.0.1": "eth0", "10.1.0.1": "ib0"}),
+    "there": MachineSurvey(interfaces={"10.1.0.2": "ib0", "10.0.0.2": "eno1"}, called="10.0.0.2", caller="10.0.0.1"),
 }
 
 

@@ -142,7 +142,7 @@ def test_a_lost_rank_on_a_node_of_ray_is_cut_off_unless_it_has_crashed(exit_code
         host = HOST.model_copy(update={"ray_node": "1"})
         machine = ssh.MachineConnection(host, [0], [0], [], address=str, is_here=False, token="", ports=range(1))
         assert not machine.is_cut_off(0)
-        machine._accept_agent(agent.Here(__version__, "python", ""))
+        machine._accept_agent(agent.AgentReady(__version__, "python", ""))
         if exit_code is not None:
             machine.forks[0].end(exit_code, "")
         assert machine.is_cut_off(0) == is_cut_off
