@@ -46,6 +46,9 @@ TraceLevel = Literal["off", "steps", "full"]
 VOTE_EVENT, WRITE_EVENT, READ_EVENT, LATENCY_EVENT = "vote", "write checkpoint", "read checkpoint", "latency"
 """The names of the events of kind `pause`."""
 
+PAUSED_STAGE = "paused"
+"""The stored stage of a run that waits for lost ranks; details follow after a colon."""
+
 MAX_EVENTS = 2_000_000
 """The maximum number of events, divided among the ranks; further events are counted but not kept."""
 

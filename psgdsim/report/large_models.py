@@ -7,9 +7,15 @@ from pathlib import Path
 from typing import Any
 
 
+def metrics_owner(summaries: Iterable[Mapping[str, Any]]) -> str:
+    """Return the model that the metrics describe, such as `the small model`; empty without `timed_as`."""
+    return next((summary["metrics_of"] for summary in summaries if "metrics_of" in summary), "")
+
+
 def metric_label_suffix(summaries: Iterable[Mapping[str, Any]]) -> str:
     """Return a suffix such as ` of the small model` for metric labels; empty without `timed_as`."""
-    return next((f" of {summary['metrics_of']}" for summary in summaries if "metrics_of" in summary), "")
+    owner = metrics_owner(summaries)
+    return f" of {owner}" if owner else ""
 
 
 def model_rows(summary: Mapping[str, Any]) -> dict[str, str]:
@@ -25,8 +31,8 @@ def model_rows(summary: Mapping[str, Any]) -> dict[str, str]:
 
 def model_warnings(summaries: Iterable[Mapping[str, Any]]) -> Iterator[str]:
     """Yield a warning if any run's metrics and times come from different models."""
-    if owner := metric_label_suffix(summaries):
-        yield f"with timed_as, losses and accuracies are those{owner}; times and bytes are the large model's"
+    if owner := metrics_owner(summaries):
+        yield f"with timed_as, losses and accuracies are those of {owner}; times and bytes are the large model's"
 
 
 def probe_warnings(settings: Iterable[Mapping[str, str]], table: Path) -> Iterator[str]:

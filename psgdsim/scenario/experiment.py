@@ -31,7 +31,7 @@ from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
 from psgdsim.scenario.building.custom_training import build_optimizer, custom_training_lines
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
-from psgdsim.scenario.building.flops import compute_by_size
+from psgdsim.scenario.building.flops import BatchTimeReason, compute_by_size
 from psgdsim.scenario.building.initial_metadata import align_dataset, task_metadata
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, build_partition, inherited_metadata, load_data
@@ -79,6 +79,7 @@ class Experiment:
         resumed: the state to resume from; None for a new run.
         large: the model of `timed_as`, which sets the times and bytes of a simulation; None for the task's model.
         assumptions: lines that say how the times of a large model were found.
+        batch_time_reason: how the compute time was counted from the model's size; None if it was not.
     """
 
     scenario: Scenario
@@ -92,6 +93,7 @@ class Experiment:
     resumed: RunState | None = None
     large: LargeModel | None = None
     assumptions: tuple[Diagnostic, ...] = ()
+    batch_time_reason: BatchTimeReason | None = None
 
     @property
     def compute_rows(self) -> float:
@@ -426,7 +428,8 @@ def _assemble_experiment(
 ) -> Experiment:
     large = large_model(scenario, task)
     large_lines = () if large is None else describe_large(scenario, task, large)
-    counted, compute_line = compute_by_size(scenario, task, large)
+    counted, reason = compute_by_size(scenario, task, large)
+    compute_lines = () if reason is None else [reason.note()]
     scenario = resolve_compute(counted, task, clock) if is_timed else scenario
     compute = scenario.compute.build()
     if is_timed:
@@ -441,7 +444,8 @@ def _assemble_experiment(
         changes=_load_changes(scenario),
         faults=_load_faults(scenario),
         large=large,
-        assumptions=(*with_code("assumed-large-model", large_lines), *with_code("assumed-compute", [compute_line])),
+        assumptions=(*with_code("assumed-large-model", large_lines), *with_code("assumed-compute", compute_lines)),
+        batch_time_reason=reason,
     )
 
 

@@ -17,7 +17,6 @@ from psgdsim.planning.estimates.job import EstimateJob
 from psgdsim.planning.estimates.methods import compute_seconds
 from psgdsim.planning.estimates.rows import EstimateRow, baseline_row
 from psgdsim.report.units import bytes_text
-from psgdsim.scenario.building.flops import ASSUMED_TOKENS_NOTE
 from psgdsim.scenario.experiment import Experiment
 
 EXPECTED_ERROR_NOTE: Final = (
@@ -88,13 +87,11 @@ def _describe_batch(job: EstimateJob, experiment: Experiment) -> str:
 
 
 def _describe_compute(job: EstimateJob, experiment: Experiment) -> str:
-    counted = next((line for line in experiment.assumptions if line.code == "assumed-compute"), None)
-    if counted is None:
+    if (reason := experiment.batch_time_reason) is None:
         line = f"A batch takes {time_text(compute_seconds(experiment))}."
     else:
-        line = f"A{counted.removeprefix('compute: a').replace(ASSUMED_TOKENS_NOTE, '')}."
-    if counted and job.cluster:
-        line = f"{line.removesuffix('.')} ({option_name('mfu')})."
+        option = f" ({option_name('mfu')})" if job.cluster else ""
+        line = f"A batch takes {reason.size}, {reason.speed}{option}."
     has_time = experiment.codec_device is not None or experiment.scenario.codec_rate is not None
     return f"{line} Codecs take {'' if has_time else 'no '}time. No tensor, pipeline or expert parallelism."
 

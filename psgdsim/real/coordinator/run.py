@@ -23,7 +23,7 @@ from psgdsim.base.system import event_loop
 from psgdsim.base.system.interfaces import resolve_interface
 from psgdsim.base.system.processes import module_command
 from psgdsim.base.system.signals import route_interrupts
-from psgdsim.core.trace import Outcome, ProgressCallback, RunJournal
+from psgdsim.core.trace import PAUSED_STAGE, Outcome, ProgressCallback, RunJournal
 from psgdsim.core.views.groups import RankGroups
 from psgdsim.core.views.rules import describe_ranks
 from psgdsim.real.control import messages
@@ -167,7 +167,7 @@ def _max_frame_nbytes(experiment: Experiment) -> int:
 def _paused_stage(num_needed: int, missing: Sequence[int]) -> str:
     """Return the stage name of a run that is waiting for missing ranks."""
     quantity = f"{num_needed} of " if 0 < num_needed < len(missing) else ""
-    return f"paused: waiting for {quantity}{describe_ranks(missing)}"
+    return f"{PAUSED_STAGE}: waiting for {quantity}{describe_ranks(missing)}"
 
 
 def _run_in_a_loop(run: Callable[[], Coroutine[Any, Any, Outcome]]) -> Outcome:

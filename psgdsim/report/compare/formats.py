@@ -21,7 +21,7 @@ from psgdsim.report.compare.brief import shorten_row_labels
 from psgdsim.report.compare.groups import value_text
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
 from psgdsim.report.compare.steps import STEADY_RATE, STEP_TIME, UTILISATION
-from psgdsim.report.compare.table import ALL_MODELS_SPEEDUP, CLOSEST, MODELS, RankedTable, Row
+from psgdsim.report.compare.table import ALL_MODELS_SPEEDUP, CLOSEST, MODELS, SENT_TO, TARGET_PREFIXES, RankedTable, Row
 from psgdsim.report.units import bytes_unit, number_text, round_long_decimals
 
 Format = Literal["text", "markdown", "latex", "csv"]
@@ -142,8 +142,7 @@ def as_cells(table: RankedTable, width: int | None = None, *, has_units_in_heade
         "" if math.isnan(row.chance) or i in firsts else _format_p_value(row.chance) for i, row in enumerate(table.rows)
     ]
     right = [["p-value", *p_values]] if any(p_values) else []
-    middle = [_column_cells(name, table, has_unit_in_header=has_units_in_header) for name in _measure_names(table)]
-    middle = [column for i, column in enumerate(middle) if not i or _is_informative(column, middle[:i])]
+    middle = list(_measure_columns(table, has_units_in_header=has_units_in_header))
     while (
         width
         and len(middle) > 1
@@ -169,9 +168,15 @@ def _column_cells(name: str, table: RankedTable, *, has_unit_in_header: bool) ->
     return [_header_text(name, table) + suffix, *(_cell_text(name, row, table, size) for row in table.rows)]
 
 
-def _is_informative(column: Sequence[str], earlier: Cells) -> bool:
-    """Whether a column has numbers and repeats no to-target column, as `time` does if runs stop there."""
-    return any(column[1:]) and not any(" to " in other[0] and other[1:] == column[1:] for other in earlier)
+def _measure_columns(table: RankedTable, *, has_units_in_header: bool) -> Iterator[list[str]]:
+    """Yield the columns that have numbers and repeat no to-target column, as `time` does if runs stop there."""
+    to_target: Cells = []
+    for name in _measure_names(table):
+        header, *cells = _column_cells(name, table, has_unit_in_header=has_units_in_header)
+        if name == table.by or (any(cells) and cells not in to_target):
+            yield [header, *cells]
+        if name.startswith(TARGET_PREFIXES):
+            to_target.append(cells)
 
 
 def _measure_names(table: RankedTable) -> list[str]:
@@ -179,7 +184,7 @@ def _measure_names(table: RankedTable) -> list[str]:
     names = list(dict.fromkeys(name for row in table.rows for name in row.measures))
     names = [
         table.by,
-        *(name for name in names if " to " in name),
+        *(name for name in names if name.startswith(TARGET_PREFIXES)),
         *_STEP_COLUMNS,
         *_FIRST_COLUMNS,
         *(n for n in names if n not in _LAST_COLUMNS),
@@ -194,7 +199,7 @@ def _measure_names(table: RankedTable) -> list[str]:
 
 
 def _header_text(name: str, table: RankedTable) -> str:
-    text = _HEADERS.get(name, re.sub("^MB to ", "sent to ", name.removesuffix(" [s]")))
+    text = _HEADERS.get(name, name.removesuffix(" [s]").replace(SENT_TO, "sent to "))
     return f"{text}*" if table.metrics_of and name not in _SYSTEM_COLUMNS else text
 
 
@@ -225,7 +230,7 @@ def measure_text(name: str, value: Interval, size: float | None = None) -> str:
         '698 to 1,296 ms'
     """
     unit, size = _display_unit(name, value.mean) if size is None else ("", size)
-    digits = 3 if name in (*_SYSTEM_COLUMNS, *_STEP_COLUMNS, *_PERCENT) or " to " in name else 4
+    digits = 3 if name in (*_SYSTEM_COLUMNS, *_STEP_COLUMNS, *_PERCENT) or name.startswith(TARGET_PREFIXES) else 4
     if value.is_range:
         ends = (number_text(end / size, digits) for end in value_range(value))
         return f"{' to '.join(dict.fromkeys(ends))} {unit}".rstrip()
@@ -246,7 +251,7 @@ def _display_unit(name: str, mean: float) -> tuple[str, float]:
     """Return a suitable display unit for a measure's value, and the unit's size in the measure's base unit."""
     if name.endswith(" [s]"):
         return time_unit(mean)
-    if name == "sent [MB]" or name.startswith("MB to "):
+    if name == "sent [MB]" or name.startswith(SENT_TO):
         unit, size = bytes_unit(1e6 * mean)
         return unit, size / 1e6
     return ("%", 0.01) if name in _PERCENT else ("", 1.0)

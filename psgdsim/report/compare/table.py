@@ -24,7 +24,7 @@ from psgdsim.report.compare.speedup import baseline_warnings, baselines_by_mode,
 from psgdsim.report.compare.statistics import MEASURES, Interval, cost_to_target, mean_interval, summary_number
 from psgdsim.report.compare.step_sizes import step_size_warnings
 from psgdsim.report.compare.steps import STEP_MEASURES, STEP_TIME, UTILISATION, is_untrained, step_notes
-from psgdsim.report.large_models import metric_label_suffix, model_warnings
+from psgdsim.report.large_models import metrics_owner, model_warnings
 from psgdsim.report.metrics import (
     LOSSES,
     added_metrics,
@@ -51,6 +51,12 @@ if TYPE_CHECKING:
 
 CLOSEST: Final = "closest value"
 """The measure for the best value that the metric of a target had during a run."""
+
+TIME_TO: Final = "time to "
+SENT_TO: Final = "MB to "
+STEPS_TO: Final = "steps to "
+TARGET_PREFIXES: Final = (TIME_TO, SENT_TO, STEPS_TO)
+"""The keys of the measures that count up to a target begin with these prefixes."""
 
 FAULT_MEASURES: Final = {"efficiency": "efficiency", "lost steps": "lost_steps"}
 """The summary key of each measure for runs that are elastic or may restart."""
@@ -229,7 +235,7 @@ def compare_runs(
         within,
         tuple(behind),
         ranking.metric,
-        metric_label_suffix(run.result.summary for run in runs).removeprefix(" of "),
+        metrics_owner(run.result.summary for run in runs),
         tuple(is_unresolved(ranking, group, best) for group, best in pairs),
         scenarios=tuple(str(group.runs[0].summary["scenario"]) for group, _ in pairs),
     )
@@ -337,8 +343,8 @@ def _build_ranking(
     if target is None:
         by = metric_label(metric) if is_evaluated(results, metric) else f"mean {metric}"
         return ranking, measures | {by: ranking.measure}, by
-    time, sent = f"time to {name} [s]", f"MB to {name}"
-    to_target = {time: ranking.seconds, sent: ranking.sent, f"steps to {name}": cost_to_target(target, "step", metric)}
+    time, sent = f"{TIME_TO}{name} [s]", SENT_TO + name
+    to_target = {time: ranking.seconds, sent: ranking.sent, STEPS_TO + name: cost_to_target(target, "step", metric)}
     return ranking, {**to_target, **measures, CLOSEST: partial(best_value, metric=metric)}, sent if by_bytes else time
 
 

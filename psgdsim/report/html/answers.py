@@ -15,7 +15,7 @@ from psgdsim.report.compare.privacy import has_different_budgets
 from psgdsim.report.compare.ranking import format_setting_names
 from psgdsim.report.compare.statistics import Interval, is_significant
 from psgdsim.report.compare.steps import STEP_TIME, UTILISATION
-from psgdsim.report.compare.table import CLOSEST, RankedTable
+from psgdsim.report.compare.table import CLOSEST, SENT_TO, TIME_TO, RankedTable
 from psgdsim.report.large_models import metric_label_suffix
 from psgdsim.report.metrics import METRICS, metric_label
 from psgdsim.report.personal import CLIENT_MEAN_COLUMNS
@@ -139,7 +139,7 @@ def comparison_headline(table: RankedTable, rows: Sequence[int]) -> Iterator[Hea
         labels["sent [MB]"] = "sent by all ranks"
     if CLOSEST in table.rows[0].measures:
         time, nbytes = (
-            next(x for x in table.rows[0].measures if x.startswith(f"{unit} to ")) for unit in ("time", "MB")
+            next(name for name in table.rows[0].measures if name.startswith(prefix)) for prefix in (TIME_TO, SENT_TO)
         )
         labels = {time: f"to {target_text(table)}", nbytes: "sent until then"}
         if table.metric not in CLIENT_MEAN_COLUMNS.values():

@@ -14,7 +14,7 @@ from psgdsim.report.compare.brief import shorten_run_labels
 from psgdsim.report.compare.formats import as_cells, asterisk_footnote
 from psgdsim.report.compare.groups import LabelledRun, LoadedRuns, SeedGroup, group_runs, ungroup_runs, without_keys
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking
-from psgdsim.report.compare.table import RankedTable, compare_runs
+from psgdsim.report.compare.table import SENT_TO, RankedTable, compare_runs
 from psgdsim.report.explain.advice import ReportFinding, collect_findings
 from psgdsim.report.html import answers, figures
 from psgdsim.report.html.plot_style import MAX_CURVES, legend_symbol
@@ -144,7 +144,7 @@ def _ranking_html(
 
 
 def _measure_in_words(table: RankedTable) -> str:
-    return html.escape(keys_in_words(table.by.removesuffix(" [s]").replace("MB to ", "bytes to ")))
+    return html.escape(keys_in_words(table.by.removesuffix(" [s]").replace(SENT_TO, "bytes to ")))
 
 
 def _headline_html(table: RankedTable, ranked: Sequence[SeedGroup], question: ReportOptions) -> Iterator[str]:

@@ -13,7 +13,7 @@ from psgdsim.base.io.csv_files import dicts_to_csv
 from psgdsim.report import series
 from psgdsim.report.compare.formats import without_nan
 from psgdsim.report.compare.groups import WORLD_SIZE, LabelledRun, SeedGroup, group_runs, ungroup_runs, without_keys
-from psgdsim.report.large_models import metric_label_suffix
+from psgdsim.report.large_models import metrics_owner
 from psgdsim.report.metrics import Quantity, middle_run
 from psgdsim.report.plots.bands import plot_bands
 from psgdsim.report.plots.breakdown import plot_breakdown, plot_staleness
@@ -89,7 +89,7 @@ def write_numbers(
     omitted = [*tuned, *within, *(mode_specific_keys(request.runs) if kind is KINDS["speedup"] else ())]
     for part in parts.values():
         runs = ungroup_runs(part, *tuned, *within)
-        owner = metric_label_suffix(run.result.summary for run in runs).removeprefix(" of ")
+        owner = metrics_owner(run.result.summary for run in runs)
         for name, point in kind.numbers(runs, request):
             match = next((group for group in part if _has_point(group, name, point, omitted)), None)
             chosen = {key: match and match.settings.get(key) for key in (*within, *tuned)}

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from psgdsim.core.trace import PAUSED_STAGE
+
 _LIMITS: Final = {"steps": "last_step", "time_s": "max_time"}
 
 
@@ -19,7 +21,7 @@ def completed_fraction(status: Mapping[str, Any]) -> float | None:
 
 def is_paused(status: Mapping[str, Any]) -> bool:
     """Return whether a run waits for lost ranks, which its stored status says only in the stage."""
-    return str(status.get("stage", "")).startswith("paused")
+    return str(status.get("stage", "")).startswith(PAUSED_STAGE)
 
 
 def _has_independent_workers(status: Mapping[str, Any]) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from psgdsim.base.lazy import jax
 from psgdsim.core.compute_times import ComputeTime
@@ -20,10 +20,29 @@ FLOPS_PER_TOKEN: Final = 6
 FLOPS_OF_ATTENTION: Final = 12
 """Attention's FLOPs per block, unit of width and pair of tokens (Chowdhery et al., arXiv 2204.02311, appendix B)."""
 
-ASSUMED_TOKENS_NOTE: Final = " (as in this scenario's batch; set compute.tokens)"
+
+class BatchTimeReason(NamedTuple):
+    """How the time of a batch follows from a model's size, in two clauses.
+
+    Attributes:
+        size: the time, the parameters and the tokens.
+        speed: the operations of attention, and the device's rate.
+        assumes_tokens: whether the scenario leaves `compute.tokens` unset.
+    """
+
+    size: str
+    speed: str
+    assumes_tokens: bool
+
+    def note(self) -> str:
+        """Return the note that a run prints."""
+        hint = " (as in this scenario's batch; set compute.tokens)" if self.assumes_tokens else ""
+        return f"compute: a batch takes {self.size}{hint}, {self.speed}"
 
 
-def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) -> tuple[Scenario, str | None]:
+def compute_by_size(
+    scenario: Scenario, task: Task, large: LargeModel | None
+) -> tuple[Scenario, BatchTimeReason | None]:
     """Replace `compute: flops` by a constant where XLA cannot count, or tokens are given; add an explanation."""
     compute = scenario.compute.build()
     is_by_size = compute.tokens or compute.context or large or not task.model.facts.has_values
@@ -36,13 +55,10 @@ def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) ->
     attention, attention_note = _attention_flops(compute.context, parameters, task, large, is_sized=has_equal_layers)
     seconds = (FLOPS_PER_TOKEN * parameters + attention) * tokens / compute.flop_rate
     constant = read_spec(FAMILIES["compute"], compute.as_constant(seconds, rows))
-    assumed = "" if compute.tokens else ASSUMED_TOKENS_NOTE
-    line = (
-        f"compute: a batch takes {seconds:.3g} s: {FLOPS_PER_TOKEN} operations for each of {parameters:,} parameters "
-        f"and {tokens:,} tokens{assumed}, {attention_note}, "
-        f"at {compute.flop_rate / 1e12:.3g} TFLOP/s{_describe_utilisation(scenario, compute.flop_rate)}"
-    )
-    return scenario.model_copy(update={"compute": constant}), line
+    size = f"{seconds:.3g} s: {FLOPS_PER_TOKEN} operations for each of {parameters:,} parameters and {tokens:,} tokens"
+    rate = f"{compute.flop_rate / 1e12:.3g} TFLOP/s{_describe_utilisation(scenario, compute.flop_rate)}"
+    reason = BatchTimeReason(size, f"{attention_note}, at {rate}", assumes_tokens=not compute.tokens)
+    return scenario.model_copy(update={"compute": constant}), reason
 
 
 def tokens_per_step(scenario: Scenario, task: Task) -> int | None:

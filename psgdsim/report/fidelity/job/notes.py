@@ -9,7 +9,7 @@ from typing import Final
 from psgdsim.base.units import BANDWIDTH
 from psgdsim.report.fidelity.job.result import FittedRow
 from psgdsim.report.fidelity.job.timing import Values
-from psgdsim.report.fidelity.job.unknowns import MAX_BANDWIDTH, FitParameter
+from psgdsim.report.fidelity.job.unknowns import COMPUTE_TIME, MAX_BANDWIDTH, NETWORK_BANDWIDTH, FitParameter
 from psgdsim.scenario import Scenario
 
 NOISE: Final = 0.03
@@ -57,11 +57,11 @@ def _assumption_notes(scenario: Scenario) -> Iterator[str]:
 
 def _undetermined_notes(scenario: Scenario, values: Values, rows: Sequence[FittedRow]) -> Iterator[str]:
     names, per_host = {unknown.name for unknown in values}, scenario.hosts.ranks_per_host
-    if "compute time" not in names:
+    if COMPUTE_TIME not in names:
         yield "The rows cannot tell compute from communication, so the compute time is the scenario's. Add a row."
-    elif "bandwidth" not in names and rows[-1].workers <= per_host:
+    elif NETWORK_BANDWIDTH not in names and rows[-1].workers <= per_host:
         yield "No row uses the network between hosts, so its bandwidth is the scenario's. Add a row with more hosts."
-    elif "bandwidth" not in names:
+    elif NETWORK_BANDWIDTH not in names:
         yield "The rows do not determine the network's bandwidth, so it is the scenario's."
     elif rows[0].workers > per_host:
         yield "No row is of a single host, so the split into compute and communication is uncertain. Add one."

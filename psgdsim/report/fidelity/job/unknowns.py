@@ -10,6 +10,9 @@ from typing import Any, Final
 from psgdsim.base.units import BANDWIDTH, TIME, Dimension
 from psgdsim.scenario import Scenario
 
+COMPUTE_TIME: Final = "compute time"
+NETWORK_BANDWIDTH: Final = "bandwidth"
+
 MAX_BANDWIDTH: Final = 1e13
 """The largest bandwidth that a fit may give [bit/s]."""
 
@@ -59,7 +62,7 @@ def compute_time(resolved: Scenario, shortest: float) -> FitParameter:
     times = dict(_find_quantities(_section_data(resolved, "compute") | {"device": None}, "compute", TIME))
     first = next(iter(times.values()), 0.0)
     keys = {key: time / first for key, time in times.items()} if first else {"compute.time": 1.0}
-    return FitParameter("compute time", first, shortest / 100, keys)
+    return FitParameter(COMPUTE_TIME, first, shortest / 100, keys)
 
 
 def bandwidth(resolved: Scenario) -> FitParameter | None:
@@ -70,7 +73,7 @@ def bandwidth(resolved: Scenario) -> FitParameter | None:
     if not rates and topology.get("bandwidth", ()) is not None:
         return None
     rates = dict(sorted(rates.items(), key=lambda item: item[1])) or {"topology.bandwidth": MAX_BANDWIDTH}
-    return _bandwidth_unknown("bandwidth", rates)
+    return _bandwidth_unknown(NETWORK_BANDWIDTH, rates)
 
 
 def _is_link_rate(key: str) -> bool:
