@@ -11,9 +11,9 @@ from psgdsim.planning.methods import MethodVariant
 from psgdsim.planning.sites import group_sizes_by_level
 from psgdsim.planning.trials import AlgorithmChoice, TrialRunner
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.device_memory import shard_group_size
 from psgdsim.scenario.spec import iter_specs
 from psgdsim.scenario.sweep import Setting
-from psgdsim.scenario.warnings.slow_broadcast import shard_group_size
 from psgdsim.strategies.common.averaging import AllReduceAlgorithm
 
 SLOWDOWN_TOLERANCE: Final = 1.02

@@ -14,8 +14,8 @@ from psgdsim.planning.estimates.bandwidth import RequiredBandwidth, required_ban
 from psgdsim.planning.estimates.job import EstimateJob
 from psgdsim.planning.estimates.methods import EXACT_METHODS, EstimateMethod
 from psgdsim.planning.libraries import library_name
+from psgdsim.scenario.building.device_memory import shard_group_size
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.warnings.slow_broadcast import shard_group_size
 from psgdsim.sim.step_time import SteadyStep, StepTimer
 
 DAY: Final = 86_400

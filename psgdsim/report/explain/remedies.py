@@ -26,11 +26,11 @@ from psgdsim.report.explain.causes import (
     advice_text,
 )
 from psgdsim.scenario import Scenario, from_dict
+from psgdsim.scenario.building.device_memory import shard_group_size
 from psgdsim.scenario.disturbances.faults import DisconnectEffect, SuspendEffect
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.warnings.rules import kind_needing_matrices
-from psgdsim.scenario.warnings.slow_broadcast import shard_group_size
 from psgdsim.strategies.base import Strategy
 
 _RELEVANT_KEYS: Final = (

@@ -12,6 +12,7 @@ from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import PyTree
 from psgdsim.core.task import Task
+from psgdsim.scenario.schema import Scenario
 from psgdsim.strategies.capabilities import Shard
 from psgdsim.strategies.common.master_copies import (
     float32_nbytes,
@@ -64,3 +65,9 @@ def state_nbytes(state: PyTree) -> int:
 
 def _shard_nbytes(nbytes: int, num: int) -> int:
     return -(-nbytes // num)
+
+
+def shard_group_size(scenario: Scenario) -> int:
+    """Return the number of ranks that divide a model; each exchanges its shard with one rank of every other group."""
+    shard = scenario.strategy.build().models.shard
+    return 1 if shard is None else int(shard.group_size(scenario.world_size))

@@ -14,6 +14,7 @@ from psgdsim.codecs.oriented import adapt_to_layout
 from psgdsim.codecs.parts import splitter_for
 from psgdsim.codecs.shapes import payload_shapes
 from psgdsim.core import wire
+from psgdsim.scenario.building.device_memory import shard_group_size
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.schema import Scenario
 from psgdsim.topologies.base import Topology
@@ -31,12 +32,6 @@ def broadcast_may_be_slow(scenario: Scenario) -> bool:
     strategy = scenario.strategy
     is_chosen = "algorithm" in strategy.chosen and strategy.parameters["algorithm"] == "broadcast"
     return is_chosen and scenario.world_size > 2 * MIN_SPEEDUP * shard_group_size(scenario)
-
-
-def shard_group_size(scenario: Scenario) -> int:
-    """Return the number of ranks that divide a model; each exchanges its shard with one rank of every other group."""
-    shard = scenario.strategy.build().models.shard
-    return 1 if shard is None else int(shard.group_size(scenario.world_size))
 
 
 def slow_broadcast_warning(experiment: Experiment) -> str | None:
@@ -66,10 +61,11 @@ def _exchange_seconds(experiment: Experiment) -> tuple[float, float]:
     routes = list(itertools.starmap(topology.route, itertools.permutations(hosts, 2)))
     latency = max(sum(topology.links[link].latency for link in route) for route in routes)
     multicasts = routes if topology.multicast == "unicast" else _multicast_routes(topology, hosts)
-    (whole, part), scale = _frame_sizes(experiment, num), 8 * (num - 1) / (num_sampled - 1)
-    return latency + scale * whole * _seconds_per_bit(topology, multicasts), 2 * (
-        latency + scale * part * _seconds_per_bit(topology, routes)
-    )
+    whole, part = _frame_sizes(experiment, num)
+    scale = 8 * (num - 1) / (num_sampled - 1)
+    broadcast = latency + scale * whole * _seconds_per_bit(topology, multicasts)
+    direct = 2 * (latency + scale * part * _seconds_per_bit(topology, routes))
+    return broadcast, direct
 
 
 def _frame_sizes(experiment: Experiment, num: int) -> tuple[int, int]:

@@ -266,7 +266,8 @@ class _BroadcastAverager(Stateful):
         self._decoders = dict.fromkeys(self._senders, encoder)
 
     async def __call__(self, own: PyTree, step: int) -> Any:
-        node, task, payload = self._node, self._task, None
+        node, task = self._node, self._task
+        payload = None
         if node.rank in self._senders:
             payload, self._encoder = await node.compute(task.encode, own, self._encoder, node.rank, step)
         tag = f"{self._name} {step}"

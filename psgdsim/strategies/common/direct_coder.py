@@ -42,7 +42,8 @@ class DirectCoder(Stateful):
         self._sender = node.rank if sender is None else sender
         self._node, self._shares = node, np.array(rows, np.float32) / np.float32(sum(rows))
         self._shares.flags.writeable = False
-        codec, splitter, mean_codec = coding.codec, splitter_for(task.codec, node.world_size), _mean_codec(coding.codec)
+        codec, mean_codec = coding.codec, _mean_codec(coding.codec)
+        splitter = splitter_for(task.codec, node.world_size)
         self._update_coding = task.coding(in_parts(codec, splitter), coding.purpose)
         self._received_coding = task.coding(stacked(codec), coding.purpose)
         self._mean_coding = task.coding(mean_codec, RECODING_PREFIX + coding.purpose)

@@ -110,7 +110,9 @@ class _PublicCopies(Stateful):
 
     async def exchange(self, params: Params, step: int) -> None:
         """Exchange encoded differences, which move each copy towards the tracked parameters."""
-        node, task, others, tag = self._node, self._task, list(self._weights), f"difference {step}"
+        node, task = self._node, self._task
+        others = list(self._weights)
+        tag = f"difference {step}"
         difference = await node.compute(DIFFERENCE, params, self._copies[node.rank])
         sent, self._encoder = await node.compute(task.encode, difference, self._encoder, node.rank, step)
         _, *messages = await node.gather(

@@ -151,7 +151,8 @@ class _NeighbourMixer(Stateful):
         self._decoders = dict.fromkeys(self._neighbours, self._encoder)
 
     async def __call__(self, params: Params, step: int) -> Any:
-        node, task, tag = self._node, self._task, f"params {step}"
+        node, task = self._node, self._task
+        tag = f"params {step}"
         payload, self._encoder = await node.compute(task.uplink.whole.encode, params, self._encoder, node.rank, step)
         receives = [node.recv(src, tag=tag) for src in self._neighbours]
         _, *messages = await node.gather(node.multicast(self._neighbours, payload, tag=tag), *receives)

@@ -190,11 +190,7 @@ def parameter_server(
 
     def check(world_size: int, codec: Codec) -> None:
         _check_counts(world_size, k, backup, aggregation)
-        if servers > 1 and (codec.is_structured or (downlink is not None and downlink.is_structured)):
-            raise ValueError(
-                "servers: expected 1 with a codec that looks at single arrays of the model, such as layers or "
-                f"power_sgd, because each server gets an unnamed slice; got {servers}"
-            )
+        _check_sharded_codecs(servers, codec, downlink)
 
     async def worker(node: Node, task: Task) -> None:
         # A worker has nothing to do without the server, but with `wait` it must fail so that the run stops waiting.
@@ -231,11 +227,7 @@ def parameter_server(
             num_updates=lambda size: size / (rule_for(size).num_gradients or size),
             mean_weight=mean_discount if sync == "staleness_aware" else None,
         ),
-        recovery=Recovery(
-            survives_loss=on_peer_loss == "drop",
-            awaits_lost=on_peer_loss == "wait",
-            needs_all=_fatal_loss_reason(sync, servers, on_peer_loss),
-        ),
+        recovery=_loss_recovery(sync, servers, on_peer_loss),
         models=Models(
             is_sharded=servers > 1,
             averages_state=sync in ("bsp", *RESTARTING_MODES) and servers == 1 and downlink is None,
@@ -261,11 +253,22 @@ def _check_counts(world_size: int, k: int | None, backup: int | None, aggregatio
         aggregation.check(k or world_size - (backup or 0))
 
 
-def _fatal_loss_reason(sync: SyncMode, servers: int, on_peer_loss: OnPeerLoss) -> str:
-    """Return the reason why losing a rank ends a run without on_peer_loss 'drop'."""
+def _check_sharded_codecs(servers: int, uplink: Codec, downlink: Codec | None) -> None:
+    """Raise `ValueError` if a codec cannot encode the slice of one of several servers."""
+    if servers > 1 and (uplink.is_structured or (downlink is not None and downlink.is_structured)):
+        raise ValueError(
+            "servers: expected 1 with a codec that looks at single arrays of the model, such as layers or "
+            f"power_sgd, because each server gets an unnamed slice; got {servers}"
+        )
+
+
+def _loss_recovery(sync: SyncMode, servers: int, on_peer_loss: OnPeerLoss) -> Recovery:
+    """Return what happens when a rank is lost."""
     if servers > 1:
-        return "the shards of the model on the servers must all apply the same gradients"
-    return f"on_peer_loss is {on_peer_loss!r}; with 'drop', sync {sync!r} continues with the remaining workers"
+        reason = "the shards of the model on the servers must all apply the same gradients"
+    else:
+        reason = f"on_peer_loss is {on_peer_loss!r}; with 'drop', sync {sync!r} continues with the remaining workers"
+    return Recovery(survives_loss=on_peer_loss == "drop", awaits_lost=on_peer_loss == "wait", needs_all=reason)
 
 
 def _update_rule(
