@@ -47,6 +47,13 @@ def cluster(tmp_path_factory):
         yield cluster
 
 
+@pytest.fixture
+def _firewalls_removed_afterwards(cluster):
+    yield
+    for machine in (1, 2, 3):
+        cluster.reopen(machine)
+
+
 class Run:
     """A run that the first machine starts on these hosts."""
 
@@ -99,7 +106,6 @@ def assert_twins(folder):
     ids=["senders", "relay", "relay beside workers"],
 )
 def test_the_bytes_on_links_are_those_that_the_kernel_counts(cluster, hosts, num_crossings, remark, tmp_path):
-    """It comes before the tests that leave firewalls, with which the coordinator would forward messages."""
     changes = {
         "model": {"kind": "quadratic", "dim": 250_000},
         "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
@@ -203,6 +209,7 @@ def test_a_machine_that_is_cut_off_is_named_and_ends_its_ranks(cluster):
     assert re.search(r"^rank [23] (\(server\) )?on node3: .*: it sent no heartbeat for 4 s", said, re.MULTILINE), said
 
 
+@pytest.mark.usefixtures("_firewalls_removed_afterwards")
 def test_a_range_of_ports_is_enough_for_firewalls(cluster):
     for machine in (1, 2, 3):
         cluster.close(machine, "drop", 5600, 5601, 5602)
@@ -212,6 +219,7 @@ def test_a_range_of_ports_is_enough_for_firewalls(cluster):
     assert "cannot reach" not in said
 
 
+@pytest.mark.usefixtures("_firewalls_removed_afterwards")
 def test_ranks_that_cannot_reach_the_coordinator_go_through_ssh(cluster):
     cluster.close(1, "drop")
     said, code = Run(cluster, "node2:3\nnode3", max_steps=3).wait()

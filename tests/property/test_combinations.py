@@ -30,10 +30,12 @@ from survival import may_fail
 import psgdsim
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
+from psgdsim.base.output.diagnostics import SILENCE_VARIABLE
 from psgdsim.base.system import budget
 from psgdsim.cli import main
 from psgdsim.report.explain import what_if
 from psgdsim.runs.results import personal
+from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.retiming import is_timing_independent
 from psgdsim.runs.sweeps import baseline
 from psgdsim.runs.sweeps.plan import job_from_settings
@@ -294,6 +296,22 @@ def _check_tools(case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     assert psgdsim.load_run(run.folder).summary == run.summary
 
 
+def _check_silencing(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    """The printed code of each warning silences it; the results and the stored warnings stay."""
+    remarks = read_remarks(case.plain.summary)
+    if not remarks:
+        return
+    shown = capsys.readouterr().out
+    with monkeypatch.context() as patch:
+        patch.setenv(SILENCE_VARIABLE, ",".join(remark.label for remark in remarks))
+        silenced = case.run("silenced")
+    printed = "".join(capsys.readouterr())
+    print(shown)
+    assert [remark for remark in remarks if f"[{remark.label}]" in printed] == []
+    assert silenced.summary["remark_codes"] == case.plain.summary["remark_codes"]
+    _assert_same(silenced, case.plain)
+
+
 def _check_python(case: Case) -> None:
     """A run shows itself, is reused when its cell runs again, and has a valid baseline for speed-ups."""
     run = case.plain
@@ -324,6 +342,7 @@ def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     _check_keys(case)
     _check_division(case)
     _check_tools(case, capsys)
+    _check_silencing(case, monkeypatch, capsys)
     _check_python(case)
 
 

@@ -197,6 +197,11 @@ class Machines:
         rules = FIREWALL.format(ports=", ".join(map(str, (22, *ports))), verdict=verdict)
         subprocess.run([*self._within(i), "nft", "-f", "-"], input=rules, text=True, check=True)
 
+    def reopen(self, i: int) -> None:
+        """Remove a machine's firewall, if it has one."""
+        rules = "add table inet filter; delete table inet filter"
+        subprocess.run([*self._within(i), "nft", rules], check=True)
+
     @contextlib.contextmanager
     def unplugged(self, i: int) -> Iterator[None]:
         """Cut a machine off for a while."""
