@@ -31,7 +31,7 @@ from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
 from psgdsim.scenario.building.custom_training import build_optimizer, custom_training_lines
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
-from psgdsim.scenario.building.flops import BatchTimeReason, compute_by_size
+from psgdsim.scenario.building.flops import BatchTimeReason, resolve_flops_by_size
 from psgdsim.scenario.building.initial_metadata import align_dataset, task_metadata
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, build_partition, inherited_metadata, load_data
@@ -428,7 +428,7 @@ def _assemble_experiment(
 ) -> Experiment:
     large = large_model(scenario, task)
     large_lines = () if large is None else describe_large(scenario, task, large)
-    counted, reason = compute_by_size(scenario, task, large)
+    counted, reason = resolve_flops_by_size(scenario, task, large)
     compute_lines = () if reason is None else [reason.note()]
     scenario = resolve_compute(counted, task, clock) if is_timed else scenario
     compute = scenario.compute.build()

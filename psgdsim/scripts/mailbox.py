@@ -33,7 +33,7 @@ class FileMailbox:
     def get(self, src: int, name: str) -> bytes | None:
         """Wait for a message and return it; None if the sender has ended without sending the message."""
         file = self.folder / f"from.{src}.{name}"
-        self.request_ranks([src])
+        self.request_execution([src])
         while not (file.exists() or (self.folder / f"ended.{src}").exists()):
             time.sleep(POLL_INTERVAL)
         return file.read_bytes() if file.exists() else None
@@ -42,7 +42,7 @@ class FileMailbox:
         """Tell the receivers that a rank sends no more."""
         (self.folder / f"ended.{src}").touch()
 
-    def request_ranks(self, ranks: Iterable[int]) -> None:
+    def request_execution(self, ranks: Iterable[int]) -> None:
         """Request the execution of the given ranks."""
         for rank in ranks:
             (self.folder / f"wanted.{rank}").touch()

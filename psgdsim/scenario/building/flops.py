@@ -40,7 +40,7 @@ class BatchTimeReason(NamedTuple):
         return f"compute: a batch takes {self.size}{hint}, {self.speed}"
 
 
-def compute_by_size(
+def resolve_flops_by_size(
     scenario: Scenario, task: Task, large: LargeModel | None
 ) -> tuple[Scenario, BatchTimeReason | None]:
     """Replace `compute: flops` by a constant where XLA cannot count, or tokens are given; add an explanation."""

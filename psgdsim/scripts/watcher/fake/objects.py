@@ -51,7 +51,7 @@ class ObjectTransport:
         self._counts[src, channel] += 1
         name = f"{channel}.{self._counts[src, channel]}"
         if is_called_by("torch.distributed.pipelining"):  # each stage needs the shapes of its neighbours
-            self._mailbox.request_ranks(ranks)
+            self._mailbox.request_execution(ranks)
         if src == self._rank:
             self._mailbox.put(src, name, tensor.numpy().tobytes())
             return
