@@ -9,6 +9,7 @@ import signal
 from pathlib import Path
 from typing import Literal
 
+from psgdsim.real.control.channel import ControlChannel
 from psgdsim.real.net.mesh import TRAINING
 from psgdsim.strategies import fedavg, lag, laq, parameter_server, register_strategy
 
@@ -51,10 +52,11 @@ def dying_parameter_server(
 def returning_quickly():
     """Kill rank 1; its next process does all its steps between two heartbeats, and ends after the server."""
     strategy = dying_parameter_server(on_peer_loss="wait")
+    heartbeats = ControlChannel._send_heartbeats.__qualname__
 
     async def worker(node, task):
         if node.incarnation > 1:
-            [beating] = (each for each in asyncio.all_tasks() if each.get_coro().__qualname__ == "Channel._beat")
+            [beating] = (job for job in asyncio.all_tasks() if job.get_coro().__qualname__ == heartbeats)
             beating.cancel()
         await strategy.worker(node, task)
         await node.sleep(0.5 * (node.incarnation > 1))

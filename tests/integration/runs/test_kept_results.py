@@ -127,7 +127,7 @@ def test_a_run_on_another_machine_lives_while_it_touches_its_status(tmp_path, mo
 
 
 def test_sweeps_take_turns_without_locks(tmp_path, monkeypatch):
-    monkeypatch.setattr(liveness, "try_lock", lambda *_, **__: None)
+    monkeypatch.setattr("psgdsim.runs.sweeps.run.try_lock", lambda *_, **__: None)
     monkeypatch.setattr(liveness, "HEARTBEAT_INTERVAL", 0.01)
     for _ in range(2):
         with (
