@@ -1,6 +1,6 @@
 """The baseline for simulated training: the same arithmetic in plain jax, without messages, times or metrics.
 
-The model is a perceptron 784-128-128-10 with tanh, the batch 32 samples per worker, float32.
+By default, the model is a perceptron 784-128-128-10 with tanh, the batch 32 samples per worker, float32.
 """
 
 from __future__ import annotations
@@ -15,21 +15,22 @@ import jax.numpy as jnp
 import numpy as np
 
 SIZES, ROWS, RATE = (784, 128, 128, 10), 32, 0.05
+PERIOD = 5
 
 
-def init() -> list[dict[str, Any]]:
+def init(sizes: tuple[int, ...] = SIZES) -> list[dict[str, Any]]:
     """Return parameters."""
-    keys = jax.random.split(jax.random.key(0), len(SIZES) - 1)
+    keys = jax.random.split(jax.random.key(0), len(sizes) - 1)
     return [
         {"weight": jax.random.normal(key, (n, m)) * n**-0.5, "bias": jnp.zeros(m)}
-        for key, n, m in zip(keys, SIZES[:-1], SIZES[1:], strict=True)
+        for key, n, m in zip(keys, sizes[:-1], sizes[1:], strict=True)
     ]
 
 
-def data(num: int = 10_000) -> tuple[Any, Any]:
+def data(num: int = 10_000, width: int = SIZES[0]) -> tuple[Any, Any]:
     """Return inputs and targets."""
     generator = np.random.default_rng(0)
-    return jnp.asarray(generator.random((num, SIZES[0]), np.float32)), jnp.asarray(generator.integers(0, 10, num))
+    return jnp.asarray(generator.random((num, width), np.float32)), jnp.asarray(generator.integers(0, 10, num))
 
 
 def _loss(params: Any, inputs: Any, targets: Any) -> Any:
@@ -86,6 +87,49 @@ def by_scan(params: Any, inputs: Any, targets: Any, ids: Any) -> Any:
 
     total, losses = jax.lax.scan(step, jax.tree.map(jnp.zeros_like, params), ids)
     return losses, apply(params, total)
+
+
+@jax.jit
+def local_step(replicas: Any, inputs: Any, targets: Any, ids: Any) -> Any:
+    """One step of each worker on its own model."""
+    losses, gradients = jax.vmap(gradient, (0, None, None, 0))(replicas, inputs, targets, ids)
+    return losses, apply(replicas, gradients)
+
+
+@jax.jit
+def gossip_step(replicas: Any, inputs: Any, targets: Any, ids: Any) -> Any:
+    """One step of D-PSGD on a ring."""
+    losses, gradients = jax.vmap(gradient, (0, None, None, 0))(replicas, inputs, targets, ids)
+    mixed = jax.tree.map(lambda rows: (jnp.roll(rows, 1, 0) + rows + jnp.roll(rows, -1, 0)) / 3, replicas)
+    return losses, apply(mixed, gradients)
+
+
+@jax.jit
+def average(replicas: Any) -> Any:
+    """Give every worker the mean of all models."""
+    return jax.tree.map(lambda rows: jnp.broadcast_to(mean(rows), rows.shape), replicas)
+
+
+def training_loop(
+    method: str, sizes: tuple[int, ...], num_samples: int, batches: tuple[int, int]
+) -> Callable[[int], Any]:
+    """Return a function that trains for a number of steps; `batches` is the number of workers and their batch size."""
+    inputs, targets = data(num_samples, sizes[0])
+    generator = np.random.default_rng(1)
+    step = {"diloco": local_step, "gossip": gossip_step}.get(method, by_vmap)
+    initial = init(sizes)
+    if step is not by_vmap:
+        initial = jax.tree.map(lambda leaf: jnp.broadcast_to(leaf, (batches[0], *leaf.shape)), initial)
+
+    def train(num_steps: int) -> Any:
+        params = initial
+        for number in range(1, num_steps + 1):
+            _, params = step(params, inputs, targets, generator.integers(0, num_samples, batches))
+            if step is local_step and number % PERIOD == 0:
+                params = average(params)
+        return jax.block_until_ready(params)
+
+    return train
 
 
 def round_times(num_workers: int, seconds: float) -> dict[str, float]:

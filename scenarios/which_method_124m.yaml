@@ -18,4 +18,5 @@ timed_as: {parameters: 124000000, dtype: bfloat16}         # the large model who
 compute: {kind: flops, device: h100, utilisation: 0.4, tokens: 65536}
 topology: {kind: star, bandwidth: 1 Gbit/s, latency: 1 ms}
 max_steps: 288
+execution: exact                                           # one engine for all methods, so that all round alike
 evaluate: {every: 12 steps, max_rows: 256}

@@ -53,6 +53,9 @@ CURRENT_CALLS_KEY: Final = "fuses_steps"
 CURRENT_COLLECTIVES_KEY: Final = "has_meetings"
 """The key that marks a simulation's checkpoint from release 0.11 on."""
 
+TIMELINE_BUDGET_KEY: Final = "has_timeline_budget"
+"""The key that is true if a budget of events has chosen the collectives that sent messages, as from release 0.22 on."""
+
 
 def has_former_collectives(first_rank: Mapping[str, Any]) -> bool:
     """Return whether a checkpoint is from before 0.11, when other collectives were computed without messages."""

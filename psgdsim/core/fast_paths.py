@@ -35,6 +35,11 @@ class CollectivePattern(enum.Enum):
         """Whether each member sends only to its successor."""
         return self.name.startswith("RING_")
 
+    @property
+    def is_all_reduce(self) -> bool:
+        """Whether each member gets the sum."""
+        return self.name.endswith("ALL_REDUCE")
+
 
 class CollectiveSpec(NamedTuple):
     """One collective of a group.
@@ -76,6 +81,10 @@ class FastPaths:
 
         All members get the same kind of answer, and must await the coroutine at once.
         """
+        return None
+
+    def neighbours(self, _graph: Any, /) -> Any:
+        """Return the driver's own `Neighbourhood` in a `GossipGraph`; None for the one that sends messages."""
         return None
 
     @property

@@ -20,6 +20,7 @@ from psgdsim.base.io.row_series import LINK_KEY, chain_rows
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.core.columns import ACTIVITIES, Activity, StepMeasurements, recorded_columns, step_row
 from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.timeline_budget import RecentEvents, TimelineBudget
 
 if TYPE_CHECKING:
     from psgdsim.base.types import Params, PersonalParams
@@ -54,7 +55,7 @@ MAX_EVENTS = 2_000_000
 
 LONG_RUN_STEPS = 20_000
 LONG_RUN_EVENTS = 10_000
-"""By default, a run that may have more than `LONG_RUN_STEPS` steps keeps only this many events of each rank."""
+"""By default, a real run that may have more than `LONG_RUN_STEPS` steps keeps only this many events of each rank."""
 
 
 class TraceEvent(NamedTuple):
@@ -146,7 +147,7 @@ class RankLog:
         clock: returns the time [s].
         max_events: how many events are kept; with 0, events are not even counted.
         keeps_rows: whether the rows of all steps are kept; if not, only the last row of each incarnation.
-        timeline_steps: the number of steps whose events are kept; fault events are always kept.
+        budget: chooses the steps whose events are kept; fault events are always kept.
         num_awaited: the number of workers, if the rank is a server in lock step; otherwise 0.
 
     Attributes:
@@ -158,7 +159,7 @@ class RankLog:
     clock: Callable[[], float]
     max_events: int = MAX_EVENTS
     keeps_rows: bool = True
-    timeline_steps: float = math.inf
+    budget: TimelineBudget = field(default_factory=TimelineBudget)
     step: int = 1
     events: list[TraceEvent] = field(default_factory=list)
     dropped_events: int = 0
@@ -187,6 +188,7 @@ class RankLog:
         self._samples_in_rows = 0
         self._open_samples = 0  # those of a gradient in several kernels, until it is finished
         self._share_left = 0.0
+        self._recent = RecentEvents[TraceEvent]()
         self.num_released = 0
         self.stored = RowLink()
         self._num_reported = 0  # rows already returned by `new_rows`, including released ones
@@ -195,7 +197,7 @@ class RankLog:
         """Charge the time since the last change to the activity that takes precedence; idle time is waiting."""
         now = self.clock()
         seconds = self._seconds
-        seconds[self._current] = seconds[self._current] + (now - self._charged_until)  # arrays are not changed in place
+        seconds[self._current] += now - self._charged_until
         self._charged_until = now
 
     def enter(self, activity: Activity) -> None:
@@ -215,11 +217,6 @@ class RankLog:
             while self._current < _IDLE and not self._active[self._current]:
                 self._current += 1
 
-    def enter_several(self, num: int) -> None:
-        """Begin `num` transfers."""
-        for _ in range(num):
-            self.enter("transfer")
-
     def leave_several(self, num: int) -> None:
         """End `num` transfers."""
         for _ in range(num):
@@ -232,8 +229,8 @@ class RankLog:
 
     @property
     def has_timeline(self) -> bool:
-        """Whether the current step is on the timeline."""
-        return self.max_events > 0 and self.step <= self.timeline_steps
+        """Whether the current step is among the first ones, which are all on the timeline."""
+        return self.max_events > 0 and self.step <= self.budget.last_step
 
     @property
     def waited(self) -> float:
@@ -243,8 +240,8 @@ class RankLog:
 
     def charge_wait(self, activity: Activity, seconds: float) -> None:
         """Charge time that was counted as waiting to another activity."""
-        self._seconds[_ACTIVITY_INDEX[activity]] = self._seconds[_ACTIVITY_INDEX[activity]] + seconds
-        self._seconds[_IDLE] = self._seconds[_IDLE] - seconds
+        self._seconds[_ACTIVITY_INDEX[activity]] += seconds
+        self._seconds[_IDLE] -= seconds
 
     @contextmanager
     def during(self, activity: Activity) -> Iterator[None]:
@@ -259,16 +256,26 @@ class RankLog:
         self, kind: str, name: str, start: float, *, end: float | None = None, peer: int = -1, nbytes: int = 0
     ) -> None:
         """Record an event; `end` defaults to now."""
-        if len(self.events) < self.max_events and (self.step <= self.timeline_steps or kind == "fault"):
+        if not self.max_events:
+            return
+        is_kept = self.step <= self.budget.last_step or kind == "fault"
+        if len(self.events) < self.max_events and (is_kept or self.budget.has_faults):
             fields = kind, name, start, self.clock() if end is None else end, self.step, peer, nbytes
-            self.events.append(tuple.__new__(TraceEvent, fields))  # faster than the named tuple's constructor
-        elif self.max_events:
-            self.dropped_events += 1
+            event = tuple.__new__(TraceEvent, fields)  # faster than the named tuple's constructor
+            if is_kept:
+                self.events.append(event)
+                self.budget.num_events += 1
+                return
+            if len(self._recent.current) < self.max_events:
+                self._recent.current.append(event)
+        else:
+            self.budget.is_overrun |= is_kept
+        self.dropped_events += 1
 
     def count_sent(self, nbytes: int, payload_nbytes: int, *, copies: int = 0) -> None:
         """Count the bytes that this rank sends: whole frames, their tensors, and the copies that the network makes."""
-        self.sent_nbytes = self.sent_nbytes + nbytes
-        self.payload_nbytes = self.payload_nbytes + payload_nbytes
+        self.sent_nbytes += nbytes
+        self.payload_nbytes += payload_nbytes
         if copies:
             self.relay_nbytes += nbytes * copies
 
@@ -307,9 +314,9 @@ class RankLog:
         """Add named values to the row of the current step; see `recorded_columns`."""
         self._values.update(recorded_columns(self.rank, values))
 
-    def record_incarnation(self, incarnation: int) -> None:
-        """Mark the row of the current step as belonging to a restarted rank."""
-        self._values["incarnation"] = incarnation
+    def record_columns(self, columns: Mapping[str, Any]) -> None:
+        """Add values to the row of the current step, under exactly these names."""
+        self._values.update(columns)
 
     def moment(self) -> RankLogSnapshot:
         """Return a snapshot of the counters."""
@@ -333,8 +340,22 @@ class RankLog:
         if self._senders:
             self.has_skipped_workers |= len(self._senders) < self.num_awaited
             self._senders.clear()
-        self.step = step + 1
+        self.end_events(step)
         return row
+
+    def end_events(self, step: int) -> None:
+        """Attribute further events to the step after `step`."""
+        self.step = step + 1
+        if self.max_events:
+            self.budget.end_step(self.rank, step, self.clock())
+            self._keep_events_near_fault()
+
+    def _keep_events_near_fault(self) -> None:
+        if self.budget.has_faults:
+            kept = self._recent.end_step(self.clock(), self.budget.fault_time)
+            self.events += kept
+            self.dropped_events -= len(kept)
+            self.budget.num_events += len(kept)
 
     def mark(self) -> RewindPoint:
         """Return the end of the last step, for `rewind`."""
@@ -365,6 +386,7 @@ class RankLog:
         self.step = step + 1
         self._values = {}
         self._at_step_start = list(mark.seconds)
+        self.budget.rewind()
         self._senders.clear()
 
     @property
@@ -429,6 +451,7 @@ class RankLog:
     def report(self, read: Callable[[Any], Any], digest: str, unread: int) -> RankReport:
         """Return the log as plain data, using `read` to convert values to numbers; see `RankReport` for the rest."""
         self._charge_elapsed()
+        self._keep_events_near_fault()
         return RankReport(
             rank=self.rank,
             rows=plain_rows(self.rows, read),
@@ -560,6 +583,7 @@ class Outcome:
         link_bins: the link statistics over time, bin by bin.
         network_events: the network's events in a simulation.
         dropped_network_events: the number of further network events, beyond the limit.
+        timeline_end: the time up to which a default timeline lacks no step [s]; None for any other timeline.
         engine: the engine that simulated the run; None for a real run.
         ways: the names of the fast paths that the simulation used besides plain events.
         warnings: messages for the user, one line each.
@@ -591,6 +615,7 @@ class Outcome:
     link_bins: list[LinkBin] = field(default_factory=list)
     network_events: list[TraceEvent] = field(default_factory=list)
     dropped_network_events: int = field(default=0, kw_only=True)
+    timeline_end: float | None = field(default=None, kw_only=True)
     engine: EngineName | None = None
     ways: list[str] = field(default_factory=list)
     warnings: list[Diagnostic] = field(default_factory=list)

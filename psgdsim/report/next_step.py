@@ -18,7 +18,7 @@ SUGGESTED_COMPUTE: Final = f"{{kind: constant, time: {_BATCH_TIME}}}"
 """The `compute` that is suggested for a scenario without one."""
 
 _EVENT: Final = re.compile(rb'"cat": ?"(?:compute|send)"')
-_HEAD_NBYTES: Final = 2**20
+_HEAD_NBYTES: Final = 2**23
 
 
 def suggest_next_command(summary: Mapping[str, Any], folder: Path, *, has_free_gradients: bool) -> str | None:

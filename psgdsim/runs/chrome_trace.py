@@ -11,6 +11,7 @@ from functools import lru_cache
 from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
+from psgdsim.core.timeline_budget import TIMELINE_EVENTS
 from psgdsim.core.trace import LONG_RUN_STEPS, RankReport, TraceEvent
 
 _FIRST_TRACK_IDS: Final = {
@@ -45,7 +46,10 @@ class _TraceSlice(NamedTuple):
 
 
 def chrome_trace(
-    reports: Sequence[RankReport], network: Sequence[TraceEvent] = (), world_size: int | None = None
+    reports: Sequence[RankReport],
+    network: Sequence[TraceEvent] = (),
+    world_size: int | None = None,
+    timeline_end: float | None = None,
 ) -> dict[str, Any]:
     """Return a run's trace: one process per rank, with tracks for compute, send, receive and faults, and counters.
 
@@ -56,13 +60,20 @@ def chrome_trace(
         reports: one per rank.
         network: the network's events, shown as a separate process after the ranks.
         world_size: the number of workers, if servers come after them.
+        timeline_end: as in `Outcome`; the counters of such a timeline have a budget, too.
 
     Returns:
         A JSON-able object in the trace event format; times in microseconds.
     """
     rows: list[dict[str, Any]] = []
     arrows = _FlowArrows(reports)
+    stride = 1
+    if timeline_end is not None:
+        num_rows = sum(len(report.rows) for report in reports if report.events)
+        stride += num_rows * len(_COUNTERS) // TIMELINE_EVENTS
     for report in reports:
+        if timeline_end is not None and report.dropped_events and not report.events:
+            continue
         is_server = world_size is not None and report.rank >= world_size
         name = f"rank {report.rank}"
         if is_server:
@@ -70,12 +81,14 @@ def chrome_trace(
         if report.host:
             name += f" on {report.host}"
         rows += _process_events(report.rank, name, report.events, arrows)
-        rows += _counter_events(report) if report.events else ()
+        rows += _counter_events(report, stride) if report.events else ()
     if network:
         rows += _process_events(max(len(reports), world_size or 0), "network", network, arrows)
     rows.sort(key=_sort_key)
-    dropped = sum(report.dropped_events for report in reports)
-    return {"displayTimeUnit": "ms", "otherData": {"dropped_events": dropped}, "traceEvents": rows}
+    about = {"dropped_events": sum(report.dropped_events for report in reports)}
+    if about["dropped_events"] and timeline_end is not None:
+        about["complete_until_ns"] = round(timeline_end * 1e9)
+    return {"displayTimeUnit": "ms", "otherData": about, "traceEvents": rows}
 
 
 def json_chunks(trace: Mapping[str, Any]) -> Iterator[str]:
@@ -93,10 +106,10 @@ def _sort_key(row: Mapping[str, Any]) -> tuple[float, bool]:
     return row.get("ts", -1.0), "flow_in" in row
 
 
-def _counter_events(report: RankReport) -> Iterator[dict[str, Any]]:
+def _counter_events(report: RankReport, min_stride: int) -> Iterator[dict[str, Any]]:
     """Yield the counter events for a rank's loss, bytes and staleness; long runs are subsampled."""
     stride = len(report.rows) // _NUM_SAMPLES if len(report.rows) > LONG_RUN_STEPS else 1
-    for step in report.rows[::stride]:
+    for step in report.rows[:: max(stride, min_stride)]:
         for column, (name, unit) in _COUNTERS.items():
             if (value := step.get(column)) is not None and math.isfinite(value):
                 time = _to_microseconds(round(step["time"] * 1e9))

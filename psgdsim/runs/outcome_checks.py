@@ -10,6 +10,7 @@ from psgdsim.base.errors import PeerLost, PsgdsimError, RankFailed, StrategyErro
 from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
+from psgdsim.base.units import time_text
 from psgdsim.core.metrics.base import ERROR_KEY
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.results.summary import last_evaluation, scored_rank
@@ -40,6 +41,24 @@ def check_divergence(experiment: Experiment, outcome: Outcome) -> None:
     if experiment.scenario.on_nonfinite == "fail" and outcome.error is None:
         reason = divergence_warning(experiment, outcome)
         outcome.error = None if reason is None else PsgdsimError(reason)
+
+
+def log_cut_timeline(experiment: Experiment, outcome: Outcome) -> None:
+    """Say what the timeline lacks, if anything."""
+    if outcome.error is not None or not any(report.dropped_events for report in outcome.reports):
+        return
+    end = outcome.timeline_end
+    if end is None:
+        advice = "" if experiment.scenario.trace == "full" else "; trace: full keeps more"
+        logger.info(f"trace: the timeline is cut at its limit of events{advice}")
+        return
+    kept = f"the first {time_text(end)} of {time_text(outcome.time)}" if end < outcome.time else "all steps"
+    if experiment.faults and end < outcome.time:
+        kept += ", and steps around faults"
+    num_shown = sum(bool(report.events) for report in outcome.reports)
+    if num_shown < len(outcome.reports):
+        kept += f", for {num_shown} of {len(outcome.reports)} ranks"
+    logger.info(f"trace: the timeline has {kept}; trace: full keeps all, but is slower")
 
 
 def validate_outcome(experiment: Experiment, mode: Mode, outcome: Outcome) -> None:

@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -18,6 +19,7 @@ from psgdsim.base.output.log import logger, warn
 from psgdsim.base.output.wording import cli_or_python, setting_advice, sim_mode_advice
 from psgdsim.base.system.platforms import require_unix
 from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
+from psgdsim.core.timeline_budget import EXPLAINED_EVENTS
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import example_lines
 from psgdsim.real.launchers import devices
@@ -25,7 +27,7 @@ from psgdsim.real.net.tls import CERTS_VARIABLE
 from psgdsim.runs import dry_run
 from psgdsim.runs.folder import RunStart
 from psgdsim.runs.machine_limits import within_limits
-from psgdsim.runs.outcome_checks import check_divergence, validate_outcome
+from psgdsim.runs.outcome_checks import check_divergence, log_cut_timeline, validate_outcome
 from psgdsim.runs.restarts import RestartLoop
 from psgdsim.runs.results.summary import summarize
 from psgdsim.runs.retiming import is_timing_independent
@@ -127,6 +129,7 @@ class StrategyWorkload(Workload):
         elif outcome is None:
             outcome = _run_real_ranks(run, self._attempts)
         check_divergence(run.experiment, outcome)
+        log_cut_timeline(run.experiment, outcome)
         return outcome
 
     def finalize(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
@@ -143,7 +146,7 @@ class StrategyWorkload(Workload):
         from psgdsim.sim.run import run_clock
 
         experiment = build(self.scenario, clock=time.perf_counter)
-        return experiment, run_clock(experiment)
+        return experiment, run_clock(replace(experiment, timeline_events=EXPLAINED_EVENTS))
 
     def can_share_values(self) -> bool:
         """Return whether the model has values that no timing can change."""

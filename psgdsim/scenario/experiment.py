@@ -23,6 +23,7 @@ from psgdsim.core.metrics.workers import partition_test_samples
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule, StopTarget
 from psgdsim.core.task import Task
+from psgdsim.core.timeline_budget import TIMELINE_EVENTS, TimelineBudget
 from psgdsim.core.trace import LONG_RUN_EVENTS, LONG_RUN_STEPS, MAX_EVENTS, Outcome, RankLog, RankReport, TraceLevel
 from psgdsim.data.report import summary_lines as data_lines
 from psgdsim.models.base import Model
@@ -49,7 +50,7 @@ from psgdsim.strategies.symmetric import Symmetric
 from psgdsim.topologies.base import Topology, TopologyPart
 
 MAX_FULL_TRACE_RANKS: Final = 64
-"""Runs with at most this many ranks record events by default."""
+"""Real runs with at most this many ranks record events by default."""
 
 TIMELINE_STEPS: Final = 12
 """By default, a run without values records the events of this many steps, or of two rounds if longer."""
@@ -80,6 +81,7 @@ class Experiment:
         large: the model of `timed_as`, which sets the times and bytes of a simulation; None for the task's model.
         assumptions: lines that say how the times of a large model were found.
         batch_time_reason: how the compute time was counted from the model's size; None if it was not.
+        timeline_events: the budget of a simulation's default timeline.
     """
 
     scenario: Scenario
@@ -94,6 +96,7 @@ class Experiment:
     large: LargeModel | None = None
     assumptions: tuple[Diagnostic, ...] = ()
     batch_time_reason: BatchTimeReason | None = None
+    timeline_events: int = TIMELINE_EVENTS
 
     @property
     def compute_rows(self) -> float:
@@ -164,8 +167,8 @@ class Experiment:
 
     @cached_property
     def timeline_steps(self) -> float:
-        """The number of steps whose events are recorded; infinite for all."""
-        if self.trace != "full":
+        """The most steps at the start whose events are recorded; the budget of events may end them sooner."""
+        if self.scenario.trace not in (None, "full"):
             return 0
         if self.scenario.trace == "full" or self.task.model.facts.has_values:
             return math.inf
@@ -178,7 +181,7 @@ class Experiment:
 
     @property
     def max_events(self) -> int:
-        """The maximum number of events kept for each rank, and for the network."""
+        """The maximum number of events that a real run keeps for each rank."""
         if self._has_short_timeline:
             return LONG_RUN_EVENTS
         return MAX_EVENTS // self.num_ranks if self.trace == "full" else 0
@@ -186,7 +189,7 @@ class Experiment:
     @cached_property
     def _has_short_timeline(self) -> bool:
         """Whether the run may be so long that the timeline would take most of the memory."""
-        is_unlimited = self.scenario.trace is None and self.timeline_steps == math.inf
+        is_unlimited = self.scenario.trace is None and self.trace == "full" and self.timeline_steps == math.inf
         return is_unlimited and self.expected_steps > LONG_RUN_STEPS
 
     @property
@@ -198,11 +201,28 @@ class Experiment:
         """Return whether the rows of all steps of a rank are kept, and not only the last."""
         return self.trace != "off" or rank == self.counting_ranks[0]
 
-    def start_log(self, rank: int, clock: Callable[[], float]) -> RankLog:
-        """Return an empty log for a rank."""
-        keeps_rows = self.keeps_rows(rank)
+    def timeline_budget(self) -> TimelineBudget:
+        """Return a new budget for the timeline of a simulation."""
+        if self.scenario.trace is not None:
+            return TimelineBudget(last_step=self.timeline_steps)
+        period = self.strategy.steps.period if self.strategy.is_lock_step else None
+        return TimelineBudget(self.timeline_events, self.timeline_steps, period, self.counting_ranks, bool(self.faults))
+
+    def max_simulated_events(self, rank: int | None = None) -> int:
+        """Return the maximum number of events that a simulation keeps for a rank, by default for the network."""
+        if self.scenario.trace is not None:
+            return self.max_events
+        if rank is None:
+            return self.timeline_events
+        # A server has the events of all its workers' messages.
+        return MAX_EVENTS // (self.num_ranks if rank < self.world_size else self.strategy.num_servers)
+
+    def start_log(self, rank: int, clock: Callable[[], float], budget: TimelineBudget | None = None) -> RankLog:
+        """Return an empty log for a rank; the ranks of a simulation share a `budget`."""
+        max_events = self.max_events if budget is None else self.max_simulated_events(rank)
+        budget = budget or TimelineBudget(last_step=self.timeline_steps)
         num_awaited = self.world_size if self.strategy.is_lock_step and rank >= self.world_size else 0
-        return RankLog(rank, clock, self.max_events, keeps_rows, self.timeline_steps, num_awaited=num_awaited)
+        return RankLog(rank, clock, max_events, self.keeps_rows(rank), budget, num_awaited=num_awaited)
 
     @property
     def counting_ranks(self) -> range:
@@ -231,10 +251,6 @@ class Experiment:
     def _trace_lines(self) -> list[str]:
         if self.scenario.trace is None and self.is_too_long_to_trace:
             return [TRACE_OFF_NOTE]
-        if self._has_short_timeline and self.expected_steps < math.inf:
-            return [f"trace: the timeline ends after {LONG_RUN_EVENTS:,} events per rank; trace: full keeps more"]
-        if 0 < self.timeline_steps < self.expected_steps:
-            return [f"trace: the timeline ends after step {self.timeline_steps}; trace: full keeps all, but is slower"]
         return []
 
     def initial_models(self) -> list[Params]:
@@ -273,7 +289,8 @@ class Experiment:
         """Return the number of steps of a run: the highest step of any counting rank."""
         if isinstance(rows, LazyRows):
             rows = rows.max_step_rows()
-        return max((row["step"] for row in rows if row["rank"] in self.counting_ranks), default=0)
+        ranks = self.counting_ranks
+        return max((row["step"] for row in rows if row["rank"] in ranks), default=0)
 
     @property
     def may_server_lead(self) -> bool:

@@ -504,15 +504,15 @@ class ScenarioFields(Section):
         is_planned=True,
         with_script="it cannot be resumed; it may save its own checkpoints",
     )
-    execution: Literal["exact", "batched"] = key(
+    execution: Literal["exact", "batched", "estimated"] = key(
         "values",
         "how a simulation computes: batched, many workers at once; exact, bit for bit as real mode, and with no "
-        "estimated times",
+        "estimated times; estimated, like batched, but times that are slow to simulate may be estimates",
         default="batched",
     )
     trace: TraceLevel | None = key(
         "values",
-        "how much is recorded; null is full up to 64 ranks (without values, for the first rounds), and steps beyond",
+        "how much is recorded; null keeps all steps, and in a simulation a timeline of the first rounds and of faults",
         default=None,
     )
     plugins: Annotated[tuple[Annotated[str, BeforeValidator(_read_module)], ...], Strict(strict=False)] = key(

@@ -18,10 +18,13 @@ class _OpenEvent(NamedTuple):
 class DisturbanceLog:
     """Events that no program causes; network events belong to no rank.
 
-    `num_dropped` counts the network events beyond `max_events`.
+    `num_dropped` counts the network events beyond `max_events`. `on_fault` gets each start and end of a fault [s].
     """
 
-    def __init__(self, clock: Callable[[], float], max_events: int) -> None:
+    def __init__(
+        self, clock: Callable[[], float], max_events: int, on_fault: Callable[[float], None] = lambda _: None
+    ) -> None:
+        self._on_fault = on_fault
         self._clock = clock
         self._max_events = max_events
         self._open: dict[Hashable, _OpenEvent] = {}
@@ -31,12 +34,16 @@ class DisturbanceLog:
     def begin(self, key: Hashable, kind: str, name: str, logs: Sequence[RankLog] = ()) -> None:
         """Record the start of a `fault` or `change` under `key`, as a network event if there are no `logs`."""
         self._open[key] = _OpenEvent(kind, name, self._clock(), logs)
+        if kind == "fault":
+            self._on_fault(self._clock())
 
     def end(self, key: Hashable) -> None:
         """Record the end of an event, if it has started."""
         if key not in self._open:
             return
         kind, name, start, logs = self._open.pop(key)
+        if kind == "fault":
+            self._on_fault(self._clock())
         for log in logs:
             log.add_event(kind, name, start)
         if logs:

@@ -7,7 +7,6 @@ so. All code that chooses a fast path calls `FastPath.applies`, so this table is
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Set
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -16,10 +15,10 @@ from pydantic import BaseModel, TypeAdapter
 from pydantic.fields import FieldInfo
 
 from psgdsim.scenario.disturbances.changes import Jitter, PacketLoss
-from psgdsim.scenario.disturbances.faults import DisconnectEffect
+from psgdsim.scenario.disturbances.faults import DisconnectEffect, Fault, KillEffect, ThrottleEffect
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.schema import Scenario
-from psgdsim.strategies.symmetric import Symmetric
+from psgdsim.strategies.symmetric import Symmetric, has_built_in_programs
 
 
 class FastPathCondition(NamedTuple):
@@ -42,30 +41,25 @@ class FastPath:
     purpose: str
     conditions: tuple[FastPathCondition, ...]
 
-    def applies(self, experiment: Experiment, *, ignoring: FastPathCondition | None = None) -> bool:
-        """Return whether an experiment meets all conditions that are known before the run, except `ignoring`."""
-        checks = (condition.holds for condition in self.conditions if condition is not ignoring)
-        return all(holds(experiment) for holds in checks if holds is not None)
+    def applies(self, experiment: Experiment) -> bool:
+        """Return whether an experiment meets all conditions that are known before the run."""
+        return all(condition.holds(experiment) for condition in self.conditions if condition.holds is not None)
 
-    def blocking_key(self, experiment: Experiment) -> str:
+    def blocking_key(self, experiment: Experiment, *, ignoring: FastPathCondition | None = None) -> str:
         """Return the first scenario key that rules out this fast path; empty if no condition names one."""
-        keyed = (condition for condition in self.conditions if condition.key)
+        keyed = (condition for condition in self.conditions if condition.key and condition is not ignoring)
         return next((condition.key for condition in keyed if condition.holds and not condition.holds(experiment)), "")
 
 
-# --- the scenario keys that the two engines support ---------------------------------------------------------------
+# --- the scenario keys that arrivals first supports ---------------------------------------------------------------
 
-COMMON_KEYS: Final = frozenset({
+ARRIVALS_FIRST_KEYS: Final = frozenset({
     "name", "seed", "world_size", "model", "data", "batch_size", "global_batch_size", "optimizer", "strategy", "codec",
     "topology", "hosts", "compute", "timed_as", "on_nonfinite", "epochs", "max_steps", "target_accuracy", "target",
     "evaluate", "checkpoint.every", "checkpoint.keep", "checkpoint.restart", "checkpoint.read_rate", "trace", "plugins",
-    "sweep", "real",
+    "sweep", "real", "execution", "max_time", "network.message_overhead.nbytes",
 })  # fmt: skip
-"""The keys that both engines support; any key that an engine does not list must have its default."""
-
-VECTORIZED_KEYS: Final = COMMON_KEYS | {"network.model", "network.tcp", "network.message_overhead"}
-SERVERLESS_VECTORIZED_KEYS: Final = VECTORIZED_KEYS | {"codec_rate", "server_rate", "max_time"}
-ARRIVALS_FIRST_KEYS: Final = COMMON_KEYS | {"max_time", "network.message_overhead.nbytes"}
+"""Any other key must have its default."""
 
 
 def _sets_only(section: BaseModel, keys: Set[str], prefix: str = "") -> bool:
@@ -86,18 +80,6 @@ def _field_default(field: FieldInfo) -> Any:
     if isinstance(default, str):  # that of a quantity is written with its unit
         return TypeAdapter(field.rebuild_annotation()).validate_python(default)
     return default
-
-
-def _has_vectorized_keys(experiment: Experiment) -> bool:
-    keys = VECTORIZED_KEYS if experiment.strategy.num_servers else SERVERLESS_VECTORIZED_KEYS
-    return _sets_only(experiment.scenario, keys)
-
-
-def _has_no_clock_on_server(experiment: Experiment) -> bool:
-    if not experiment.strategy.num_servers:
-        return True
-    # An evaluation by time needs the time at which the first rank ends a step, as `max_time` does.
-    return experiment.task.schedule.evaluate_seconds is None and not experiment.times_codec_on_device
 
 
 def _has_equal_messages(experiment: Experiment) -> bool:
@@ -152,6 +134,38 @@ def _is_undisturbed(experiment: Experiment) -> bool:
     return not (experiment.faults or experiment.changes)
 
 
+NEEDS_ESTIMATE: Final = "execution: batched"
+"""The key that rules out the group clock where `execution: estimated` would allow it."""
+
+
+def may_estimate(experiment: Experiment) -> bool:
+    """Return whether the group clock may estimate times that it cannot compute exactly."""
+    if experiment.scenario.execution == "batched":
+        return is_symmetric(experiment) and not experiment.task.model.facts.has_values
+    return experiment.scenario.execution == "estimated"
+
+
+def _keeps_all_workers(experiment: Experiment) -> bool:
+    if experiment.may_restart:
+        return False
+    timeout = experiment.scenario.real.heartbeat_timeout
+    others = (fault for fault in experiment.faults if not _only_slows(fault))
+    return all(fault.effects and not fault.effect(KillEffect) and fault.when.length < timeout for fault in others)
+
+
+def _only_slows(fault: Fault) -> bool:
+    return [type(effect) for effect in fault.effects] == [ThrottleEffect]
+
+
+def _has_only_slow_workers(experiment: Experiment) -> bool:
+    return all(map(_only_slows, experiment.faults))
+
+
+def _has_plain_server(experiment: Experiment) -> bool:
+    has_plain_messages = _has_no_delays(experiment) and experiment.scenario.network.burst is None
+    return has_plain_messages and not experiment.times_checkpoints
+
+
 def _is_large(experiment: Experiment) -> bool:
     if experiment.world_size > FEW_WORKERS:
         return True
@@ -160,8 +174,8 @@ def _is_large(experiment: Experiment) -> bool:
     return _is_undisturbed(experiment) and (is_long or experiment.world_size > FEW_WORKERS // 2)
 
 
-def _has_no_timeline(experiment: Experiment) -> bool:
-    return experiment.timeline_steps < math.inf
+def _has_no_full_trace(experiment: Experiment) -> bool:
+    return experiment.scenario.trace != "full"
 
 
 def _has_repeating_rounds(experiment: Experiment) -> bool:
@@ -171,11 +185,16 @@ def _has_repeating_rounds(experiment: Experiment) -> bool:
 
 # --- the table ----------------------------------------------------------------------------------------------------
 
-SIZED: Final = FastPathCondition(
-    "the model `sized`", lambda run: not run.task.model.facts.has_values and run.large is None
+KNOWN_SYMMETRY: Final = FastPathCondition(
+    "a `Symmetric` program in lock step; or `Engines.vectorized`, in a built-in strategy or beside its values",
+    lambda run: is_symmetric(run) or (run.strategy.engines.vectorized and has_built_in_programs(run.strategy)),
+    "strategy",
 )
 _NO_TIMED_AS: Final = FastPathCondition("no `timed_as`", lambda run: run.large is None)
-_MAY_ROUND: Final = FastPathCondition("no `Models.is_bitwise`", lambda run: not run.strategy.models.is_bitwise)
+_MAY_ROUND: Final = FastPathCondition(
+    "no `execution: exact` or `Models.is_bitwise`",
+    lambda run: run.scenario.execution != "exact" and not run.strategy.models.is_bitwise,
+)
 _STEADY_LINKS: Final = FastPathCondition("no `changes`, and no fault that cuts links", has_steady_links)
 _NO_QUEUES: Final = FastPathCondition(
     "no `network.model: fifo`", lambda run: run.scenario.network.model != "fifo", "network.model"
@@ -198,24 +217,17 @@ NO_VALUES: Final = FastPath(
 )
 VECTORIZED: Final = FastPath(
     "vectorized",
-    "runs one program for all workers",
+    "computes the values by one program for all workers, and takes the times from a run without values",
     (
         FastPathCondition("`Engines.vectorized`", lambda run: run.strategy.engines.vectorized),
         FastPathCondition(
             "two or more workers in lock step", lambda run: run.strategy.is_lock_step and run.world_size > 1
         ),
-        _NO_TIMED_AS,
         _MAY_ROUND,
         FastPathCondition("no rounds in the model's own PyTorch code", lambda run: run.task.model.own_round is None),
-        FastPathCondition(
-            "`execution: batched`; no `faults`, `changes`, `network.burst`, `network.send_buffer` or "
-            "`checkpoint.write_rate`; "
-            "with a server no `codec_rate`, `server_rate` or "
-            "`max_time`",
-            _has_vectorized_keys,
-        ),
-        FastPathCondition("with a server, no evaluation by time and no codec on a device", _has_no_clock_on_server),
-        FastPathCondition("each collective has a shortcut"),
+        FastPathCondition("at most one server", lambda run: run.strategy.num_servers <= 1),
+        FastPathCondition("no fault that loses or adds a worker", _keeps_all_workers),
+        FastPathCondition("the clock needs no values"),
         _PAYS_OFF,
     ),
 )
@@ -240,7 +252,11 @@ SHORTCUTS: Final = FastPath(
     "shortcuts",
     "computes a ring or an all-to-all as one event, and sends its remaining messages only if something disturbs it",
     (
-        FastPathCondition("unless `vectorized`, the step has no timeline", _has_no_timeline, "trace: full"),
+        FastPathCondition(
+            "no `trace: full`; up to 16 members, a step after the first rounds of the timeline",
+            _has_no_full_trace,
+            "trace: full",
+        ),
         _NO_QUEUES,
         _NO_CPU,
         _NO_BUFFERS,
@@ -253,19 +269,39 @@ GROUP_CLOCK: Final = FastPath(
     "group clock",
     "runs the first worker's program for all, with their clocks as arrays, and prices each collective once",
     (
-        SIZED,
+        FastPathCondition("`no values` or `vectorized`"),
         _NO_BUFFERS,
-        FastPathCondition("a `Symmetric` program in lock step", is_symmetric, "strategy"),
-        FastPathCondition("`trace: full` is not written", _has_no_timeline, "trace: full"),
+        KNOWN_SYMMETRY,
+        FastPathCondition("`trace: full` is not written", _has_no_full_trace, "trace: full"),
         FastPathCondition("no link is down for `real.heartbeat_timeout`"),
         FastPathCondition("with `fifo`, `burst` or CPU time per message, a collective's messages meet in no queue"),
         FastPathCondition(
-            "with `execution: exact`, no `faults` or `changes`, and nothing to estimate",
+            "with `execution: exact`, no `faults` or `changes`",
             lambda run: run.scenario.execution != "exact" or _is_undisturbed(run),
             "execution: exact",
         ),
         FastPathCondition(
-            f"up to {FEW_WORKERS} workers, the same; up to {FEW_WORKERS // 2}, also a long run", _is_large
+            "no estimates, except with `execution: estimated` or for a `Symmetric` program with the model `sized`"
+        ),
+        FastPathCondition(
+            "with gossip or a server, no faults but `slow`",
+            lambda run: _has_only_slow_workers(run) or is_symmetric(run),
+            "faults",
+        ),
+        FastPathCondition(
+            "the same wherever estimates are ruled out",
+            lambda run: _has_only_slow_workers(run) or may_estimate(run),
+            NEEDS_ESTIMATE,
+        ),
+        FastPathCondition(
+            "with a server, no `jitter`, `loss` or `network.burst`, and only messages take the server's time",
+            lambda run: not run.strategy.num_servers or _has_plain_server(run),
+            "strategy",
+        ),
+        FastPathCondition(
+            f"up to {FEW_WORKERS} workers, no estimates; unless `vectorized`, also no `faults` or `changes`, "
+            f"and up to {FEW_WORKERS // 2} a long run",
+            _is_large,
         ),
     ),
 )
@@ -274,7 +310,7 @@ SKIPPING: Final = FastPath(
     "lets steps of a run without values pass whose outcome is known",
     (
         FastPathCondition("`Steps.repeats_from`, in lock step", _has_repeating_rounds),
-        FastPathCondition("the steps have no timeline", _has_no_timeline),
+        FastPathCondition("the steps have no timeline", _has_no_full_trace),
         _STEADY_LINKS,
         _NO_BUFFERS,
         FastPathCondition("for whole rounds, compute times without chance"),
@@ -296,7 +332,7 @@ ARRIVALS_FIRST: Final = FastPath(
         _NO_TIMED_AS,
         _MAY_ROUND,
         FastPathCondition(
-            "`execution: batched`; no `faults`, `changes`, `checkpoint.write_rate`, `codec_rate` or `server_rate`; "
+            "no `faults`, `changes`, `checkpoint.write_rate`, `codec_rate` or `server_rate`; "
             "of `network` only `message_overhead.nbytes`",
             lambda run: _sets_only(run.scenario, ARRIVALS_FIRST_KEYS),
         ),

@@ -43,12 +43,17 @@ ROUNDS_TO_REPEAT: Final = 4
 """The rounds that are simulated if all others can be skipped."""
 
 
-def slow_run_notice(experiment: Experiment, obstacle: str) -> str | None:
-    """Return a notice if an event-driven run will be slow; the key `obstacle` ruled out the group clock."""
+def slow_run_notice(experiment: Experiment, obstacle: str, *, is_clock: bool = False) -> str | None:
+    """Return a notice if an event-driven run will be slow; the key `obstacle` ruled out the group clock.
+
+    With `is_clock`, the events only give the times of a vectorized run.
+    """
     num_steps = _num_simulated_steps(experiment)
+    if (count := experiment.strategy.steps.num_messages) is not None:
+        return _dense_method_notice(experiment, count(experiment.world_size), num_steps)
     if experiment.world_size <= FEW_MEMBERS or num_steps == math.inf:
         return None
-    has_values = experiment.task.model.facts.has_values
+    has_values = experiment.task.model.facts.has_values and not is_clock
     if has_values and not isinstance(experiment.strategy.worker, Symmetric):
         return None
     num_arrays = len(experiment.clock_task.backward.leaf_nbytes)
@@ -56,16 +61,25 @@ def slow_run_notice(experiment: Experiment, obstacle: str) -> str | None:
     if 2 * experiment.world_size**2 * num_arrays * num_steps * MESSAGE_COST < SLOW_RUN_SECONDS:
         return None
 
+    return _events_notice(experiment, obstacle, num_steps, is_clock=is_clock)
+
+
+def _events_notice(experiment: Experiment, obstacle: str, num_steps: float, *, is_clock: bool) -> str | None:
     rank_rounds = experiment.world_size * num_steps / experiment.strategy.steps.period
     messages, num_kernels = _count_round(experiment)
     num_messages = rank_rounds * messages.total()
+    if is_clock and experiment.changes and fast_paths.is_symmetric(experiment):
+        num_messages = max(num_messages, experiment.world_size**2)  # the rest of a ring that meets a change
     seconds = MESSAGE_COST * num_messages
-    if experiment.timeline_steps == math.inf:  # writing a message's two events takes as long again
+    if experiment.scenario.trace == "full":  # writing a message's two events takes as long again
         seconds += MESSAGE_COST * min(num_messages, MAX_EVENTS / 2)
-    if not has_values:
+    if is_clock or not experiment.task.model.facts.has_values:
+        num_arrays = len(experiment.clock_task.backward.leaf_nbytes)
         seconds += rank_rounds * (KERNEL_COST * num_kernels + ARRAY_COST * num_arrays * _num_unskipped(experiment))
     if seconds < SLOW_RUN_SECONDS:
         return None
+    if obstacle == fast_paths.NEEDS_ESTIMATE:
+        return f"exact times take about {time_text(seconds, digits=1)} to simulate; execution: estimated is quicker"
     key = obstacle or max(messages, key=messages.__getitem__, default="strategy")
     work = (
         f"some {_round_to_one_digit(num_messages):,.0f} single messages"
@@ -73,6 +87,18 @@ def slow_run_notice(experiment: Experiment, obstacle: str) -> str | None:
         else "the program of every rank"
     )
     return f"because of {key}, this run simulates {work}; that takes about {time_text(seconds, digits=1)}"
+
+
+def _dense_method_notice(experiment: Experiment, num_messages: int, num_steps: float) -> str | None:
+    """Return the notice for a method that declares its messages per step, and may train many models at once."""
+    num_models = len(experiment.strategy.models.seed_offsets(experiment.world_size))
+    num_updates = num_models * experiment.world_size
+    num_arrays = len(experiment.clock_task.backward.leaf_nbytes)
+    seconds = num_steps * (MESSAGE_COST * num_messages + ARRAY_COST * num_arrays * num_updates)
+    if not SLOW_RUN_SECONDS <= seconds < math.inf:
+        return None
+    work = f"{num_messages:,} messages and {num_updates:,} updates of a model in each step"
+    return f"because of strategy, this run simulates {work}; that takes at least {time_text(seconds, digits=1)}"
 
 
 def _may_skip(experiment: Experiment) -> bool:

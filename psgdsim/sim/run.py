@@ -23,7 +23,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
 from psgdsim.base.xla.heap import keep_freed_memory
-from psgdsim.compat.checkpoints import has_former_calls, has_former_collectives
+from psgdsim.compat.checkpoints import TIMELINE_BUDGET_KEY, has_former_calls, has_former_collectives
 from psgdsim.core.evaluation import MetricSet
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
@@ -32,6 +32,7 @@ from psgdsim.scenario import dump
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import fast_paths
 from psgdsim.sim.arrivals_first import run as arrivals_first
+from psgdsim.sim.composition import run_vectorized
 from psgdsim.sim.forecast import slow_run_notice
 from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.recovery.resuming import (
@@ -46,6 +47,7 @@ from psgdsim.sim.values import processes, to_numpy
 from psgdsim.sim.values.devices import DeviceMesh
 from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.shapes import ShapeBackend
+from psgdsim.strategies.symmetric import has_built_in_programs
 
 FEW_GRADIENTS: Final = 1_000
 """Above this many gradients, a faster engine is worth the few compilations even with few ranks."""
@@ -205,7 +207,7 @@ def _run_event_driven(
     fallback: _EventDrivenFallback, progress: ProgressCallback | None, journal: RunJournal | None
 ) -> Outcome:
     """Run the program of every rank, event by event."""
-    experiment = fallback.experiment
+    experiment = _with_saved_timeline(fallback.experiment, journal)
     if journal is not None and (line := slow_run_notice(experiment, fallback.obstacle)):
         logger.info(line)
     if experiment.resumed is not None and has_former_collectives(experiment.resumed.ranks[0]):
@@ -215,6 +217,16 @@ def _run_event_driven(
     outcome = _label_engine("event-driven" if experiment.task.model.facts.has_values else "time only", outcome)
     _warn_engine_failed(fallback.failure, fallback.abandoned_engine, outcome)
     return outcome
+
+
+def _with_saved_timeline(experiment: Experiment, journal: RunJournal | None) -> Experiment:
+    """Give a resumed run the timeline that it began with, because the messages on a timeline are calls to replay."""
+    saved = experiment.resumed
+    if saved is None or experiment.scenario.trace is not None or saved.ranks[0].get(TIMELINE_BUDGET_KEY):
+        return experiment
+    if not experiment.task.model.facts.has_values:
+        return _drop_checkpoint(experiment, journal, "the run has no values to restore")
+    return replace(experiment, scenario=experiment.scenario.model_copy(update={"trace": experiment.trace}))
 
 
 def _new_simulation(
@@ -263,7 +275,7 @@ def _try_engine(
     After an error, too, the event-driven engine repeats the run, because that engine's errors name the rank and the
     step.
     """
-    run = _run_vectorized if engine == "vectorized" else arrivals_first.run
+    run = run_vectorized if engine == "vectorized" else arrivals_first.run
     try:
         outcome = run(experiment, progress, journal)
     except EngineNotApplicable as declined:
@@ -316,12 +328,17 @@ def evaluate_only(experiment: Experiment, journal: RunJournal | None) -> Outcome
     return outcome
 
 
+def run_without_values(experiment: Experiment) -> Outcome:
+    """Run the programs on shapes, on the fastest clock; no target is ever reached."""
+    result = _run_on_group_clock(experiment)
+    return result if isinstance(result, Outcome) else Simulation(experiment, values=ShapeBackend()).run()
+
+
 def run_clock(experiment: Experiment) -> Outcome:
     """Simulate only the timing of an experiment, unless the events depend on computed values."""
     error = None
     if experiment.task.schedule.last_step and fast_paths.NO_VALUES.applies(experiment):
-        result = _run_on_group_clock(experiment)
-        outcome = result if isinstance(result, Outcome) else Simulation(experiment, values=ShapeBackend()).run()
+        outcome = run_without_values(experiment)
         if isinstance(error := outcome.error, Interrupted | None):
             return _label_engine("time only", outcome)
     outcome = run_sim(experiment)
@@ -384,6 +401,8 @@ def _faster_engine_of_new_run(experiment: Experiment) -> EngineName | None:
     if not (is_vectorized or fast_paths.ARRIVALS_FIRST.applies(experiment)):
         return None
     is_wide = is_vectorized and experiment.num_ranks > FEW_RANKS
+    if is_vectorized and not is_wide and _prefers_fused_steps(experiment):
+        return None
     # A PyTorch model gets the most cores from the event-driven engine, as long as all its copies fit into memory.
     if task.model.is_opaque and not is_wide and experiment.num_ranks * sum(task.backward.leaf_nbytes) <= MANY_NBYTES:
         return None
@@ -391,6 +410,16 @@ def _faster_engine_of_new_run(experiment: Experiment) -> EngineName | None:
     if not pays_off(experiment.num_ranks, num_gradients, task.model.facts.least_values, task):
         return None
     return "vectorized" if is_vectorized else "arrivals first"
+
+
+def _prefers_fused_steps(experiment: Experiment) -> bool:
+    """Return whether few workers take local steps, which the event-driven engine computes faster, a round at once.
+
+    Plain local SGD is an exception, because another engine would round its results differently.
+    """
+    strategy = experiment.strategy
+    is_plain = not (strategy.steps.has_own_optimizer or experiment.large or strategy.recovery.elasticity)
+    return strategy.steps.period > 1 and has_built_in_programs(strategy) and not is_plain
 
 
 def _run_distributed(experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None) -> Outcome:
@@ -407,7 +436,7 @@ def _run_distributed(experiment: Experiment, progress: ProgressCallback | None, 
     task = experiment.task
     if fast_paths.VECTORIZED.applies(experiment) and task.model.facts.has_values and not task.schedule.is_saved:
         try:
-            outcome = _run_vectorized(experiment, progress, journal)
+            outcome = run_vectorized(experiment, progress, journal)
         except EngineNotApplicable as declined:
             failure = _cause_message(declined)
     processes.leave_group()
@@ -415,14 +444,8 @@ def _run_distributed(experiment: Experiment, progress: ProgressCallback | None, 
         return outcome
     message = (
         "--distributed: expected workers that all do the same (a synchronous server, a ring or local SGD), with "
-        "execution: batched and without faults, changes, checkpoint or timed_as; run it in one process"
+        "execution: batched and without checkpoint or lost ranks; run it in one process"
     )
     if failure:
         message += f"; the error was: {failure}"
     raise ScenarioError(message)
-
-
-def _run_vectorized(experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None) -> Outcome:
-    outcome = Simulation(experiment, progress, journal, is_vectorized=True).run()
-    outcome.devices = DeviceMesh(experiment.world_size).names
-    return outcome

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Coroutine
-from functools import cached_property
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar
 
-from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import Interrupted, PeerLost
 from psgdsim.base.system.signals import route_interrupts
 from psgdsim.core.node import Message
@@ -31,7 +29,7 @@ from psgdsim.sim.ranks.failure import FailureState
 from psgdsim.sim.ranks.frame_sizes import FrameSizeCache
 from psgdsim.sim.ranks.membership import FixedMembership, SimMembership
 from psgdsim.sim.ranks.personal import PersonalModels
-from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.recovery.restarts import RestartManager
 from psgdsim.sim.recovery.resuming import ResumeManager
 from psgdsim.sim.recovery.saving import SimCheckpointer
@@ -45,17 +43,11 @@ from psgdsim.sim.values.eager import EagerBackend
 from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.fork_pool import num_processes, use_fork_pool
 from psgdsim.sim.values.parallel import ParallelBackend
-from psgdsim.sim.values.row_programs import smallest_chunk
 from psgdsim.sim.values.shapes import ShapeBackend
-from psgdsim.sim.values.vectorized import VectorizedBackend
-from psgdsim.sim.vectorized.server import VectorizedServerNode
-from psgdsim.sim.vectorized.workers import VectorizedNode, run_vectorized_program
 
 
-def _choose_backend(experiment: Experiment, *, is_vectorized: bool) -> ValueBackend:
+def _choose_backend(experiment: Experiment) -> ValueBackend:
     task = experiment.task
-    if is_vectorized:
-        return VectorizedBackend(experiment.world_size, smallest_chunk(task))
     # An announced round already runs in the background.
     if not fast_paths.SIDE_BY_SIDE.applies(experiment) or task.model.own_round is not None:
         return EagerBackend()
@@ -70,12 +62,11 @@ class Simulation:
         experiment: the experiment to run.
         progress: called after every step of the first counting rank.
         journal: writes intermediate results when due.
-        is_vectorized: whether to use the vectorized engine instead of the event-driven engine.
         values: replaces the default value backend; with `ShapeBackend`, only time is simulated.
         has_shortcuts: whether collectives may be computed without simulating messages.
         verdict: with `ShapeBackend`, takes the place of each evaluation.
         may_skip: with `ShapeBackend`, whether steps may be skipped.
-        make_node: makes the node of a rank in the event-driven engine.
+        make_node: makes the node of a rank.
     """
 
     programs_type: ClassVar[type[ProgramSupervisor]] = ProgramSupervisor
@@ -86,7 +77,6 @@ class Simulation:
         progress: ProgressCallback | None = None,
         journal: RunJournal | None = None,
         *,
-        is_vectorized: bool = False,
         values: ValueBackend | None = None,
         has_shortcuts: bool = True,
         verdict: ScoreCallback | None = None,
@@ -96,10 +86,10 @@ class Simulation:
         check_sim_support(experiment)
         self.experiment = experiment
         self._journal = journal
-        self._is_vectorized = is_vectorized
         self.nodes: list[SimNode] = []
         self.ways_used: set[fast_paths.FastPath] = set()
-        self._wire_values(values or _choose_backend(experiment, is_vectorized=is_vectorized))
+        self._wire_values(values or _choose_backend(experiment))
+        self._wire_results()
         self._wire_ranks(progress, verdict)
         self.meetings = CollectiveDispatcher(self, has_shortcuts=has_shortcuts)
         self.skipping: StepSkipper | None = None
@@ -108,7 +98,7 @@ class Simulation:
         self._pairs: ModelCoupling | None = None
         if self.has_values and fast_paths.TIMED_AS.applies(experiment):
             self._pairs = create_coupling(self)
-        self._add_nodes(make_node)
+        self.nodes += [make_node(self, rank) for rank in range(experiment.num_ranks)]
         if self.has_values:
             self.evaluations.evaluate_initial()
 
@@ -118,7 +108,10 @@ class Simulation:
         self.sizes = FrameSizeCache()
         self.late_checks = DeferredChecks()
         self.personal = PersonalModels()
-        self.resuming = ResumeManager(self.experiment, values, self._journal)
+        self._host = self.experiment.task.model.host if self.has_values else None
+
+    def _wire_results(self) -> None:
+        self.resuming = ResumeManager(self.experiment, self.values, self._journal)
         self.evaluations = SimEvaluations(self.experiment, self._journal, self.resuming.saved_evals)
 
     def _wire_ranks(self, progress: ProgressCallback | None, verdict: ScoreCallback | None) -> None:
@@ -138,23 +131,9 @@ class Simulation:
         self.saving = SimCheckpointer(self)
         self.restarts = RestartManager(self)
 
-    def _add_nodes(self, make_node: Callable[[Simulation, int], SimNode]) -> None:
-        if self._is_vectorized:
-            # Only faults and single messages need a worker's own node, and a vectorized run has neither.
-            workers = cast(SimNode, VectorizedNode(self))
-            self.nodes += [workers] * self.experiment.world_size
-            make_node = VectorizedServerNode
-            self.ways_used.add(fast_paths.VECTORIZED)
-        self.nodes += [make_node(self, rank) for rank in range(len(self.nodes), self.experiment.num_ranks)]
-
-    @cached_property
-    def distinct_nodes(self) -> list[BaseSimNode]:
-        """The nodes without duplicates; all vectorized workers share one node."""
-        return list(dict.fromkeys(self.nodes))
-
-    def values_of(self, node: BaseSimNode) -> ValueBackend:
+    def values_of(self, node: RankProcess, /) -> ValueBackend:
         """Return the backend that computes a rank's values."""
-        return self.resuming.backend_for(node) if self._pairs is None else self._pairs.shapes
+        return self.resuming.backend_for(node.log) if self._pairs is None else self._pairs.shapes
 
     def deliver(self, dst: int, message: Message) -> None:
         """Put a message that has arrived into the receiver's mailbox."""
@@ -162,9 +141,7 @@ class Simulation:
 
     def _create_program(self, node: SimNode, first_step: int) -> Coroutine[Any, Any, None]:
         experiment = self.experiment
-        program = experiment.strategy.program(node.ranks[0], experiment.world_size)
-        if self._is_vectorized:
-            return run_vectorized_program(program, node, experiment.task)
+        program = experiment.strategy.program(node.rank, experiment.world_size)
         if self._pairs is not None:
             return self._pairs.run(program, node, first_step)
         task = experiment.clock_task.from_step(first_step)
@@ -180,10 +157,9 @@ class Simulation:
         Args:
             keeps_series: whether to keep the rows of all steps and the traffic over time, or only the totals.
         """
-        for node in self.distinct_nodes:
+        for node in self.nodes:
             node.log.keeps_rows &= keeps_series
-        host = self.experiment.task.model.host if self.has_values else None
-        with reduced_gc(self.experiment.num_ranks), use_fork_pool(host) as simulating:
+        with reduced_gc(self.experiment.num_ranks), use_fork_pool(self._host) as simulating:
             try:
                 with route_interrupts(self.failure.interrupt):
                     simulating(self._run_events)
@@ -230,14 +206,15 @@ class Simulation:
     def _stop(self) -> None:
         """Stop the remaining programs, and determine whether the run has failed."""
         if self.failure.error is None and not self.programs.have_ended:
-            if self._is_vectorized:
-                raise EngineNotApplicable("all wait for each other")
             self.failure.fail_run(self.programs.unnoticed or deadlock_error(self))
         self.programs.stop_all()
         if self._pairs is not None:
             self._pairs.finish()
         error = self.failure.error
-        if error is None and self.experiment.may_restart:
+        is_paused = self.members.history is not None and self.members.history.out_of_time_at is not None
+        if error is None and is_paused:
+            self.steps.end_in_pause()
+        if error is None and (self.experiment.may_restart or (is_paused and self.experiment.task.schedule.is_saved)):
             last_rows = [row for node in self.nodes for row in node.log.rows[-1:]]
             self.resuming.ensure_checkpoint(self.experiment.num_steps(last_rows))
         if not isinstance(error, Interrupted):

@@ -130,7 +130,7 @@ class StepSkipper:
         every = self._schedule.evaluate_every
         if self._is_retimed and every:
             next_step = min(next_step, step - step % every + every)
-        deadline = min(self._schedule.max_time or math.inf, run.faults.next_time(), run.saving.due_at)
+        deadline = min(self._schedule.max_time or math.inf, run.faults.next_time(), run.saving.policy.due_at)
         # A sum of durations that stands for a written time may miss it by rounding.
         return next_step, deadline * (1 - 3 * ROUNDING)
 

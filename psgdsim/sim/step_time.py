@@ -128,7 +128,7 @@ class StepTimer:
 
     def _run_without_values(self, experiment: Experiment, shapes: ShapeBackend) -> Outcome:
         check_sim_support(experiment)
-        if fast_paths.GROUP_CLOCK.applies(experiment, ignoring=fast_paths.SIZED):
+        if fast_paths.GROUP_CLOCK.applies(experiment):
             with contextlib.suppress(EngineNotApplicable):
                 return GroupClockRun(experiment, shapes=shapes, is_rough=self._is_rough).run(keeps_series=False)
         simulation = Simulation(experiment, values=shapes)
@@ -187,7 +187,10 @@ def _limit_to_window(experiment: Experiment, window: _TimingWindow) -> Experimen
     """Return the experiment for the steps of a window, without evaluations or a timeline."""
     # The rows of many workers take longer than their simulation; in lock step, the first one keeps the pace of all.
     is_many = experiment.world_size > MAX_FULL_TRACE_RANKS and fast_paths.is_symmetric(experiment)
-    scenario = experiment.scenario.model_copy(update={"trace": "off" if is_many else "steps"})
+    changes = {"trace": "off" if is_many else "steps"}
+    if experiment.scenario.execution == "batched" and fast_paths.is_symmetric(experiment):
+        changes["execution"] = "estimated"  # as for the model `sized`, whatever the model is
+    scenario = experiment.scenario.model_copy(update=changes)
     schedule = Schedule(experiment.task.schedule.steps_per_epoch, window.num_steps)
     return replace(experiment, scenario=scenario, task=experiment.task.derived(schedule=schedule))
 

@@ -60,6 +60,8 @@ class Steps:
         mean_weight: `({staleness: share of the gradients})` -> the mean factor on a gradient, if stale ones count less.
         has_own_optimizer: whether the strategy scales the steps itself, as with outer momentum, so that the step size
             is unknown.
+        num_messages: `(world_size)` -> the messages that all ranks receive in a step, if that grows much faster than
+            the number of workers. A run that will be slow then says so at its start.
     """
 
     period: int = 1
@@ -75,6 +77,7 @@ class Steps:
     num_updates: Callable[[int], float] | None = lambda _world_size: 1
     mean_weight: Callable[[Mapping[float, float]], float] | None = None
     has_own_optimizer: bool = False
+    num_messages: Callable[[int], int] | None = None
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):

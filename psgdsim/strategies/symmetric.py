@@ -6,9 +6,10 @@ from collections.abc import Coroutine
 from dataclasses import dataclass
 from typing import Any
 
+from psgdsim.base.user_code.sources import is_built_in
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.base import Program
+from psgdsim.strategies.base import Program, Strategy
 
 
 @dataclass(frozen=True)
@@ -50,3 +51,10 @@ class _SymmetricWrapper(Symmetric):
 def inherit_symmetry(inner: Program, wrapper: Program) -> Program:
     """Return `wrapper`, marked `Symmetric` if `inner` is; the wrapper must treat all ranks alike."""
     return _SymmetricWrapper(wrapper, inner) if isinstance(inner, Symmetric) else wrapper
+
+
+def has_built_in_programs(strategy: Strategy) -> bool:
+    """Return whether psgdsim itself defines all programs of a strategy."""
+    worker = strategy.worker
+    is_known = worker.is_built_in if isinstance(worker, Symmetric) else is_built_in(worker)
+    return is_known and (strategy.server is None or is_built_in(strategy.server))

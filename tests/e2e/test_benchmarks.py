@@ -53,6 +53,10 @@ def many_cores(text):
     assert alone == sweep == real
 
 
+def many_learners(results):
+    assert results["40"]["gossip"]["ratio"] > 0
+
+
 def many_ranks(text):
     assert "plain ring | four sites | 20 | no estimate" in text
 
@@ -179,6 +183,7 @@ TINY = {
     "large_script.py": ("--gpus 64 --layers 1 --steps 1", large_script),
     "large_tables.py": ("--rows 100 --columns 3", large_tables),
     "many_cores.py": ("--cores 16 --workers 2", many_cores),
+    "many_learners.py": ("methods --workers 40 --steps 2 --only gossip", many_learners),
     "many_ranks.py": ("errors --sizes 20 --methods 'plain ring'", many_ranks),
     # The gate does not install FedJAX, pfl-research and Flower (3 GB), so only psgdsim's side runs.
     "peers/run.py": ("fedjax --without-peers --clients 2 --pairs 1 --rounds 2", peers),

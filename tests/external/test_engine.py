@@ -177,7 +177,7 @@ def test_the_critical_path_leads_through_a_straggler(tmp_path, monkeypatch):
     changes = {"world_size": 3, "faults": [], "max_steps": 3, "evaluate": {"every": None}, "trace": "full"}
     given = scenario({"kind": "straggling"}, plugins=["straggling"], real=GLOO, **changes)
     run = psgdsim.run(given, mode="real", out="run")
-    events, _ = read_timeline(run.folder)
+    events = read_timeline(run.folder).events
     for rank in range(3):
         path = CriticalPath(events).ending_at(rank, run.summary["time_s"])
         assert any(piece.rank == 1 and piece.event and piece.event.name == "straggle" for piece in path)

@@ -19,6 +19,7 @@ from psgdsim.core.node import Kernel
 from psgdsim.scenario import read
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim import fast_paths
+from psgdsim.sim.composition import run_vectorized
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 
@@ -142,7 +143,7 @@ def test_entropy_coding_counts_the_codec_and_no_init(tiny: dict[str, Any]) -> No
 def test_the_vectorized_engine_gives_the_same_times(tiny: dict[str, Any], change: str) -> None:
     experiment = built(tiny | {"compute": SLOW}, change)
     assert fast_paths.VECTORIZED.applies(experiment)
-    fast, plain = (Simulation(experiment, is_vectorized=each).run() for each in (True, False))
+    fast, plain = run_vectorized(experiment), Simulation(experiment).run()
     assert fast.time == pytest.approx(plain.time, rel=1e-12)
     assert fast.reports[0].seconds["encode"] == pytest.approx(plain.reports[0].seconds["encode"]) != 0
 

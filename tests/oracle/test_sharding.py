@@ -207,7 +207,7 @@ def test_layers_of_unequal_size_are_no_straggler(run):
 
 def test_long_run_truncates_its_timeline_with_a_log_notice(run):
     result = run(strategy=all_reduce(3), max_steps=1000, compute={"kind": "constant", "time": "1 s"})
-    assert "the timeline ends after step 12" in (result.folder / "log.txt").read_text(encoding="utf-8")
+    assert "the timeline has the first" in (result.folder / "log.txt").read_text(encoding="utf-8")
 
 
 def test_a_fit_takes_rows_with_fewer_workers_than_a_group():

@@ -117,7 +117,7 @@ def _check_engines(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(engines, "pays_off", lambda *_: True)
         quick = case.run("quick", execution="batched")
-    if "group clock" in quick.summary["ways"]:
+    if {"no values", "group clock"} <= set(quick.summary["ways"]):
         return  # `_check_group_clock` holds it to its own law
     _assert_same_course(quick, case.plain)
     is_smooth = "codec" not in case.scenario and case.scenario["optimizer"]["kind"] in ("sgd", "momentum")
@@ -276,7 +276,7 @@ def _call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, 
 def _check_tools(case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     """The tools work in any order, agree with the folder, and leave its results as they were."""
     run, folder = case.plain, case.folder
-    has_events = case.scenario["trace"] == "full" or (case.scenario["trace"] is None and run.summary["world_size"] < 64)
+    has_events = case.scenario["trace"] in ("full", None)
     commands = [
         ["compare", run.folder, "--json"],
         ["report", run.folder, "-o", folder / "report.html"],

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Sequence
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 
 class EngineNotApplicable(BaseException):
@@ -84,6 +84,8 @@ class PerRank:
         return self._binary_op(other, operator.truediv)
 
     def __getitem__(self, place: Any) -> Any:
+        if type(place) is slice and hasattr(self.items, "shape"):
+            return PerRank(cast(Any, self.items)[:, place])
         return self.map(lambda item: item[place])
 
     def __eq__(self, other: object) -> bool:

@@ -15,9 +15,8 @@ from psgdsim.core.columns import RESERVED_COLUMNS
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.sim import fast_paths
+from psgdsim.sim import composition, fast_paths
 from psgdsim.sim.arrivals_first import run as arrivals_first
-from psgdsim.sim.simulation import Simulation
 from psgdsim.testing.training import run_scenario
 
 TOLERANCE: Final = 1e-5
@@ -115,7 +114,7 @@ def run_vectorized(experiment: Experiment) -> Outcome | None:
     if not fast_paths.VECTORIZED.applies(batched):
         return None
     try:
-        outcome = Simulation(batched, is_vectorized=True).run()
+        outcome = composition.run_vectorized(batched)
     except EngineNotApplicable:
         return None
     if outcome.error is not None:

@@ -112,11 +112,12 @@ class CollectiveGroup:
         self.ranks: Ranks = members if isinstance(members, range) else tuple(members)
         self.size = len(self.ranks)
         are_distinct = isinstance(members, range) or len(set(self.ranks)) == self.size
-        if node.rank not in self.ranks or not are_distinct:
+        is_member = node.rank < node.world_size if ranks is None else node.rank in self.ranks
+        if not (is_member and are_distinct):
             raise ProgramError(
                 f"rank {node.rank}: expected a collective of different ranks, this one among them; got {[*self.ranks]}"
             )
-        self.place = self.ranks.index(node.rank)
+        self.place = node.rank if ranks is None else self.ranks.index(node.rank)
 
     def place_of(self, rank: int | None) -> int:
         """Return the place of a rank, 0 for None.

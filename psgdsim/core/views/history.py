@@ -64,6 +64,7 @@ class ViewHistory:
         members: the members at the end of the run, or now.
         step_seconds: the time per step of the same run without faults, if that has been simulated [s].
         end: the end of a simulated run [s]; otherwise that is taken to be the last commit.
+        out_of_time_at: when `max_time` has ended the run during a pause [s], or None.
     """
 
     def __init__(self, size: int, step: int) -> None:
@@ -71,6 +72,7 @@ class ViewHistory:
         self.members: tuple[int, ...] = ()
         self.step_seconds: float | None = None
         self.end: float | None = None
+        self.out_of_time_at: float | None = None
         self._size = size
         self._step = step
         self._first_step = step
@@ -104,6 +106,11 @@ class ViewHistory:
     def stop(self, now: float) -> None:
         """Record that all members wait for a new view."""
         self._stopped_at = now if self._stopped_at is None else self._stopped_at
+
+    def end_pause(self, now: float) -> None:
+        """Record that the run ends while its remaining members wait."""
+        self.out_of_time_at = now
+        self.begin(View(0, self.members, self._step), [(None, now)], now)
 
     def begin(self, view: View, requests: Sequence[tuple[float | None, float]], now: float) -> None:
         """Record a new view, given each remaining member's time in a failed step and request time [s]."""

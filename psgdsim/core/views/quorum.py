@@ -11,6 +11,7 @@ from psgdsim.core.views.history import ViewHistory
 from psgdsim.core.views.protocol import CHANGING, COMMITTED, FAILED, MembershipRequest, View
 from psgdsim.core.views.rules import (
     CommitStep,
+    EndRun,
     EvictMember,
     FailRun,
     PauseTraining,
@@ -184,6 +185,9 @@ class Quorum:
                 self._num_lacking = num_lacking
                 state.paused_since = now if state.paused_since is None else state.paused_since
                 self.history.stop(now)
+            case EndRun():
+                self.history.end_pause(now)
+                self.end()
             case FailRun(cause):
                 who, why = self._last_loss
                 raise RankFailed(who, f"after step {max(state.committed, state.view.step)}", f"{why}; {cause}")

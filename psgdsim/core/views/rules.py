@@ -53,6 +53,7 @@ class QuorumState:
         stranded: the view's ranks whose group is broken and that have not yet asked for a new view; such ranks may
             still end a step.
         down: the lost workers that have not asked for a view since.
+        max_time: the time at which a pause ends the run [s].
     """
 
     size: int
@@ -72,6 +73,7 @@ class QuorumState:
     paused_since: float | None = None
     stranded: set[int] = field(default_factory=set)
     down: set[int] = field(default_factory=set)
+    max_time: float = math.inf
 
     @property
     def groups(self) -> RankGroups:
@@ -138,7 +140,11 @@ class FailRun(NamedTuple):
     cause: str
 
 
-QuorumDecision = View | CommitStep | EvictMember | PauseTraining | FailRun | None
+class EndRun:
+    """The time is up during a pause, so the run ends with the members' last step."""
+
+
+QuorumDecision = View | CommitStep | EvictMember | PauseTraining | EndRun | FailRun | None
 
 
 def next_decision(state: QuorumState, now: float) -> QuorumDecision:
@@ -238,7 +244,7 @@ def _has_left_view(state: QuorumState, rank: int) -> bool:
     return rank in state.waiting and state.waiting[rank].view == state.view.number
 
 
-def _pause_or_fail(state: QuorumState, members: set[int], step: int, now: float) -> PauseTraining | FailRun:
+def _pause_or_fail(state: QuorumState, members: set[int], step: int, now: float) -> QuorumDecision:
     everyone, least = set(range(state.size)), state.elasticity.min_workers
     absent = describe_ranks(everyone - members - _joinable_ranks(state, step, now))
     later = {rank for rank, first in state.from_step.items() if first > step + 1}
@@ -250,10 +256,12 @@ def _pause_or_fail(state: QuorumState, members: set[int], step: int, now: float)
             else f"{describe_ranks(later)} may only join at a later step"
         )
         return FailRun(f"{needs}, and {why}")
+    if now >= state.max_time:
+        return EndRun() if step else FailRun(f"max_time has passed before the first step, in a wait for {absent}")
     deadline = (now if state.paused_since is None else state.paused_since) + state.timeout
     if now >= deadline:
         return FailRun(f"training has paused for {state.timeout:g} s (real.join_timeout) without {absent}")
-    until = min([deadline, *(time for time in state.from_time.values() if time > now)])
+    until = min([deadline, state.max_time, *(time for time in state.from_time.values() if time > now)])
     return PauseTraining(until, _num_lacking(state, step, now))
 
 

@@ -49,6 +49,7 @@ class SampleOrder:
         self._rows = tuple(int(count) for count in rows)
         self._seed = seed
         self._num_passes = [max(1, IDS_PER_DRAW // max(1, len(shard))) for shard in shards]
+        self._draw_lengths = [num * len(shard) for num, shard in zip(self._num_passes, shards, strict=True)]
         self._draws: list[dict[int, np.ndarray]] = [{} for _ in shards]
         self._last_ids: dict[int, tuple[int, np.ndarray]] = {}
         # Per block: the index of the draw cached in each slot, and the draws, padded to one length.
@@ -101,7 +102,7 @@ class SampleOrder:
         """
         if step < 1 or not 0 <= block < len(self._shards):
             raise ValueError(f"expected step >= 1 and block in 0..{len(self._shards) - 1}; got {step} and {block}")
-        count, length = self._rows[block], self._draw_length(block)
+        count, length = self._rows[block], self._draw_lengths[block]
         parts = [self._shards[block][:0]]
         position, end = (step - 1) * count, (step - 1 + num) * count
         while position < end:
@@ -116,9 +117,10 @@ class SampleOrder:
     def _ids_per_rank(self, step: int, blocks: PerRank) -> PerRank:
         """Return the sample ids of the blocks of several ranks, in one array where draws are about equally long."""
         numbers = tuple(blocks.items)
-        if step < 1 or not all(0 <= block < len(self._shards) for block in numbers):
+        if step < 1 or min(numbers) < 0 or max(numbers) >= len(self._shards):
             raise ValueError(f"expected step >= 1 and blocks in 0..{len(self._shards) - 1}; got {step} and {numbers}")
-        counts, lengths = {self._rows[block] for block in numbers}, [self._draw_length(block) for block in numbers]
+        counts = set(map(self._rows.__getitem__, numbers))
+        lengths = list(map(self._draw_lengths.__getitem__, numbers))
         count = min(counts)
         if len(counts) > 1 or not count <= min(lengths) or max(lengths) > 2 * min(lengths):
             return PerRank([self.ids(step, block) for block in numbers])
@@ -135,7 +137,7 @@ class SampleOrder:
     def _cache_joint_draws(self, blocks: tuple[int, ...], number: np.ndarray) -> None:
         """Cache one draw of each block; `number` has the index of each block's draw, shape `(blocks,)`."""
         if blocks not in self._joint_draws:
-            longest = max(self._draw_length(block) for block in blocks)
+            longest = max(self._draw_lengths[block] for block in blocks)
             cached = np.full((CACHED_DRAWS, len(blocks)), -1)
             self._joint_draws[blocks] = cached, np.zeros((CACHED_DRAWS, len(blocks), longest), np.int32)
         cached, draws = self._joint_draws[blocks]
@@ -145,10 +147,6 @@ class SampleOrder:
             order = self._generate_draw(blocks[i], draw_id)
             draws[slot, i, : len(order)] = order
         cached[slots[stale], stale] = number[stale]
-
-    def _draw_length(self, block: int) -> int:
-        """Return how many ids one draw of a block has."""
-        return self._num_passes[block] * len(self._shards[block])
 
     def _generate_draw(self, block: int, number: int) -> np.ndarray:
         """Return one draw: consecutive passes over a block's shard."""

@@ -480,7 +480,7 @@ class RealNode(Node):
     def end_step(self, step: int, moment: RankLogSnapshot | None = None) -> None:
         """Close the row of a step."""
         if self.incarnation > 1:
-            self.log.record_incarnation(self.incarnation)
+            self.log.record_columns({"incarnation": self.incarnation})
         self.step_time = self.log.close_step(step, moment)["time"]
         self.on_row()
         BUFFER_POOL.release_idle()

@@ -19,6 +19,7 @@ from psgdsim.models.base import Model
 from psgdsim.report.explain.explanation import Bound as Bound
 from psgdsim.report.explain.explanation import Explanation as Explanation
 from psgdsim.report.explain.explanation import explain as explain_record
+from psgdsim.report.explain.longer_timeline import with_longer_timeline
 from psgdsim.report.explain.records import SimulatedTiming, read_run_trace, simulate_timing
 from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.report.scripts import script_waits
@@ -86,6 +87,7 @@ class _ElasticWhatIf(WhatIf):
         yield from super()._display_blocks()
 
 
+@pins_digests
 def explain(folder: str | os.PathLike[str]) -> Explanation:
     """Find the bottlenecks of a run.
 
@@ -105,10 +107,10 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
         logger.warning(warning)
     mode = "simulated" if run.summary["mode"] == "sim" else "real"
     waits = script_waits(run.summary)
-    if waits and not read_timeline(run.folder)[0]:
+    if waits and not read_timeline(run.folder).events:
         explanation = Explanation(run.summary["time_s"], run.summary["steps"], (), ())
     else:
-        explanation = explain_record(read_run_trace(run))
+        explanation = explain_record(with_longer_timeline(run, read_run_trace(run)))
     explanation = replace(explanation, other_traffic=checkpoint_note(run.summary, scenario_data(run.folder)))
     return replace(explanation, folder=run.folder, subject=f"{run.summary['scenario']}, {mode}", waits=waits)
 

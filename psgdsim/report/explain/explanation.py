@@ -97,6 +97,7 @@ class RunTrace:
         is_full: whether the run recorded the maximum number of events, so that `trace: full` would add none.
         redundancy: the mean number of workers that compute each sample.
         relay: the machine of the relay, in a real run between machines.
+        complete_until: the time up to which a cut trace lacks no step [s]; None to infer that from the events.
     """
 
     events: Mapping[int, Sequence[TraceEvent]]
@@ -112,6 +113,7 @@ class RunTrace:
     is_full: bool = False
     redundancy: float = 1.0
     relay: str | None = None
+    complete_until: float | None = None
 
 
 class Bound(NamedTuple):
@@ -306,7 +308,9 @@ def _last_step(record: RunTrace) -> StepEnd:
     Raises:
         PsgdsimError: the timeline covers no whole step.
     """
-    limit = min(max(event.end for event in events) for events in record.events.values()) if record.is_cut else math.inf
+    limit = record.complete_until if record.is_cut else math.inf
+    if limit is None:
+        limit = min(max(event.end for event in events) for events in record.events.values())
     steps = [step for step in record.steps if step.time <= min(limit + ROUNDING, record.end)]
     if not steps:
         raise PsgdsimError(f"expected a timeline of at least one step; got one that ends after {limit:.4g} s")

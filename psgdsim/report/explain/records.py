@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -41,7 +40,7 @@ class SimulatedTiming(NamedTuple):
     Args:
         seconds: the run's duration.
         steps: the number of steps.
-        record: the trace's events; None if there are too many ranks to record a trace.
+        record: the trace's events; None if the scenario records none.
         world_size: the number of workers.
         membership: as in `summary.json`; None unless the run is elastic.
     """
@@ -67,10 +66,12 @@ def read_run_trace(run: StoredRun) -> RunTrace:
     steps = [StepEnd(*row) for row in zip(run.steps["rank"].tolist(), run.steps["time"].tolist(), strict=True)]
     if not steps:
         raise PsgdsimError(f"{run.folder}: no step has ended; there is nothing to explain")
-    events, is_cut = read_timeline(run.folder)
+    events, is_cut, complete_until = read_timeline(run.folder)
     if not events:
         advice = f"run it again with {setting_advice('trace', 'full')}"
-        if run.summary["world_size"] > MAX_FULL_TRACE_RANKS:
+        if run.summary["mode"] == "sim" and "script" not in run.summary:
+            advice += ", or without the key trace"
+        elif run.summary["world_size"] > MAX_FULL_TRACE_RANKS:
             what_if = cli_or_python("--what-if", "what_if")
             advice += (
                 f", which is slow, or with at most {MAX_FULL_TRACE_RANKS} ranks; {what_if} works without a timeline"
@@ -90,7 +91,8 @@ def read_run_trace(run: StoredRun) -> RunTrace:
     links = dict(zip(run.links["name"].tolist(), run.links["utilisation"].tolist(), strict=True))
     network = stored_network(run, links)
     trace = replace(trace, network=network, advice=_make_advisor(run, network).advice)
-    return replace(trace, num_steps=run.summary["steps"], is_full=_has_full_trace(run))
+    is_full = complete_until is None and _has_full_trace(run)
+    return replace(trace, num_steps=run.summary["steps"], is_full=is_full, complete_until=complete_until)
 
 
 def _has_full_trace(run: StoredRun) -> bool:
@@ -130,13 +132,13 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
         ScenarioError: a change is not valid.
         PsgdsimError: the simulation failed.
     """
-    source = SourceWithObjects(_scenario_as_written(run, changes), objects)
-    changed = scenario.read(source, [*legacy_overrides(run.folder), *changes])
+    changed = changed_scenario(run, objects, changes)
     experiment, outcome = make_workload(changed, "sim").retime(run.folder)
     if outcome.error is not None:
         raise outcome.error
     if changes:
-        for warning in timing_warnings(experiment, outcome):
+        ended_waiting = [warning for warning in outcome.warnings if warning.code == "out-of-time"]
+        for warning in dict.fromkeys([*timing_warnings(experiment, outcome), *ended_waiting]):
             logger.warning(warning)
     events = {report.rank: report.events for report in outcome.reports if report.events}
     steps = [StepEnd(row["rank"], row["time"]) for row in outcome.rows]
@@ -150,7 +152,7 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
     advisor = RemedyAdvisor(
         changed.model_dump(mode="json"), links, outcome.time / max(1, num_steps), redundancy=redundancy
     )
-    is_full = experiment.timeline_steps == math.inf
+    is_full = experiment.scenario.trace == "full"
     record = RunTrace(
         events,
         steps,
@@ -164,8 +166,15 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
         num_steps,
         is_full,
         redundancy,
+        complete_until=outcome.timeline_end,
     )
     return SimulatedTiming(outcome.time, num_steps, record if events else None, experiment.world_size, membership)
+
+
+def changed_scenario(run: StoredRun, objects: UserObjects, changes: Sequence[str] = ()) -> scenario.Scenario:
+    """Return a run's scenario with changes, or raise `ScenarioError`."""
+    source = SourceWithObjects(_scenario_as_written(run, changes), objects)
+    return scenario.read(source, [*legacy_overrides(run.folder), *changes])
 
 
 def _scenario_as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -47,8 +47,16 @@ class _TraceDocument(msgspec.Struct):
     otherData: dict[str, int]  # noqa: N815 - likewise
 
 
-def read_timeline(folder: Path) -> tuple[dict[int, list[TraceEvent]], bool]:
-    """Return each rank's events without the faults, and whether the trace was truncated.
+class StoredTimeline(NamedTuple):
+    """Each rank's events without the faults; `RunTrace` documents the other fields."""
+
+    events: dict[int, list[TraceEvent]]
+    is_cut: bool
+    complete_until: float | None
+
+
+def read_timeline(folder: Path) -> StoredTimeline:
+    """Return the timeline of a run.
 
     Raises:
         PsgdsimError: the timeline is missing or damaged.
@@ -67,7 +75,8 @@ def read_timeline(folder: Path) -> tuple[dict[int, list[TraceEvent]], bool]:
                 row.cat, args.tag or row.name, start, start + row.dur / 1e6, args.step, args.peer, args.nbytes
             )
             events.setdefault(row.pid, []).append(event)
-    return events, timeline.otherData.get("dropped_events", 0) > 0
+    end = timeline.otherData.get("complete_until_ns")
+    return StoredTimeline(events, timeline.otherData.get("dropped_events", 0) > 0, None if end is None else end / 1e9)
 
 
 def mark_critical_path(folder: Path, spans: Iterable[tuple[int, int, str]]) -> None:

@@ -12,6 +12,7 @@ from fractions import Fraction
 from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.errors import PsgdsimError, name_hint
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import setting_advice
 from psgdsim.base.units import time_text
@@ -23,6 +24,7 @@ from psgdsim.report.plots.text import collapse_ranges, escape_label, keys_in_wor
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
 from psgdsim.report.units import axis_time_unit
 from psgdsim.runs.results.provenance import provenance_warnings
+from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -243,13 +245,16 @@ def plot_timeline(
         trace = json.loads((result.folder / "trace.json").read_text(encoding="utf-8"))
     except FileNotFoundError:
         raise PsgdsimError(f"{result.folder}: no trace.json; expected a run that has ended") from None
-    events, is_cut = trace["traceEvents"], trace.get("otherData", {}).get("dropped_events", 0) > 0
+    events = trace["traceEvents"]
     bars = [event for event in events if "cat" in event and event["dur"] > 0]  # the marks of `explain` have no kind
-    has_events = any(event["cat"] in _EVENT_COLOURS for event in bars)
+    is_readable = result.summary["world_size"] <= MAX_FULL_TRACE_RANKS or "complete_until_ns" not in trace.get(
+        "otherData", {}
+    )
+    has_events = is_readable and any(event["cat"] in _EVENT_COLOURS for event in bars)
     if not has_events and result.summary.keys() & {"membership", "restarts"}:
         draw_presence(axes, result.summary, until)
     elif any("cat" in event for event in events):
-        _draw_events(axes, result.summary, bars, until, is_cut=is_cut)
+        _draw_events(axes, result.summary, bars, until, trace.get("otherData", {}))
     else:
         again = f"run it again with {setting_advice('trace', 'full')}"
         raise PsgdsimError(f"{result.folder}: the run has no timeline; {again}")
@@ -259,7 +264,11 @@ def plot_timeline(
 
 
 def _draw_events(
-    axes: Axes, summary: Mapping[str, Any], bars: Sequence[Mapping[str, Any]], until: float | None, *, is_cut: bool
+    axes: Axes,
+    summary: Mapping[str, Any],
+    bars: Sequence[Mapping[str, Any]],
+    until: float | None,
+    about: Mapping[str, int],
 ) -> None:
     from matplotlib.patches import Patch
 
@@ -272,12 +281,8 @@ def _draw_events(
         rows.append("network")
     for kind, colour in _EVENT_COLOURS.items():
         top = {"send": 0.28, "receive": 0.56}.get(kind, 0.0)
-        for rank in sorted({event["pid"] for event in bars}):
-            spans = [
-                (event["ts"] / micros, event["dur"] / micros)
-                for event in bars
-                if event["pid"] == rank and event["cat"] == kind
-            ]
+        for rank, events in sorted(group_pairs((event["pid"], event) for event in bars).items()):
+            spans = [(event["ts"] / micros, event["dur"] / micros) for event in events if event["cat"] == kind]
             axes.broken_barh(spans, (rank - 0.42 + top, 0.26), facecolors=colour, linewidth=0)
     present = [kind for kind in _EVENT_COLOURS if any(event["cat"] == kind for event in bars)]
     handles = [Patch(color=_EVENT_COLOURS[kind]) for kind in present]
@@ -293,10 +298,11 @@ def _draw_events(
     axes.set_xlim(0, None if until is None else until / scale)
     axes.set_xlabel(f"time [{unit}]")
     _name_disturbances(axes, disturbances, micros)
-    if is_cut:
-        _shade_unrecorded(
-            axes, _last_bar_end([event for event in bars if event["cat"] in _EVENT_COLOURS]), summary["time_s"], scale
-        )
+    if about.get("dropped_events"):
+        last = _last_bar_end([event for event in bars if event["cat"] in _EVENT_COLOURS])
+        _shade_unrecorded(axes, min(last, about.get("complete_until_ns", math.inf) / 1e9), summary["time_s"], scale)
+        if (num_shown := len({event["pid"] for event in bars})) < num_ranks:
+            axes.set_ylabel(f"{num_shown} of {num_ranks} ranks are recorded")
 
 
 def _last_bar_end(bars: Sequence[Mapping[str, Any]]) -> float:
@@ -313,10 +319,10 @@ def _named_rows(num: int) -> list[int]:
 def _shade_unrecorded(axes: Axes, cut: float, whole: float, scale: float) -> None:
     """Shade the time after the last recorded activity, so that the ranks do not look idle."""
     right = axes.get_xlim()[1]
-    if cut / scale >= right:
+    if cut / scale >= right or math.isclose(cut, whole, abs_tol=1e-9):
         return
     axes.axvspan(cut / scale, right, facecolor="0.93", linewidth=0, zorder=-1)
-    note = f"grey: activity not recorded; the timeline ends at {time_text(cut)} of {time_text(whole)}"
+    note = f"grey: not recorded, except around faults; the timeline ends at {time_text(cut)} of {time_text(whole)}"
     axes.set_xlabel(f"{axes.get_xlabel()}\n{note}")
 
 

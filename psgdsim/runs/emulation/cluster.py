@@ -137,7 +137,7 @@ class SimulatedCluster(Simulation):
         idle = replace(experiment, scenario=scenario, strategy=strategy, resumed=None)
         super().__init__(idle, make_node=lambda _, rank: MirrorNode(self, rank))
         self._listener: OnNotice = lambda _rank, _notice, _due: None
-        self.restarts.absence_known_at = None  # only the real coordinator restarts a run
+        self.saving.policy.absence_known_at = None  # only the real coordinator restarts a run
         self.faults.takes_workers_back = experiment.server_takes_workers_back  # the idle strategy does not say so
         self.finished: set[int] = set()
 

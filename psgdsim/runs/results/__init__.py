@@ -110,7 +110,9 @@ def _file_writers(
         views = [
             TraceEvent("change", f"without {format_rank_list(ranks)}", start, end, 0) for start, end, ranks in absences
         ]
-        trace = chrome_trace(outcome.reports, [*outcome.network_events, *views], summary["world_size"])
+        trace = chrome_trace(
+            outcome.reports, [*outcome.network_events, *views], summary["world_size"], outcome.timeline_end
+        )
         trace["otherData"]["dropped_events"] += outcome.dropped_network_events
         write_atomically(path, lambda file: file.writelines(piece.encode() for piece in json_chunks(trace)))
 

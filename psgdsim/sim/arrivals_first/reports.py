@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -15,17 +15,21 @@ from psgdsim.core.columns import ACTIVITIES, StepMeasurements, step_row
 from psgdsim.core.trace import RankReport
 from psgdsim.sim.arrivals_first.arrivals import ArrivalLoop, FrameSize, ProtocolFrameSizes, WorkerStepColumns
 from psgdsim.sim.network.max_min import Ints
-
-
-def _table_rows(table: Mapping[str, Array]) -> Iterator[dict[str, Any]]:
-    """Yield the rows of a table that is stored as columns."""
-    for values in zip(*(column.tolist() for column in table.values()), strict=True):
-        yield dict(zip(table, values, strict=True))
+from psgdsim.sim.recovery.column_log import ColumnLog, StepTable, select_rows
+from psgdsim.sim.recovery.row_archive import RowArchive
 
 
 def _total_size(*parts: tuple[int, FrameSize]) -> FrameSize:
     """Return the total size of frames, given as pairs of a count and a size."""
     return sum(num * frame for num, (frame, _) in parts), sum(num * payload for num, (_, payload) in parts)
+
+
+def _last_rows(tables: Sequence[StepTable]) -> StepTable:
+    """Return the last row of each worker."""
+    # `unique` finds first occurrences, so the rows are reversed.
+    joined = {name: np.concatenate([table[name] for table in tables])[::-1] for name in tables[0]}
+    _, last = np.unique(joined["rank"], return_index=True)
+    return select_rows(joined, last)
 
 
 class WorkerRows:
@@ -58,11 +62,8 @@ class WorkerRows:
         self._losses = np.zeros(num, np.float32)  # of earlier updates whose reply is still in flight
         self._num_marked = np.zeros(num, np.int64)
         self._staleness = [Counter[int | float]() for _ in range(num)]
-        self._tables: list[dict[str, Array]] = []
-        self._num_reported = 0  # tables already returned by `new_rows`
-        self._file = file
-        self._series: list[RowSeries] = []  # each worker's rows before those of the tables
-        self._num_stored_reported = np.zeros(num, np.int64)
+        self.log = ColumnLog(num, RowArchive(file))
+        self._last_tables: list[StepTable] = []
 
     def add_finished_steps(self, workers: Ints, losses: Array, marks: Array) -> None:
         """Make the rows of the steps that have ended since the last call.
@@ -91,21 +92,6 @@ class WorkerRows:
         self._losses[has_new] = losses[latest[has_new]]
         self._first_update += len(workers)
 
-    def move_to_file(self) -> None:
-        """Move the finished rows to the file, if all are kept."""
-        if not self._keeps_all:
-            return
-        self._series = self._series or [RowSeries(self._file) for _ in self._steps]
-        for table in self._tables[: self._num_reported]:
-            self._num_stored_reported += np.bincount(table["rank"], minlength=len(self._steps))
-        for rank, series in enumerate(self._series):
-            for table in self._tables:
-                span = slice(*np.searchsorted(table["rank"], [rank, rank + 1]))
-                series.extend(_table_rows({name: column[span] for name, column in table.items()}))
-            series.flush()
-        self._tables = []
-        self._num_reported = 0
-
     def count_marks(self, workers: Ints, marks: Array) -> None:
         """Count the updates that the codec has marked.
 
@@ -131,9 +117,11 @@ class WorkerRows:
         samples = np.full(len(rank), self._batch_size)
         table = step_row(StepMeasurements(rank, step, time, nbytes, spent, samples, staleness))
         version = np.array(columns.update)[order] + 1
-        self._tables.append(table | {"loss": loss[order], "version": version})
-        if not self._keeps_all:
-            self._keep_last()
+        table |= {"loss": loss[order], "version": version}
+        if self._keeps_all:
+            self.log.tables.append(table)
+        else:
+            self._last_tables = [_last_rows([*self._last_tables, table])]
 
     def _count_steps(self, rank: Ints) -> Ints:
         """Count a new step for each entry of `rank` (ascending); return the per-worker step numbers."""
@@ -149,15 +137,6 @@ class WorkerRows:
         for (worker, value), number in zip(pairs.T.tolist(), numbers.tolist(), strict=True):
             self._staleness[worker][value] += number
 
-    def _keep_last(self) -> None:
-        """Drop all rows but the last one of each worker."""
-        joined = {name: np.concatenate([table[name] for table in self._tables]) for name in self._tables[0]}
-        rank = joined["rank"]
-        # `unique` finds first occurrences, so it searches from the end.
-        _, from_end = np.unique(rank[::-1], return_index=True)
-        last = len(rank) - 1 - from_end
-        self._tables = [{name: column[last] for name, column in joined.items()}]
-
     @property
     def sent_nbytes(self) -> int:
         """The bytes that all workers have sent so far."""
@@ -167,38 +146,13 @@ class WorkerRows:
         nbytes, _ = _total_size((num, self._frames.request), (num_pushed, self._frames.push))
         return nbytes
 
-    @property
-    def num_new(self) -> int:
-        """The number of rows added since the last call of `new_rows`; 0 unless all rows are kept."""
-        if not self._keeps_all:
-            return 0
-        num_stored = sum(map(len, self._series)) - int(self._num_stored_reported.sum())
-        return num_stored + sum(len(table["step"]) for table in self._tables[self._num_reported :])
-
-    def new_rows(self, every: int) -> Iterator[dict[str, Any]]:
-        """Yield the rows added since the last call, for the steps that are multiples of `every`."""
-        if not self._keeps_all:
-            return
-        for rank, series in enumerate(self._series):
-            yield from series.iter_every(int(self._num_stored_reported[rank]), len(series), every)
-            self._num_stored_reported[rank] = len(series)
-        tables = self._tables[self._num_reported :]
-        self._num_reported += len(tables)
-        for table in tables:
-            places = np.flatnonzero(table["step"] % every == 0)
-            yield from _table_rows({name: column[places] for name, column in table.items()})
-
     def reports(self, digest: str) -> list[RankReport]:
         """Return the reports of all workers.
 
         Args:
             digest: the digest of an empty list of models, since workers lead none.
         """
-        rows: list[list[dict[str, Any]]] = [[] for _ in self._steps]
-        for table in self._tables:
-            for row in _table_rows(table):
-                rows[row["rank"]].append(row)
-        all_rows = map(chain_rows, zip(self._series, rows, strict=True)) if self._series else rows
+        all_rows = self.log.rows_by_rank(self._last_tables)
         return [self._rank_report(rank, rank_rows, digest) for rank, rank_rows in enumerate(all_rows)]
 
     def _rank_report(self, rank: int, rows: Sequence[dict[str, Any]], digest: str) -> RankReport:

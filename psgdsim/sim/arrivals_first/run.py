@@ -90,7 +90,7 @@ class _ArrivalsFirstRun:
         self._first_step = 1 if saved is None else saved.step  # the model is that of the checkpoint until then
         self._frames = self._measure_frames(rule)
         overhead = experiment.scenario.network.message_overhead.nbytes
-        self._timeline = AsyncServerTimeline(num, experiment.max_events) if experiment.max_events else None
+        self._timeline = AsyncServerTimeline(experiment) if experiment.timeline_steps else None
         occupancy = LinkOccupancy(len(links.topology.links))
         self._link_stats = LinkStats(links, occupancy, len(links.topology.links))
         self._arrivals = ArrivalLoop(
@@ -161,7 +161,7 @@ class _ArrivalsFirstRun:
             self._workers.add_finished_steps(*self._updates.take_applied())
         if self._journal is not None and step % ARCHIVE_INTERVAL == 0:
             self._workers.add_finished_steps(*self._updates.take_applied())
-            self._workers.move_to_file()
+            self._workers.log.release(len(self._workers.log.tables))
         return self._end_step(step)
 
     def _end_step(self, step: int) -> bool:
@@ -209,13 +209,13 @@ class _ArrivalsFirstRun:
         """Return the number of step rows that have not been reported yet."""
         if self._keeps_all:
             self._workers.add_finished_steps(*self._updates.take_applied())
-        return self._workers.num_new + len(self._server.rows) - self._num_reported
+        return self._workers.log.num_new_rows + len(self._server.rows) - self._num_reported
 
     def rows(self, every: int) -> Iterator[dict[str, Any]]:
         """Yield the step rows since the last call, of one step in `every`."""
         start, self._num_reported = self._num_reported, len(self._server.rows)
         yield from self._server.rows.iter_every(start, self._num_reported, every)
-        yield from self._workers.new_rows(every)
+        yield from self._workers.log.new_rows(every)
 
     # --- the end ----------------------------------------------------------------------------------------------
 
@@ -230,15 +230,16 @@ class _ArrivalsFirstRun:
             raise EngineNotApplicable("an update must not be used, and the error must name its rank and step")
         reports = [*self._workers.reports(digests.digest(())), self._server.report(digests.digest(models))]
         if self._timeline is not None:
-            for report, events, num in zip(reports, self._timeline.events, self._timeline.num_dropped, strict=True):
-                report.events = events
-                report.dropped_events = num
+            for report, log in zip(reports, self._timeline.logs, strict=True):
+                report.events = log.events
+                report.dropped_events = log.dropped_events
         return Outcome(
             time=self._experiment.end_time(reports),
             reports=reports,
             evals=self._evaluations.rows(),
             models=models,
             error=self.interrupted,
+            timeline_end=None if self._timeline is None else self._timeline.budget.timeline_end,
             ways=[fast_paths.ARRIVALS_FIRST.name],
             links=self._link_stats.reports(now),
             link_bins=self._link_stats.bins(now),

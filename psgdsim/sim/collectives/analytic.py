@@ -29,7 +29,7 @@ from psgdsim.sim.collectives.routes import GroupRouteCache
 from psgdsim.sim.network.fluid import TIME_TOLERANCE
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import MessageRemainder
-from psgdsim.sim.network.ring_model import RingTiming
+from psgdsim.sim.network.ring_model import RingTiming, uncontended_rate
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.frame_sizes import MessageSizes
 from psgdsim.sim.ranks.process import RankProcess
@@ -97,6 +97,7 @@ class AnalyticCollective(ABC):
         self._network = run.cluster.network
         self._num_members = len(exchange.ranks)
         self._num_done = 0
+        self._last_entry = 0.0
         self._end_time = math.inf
         self._results: Sequence[Any] = ()
 
@@ -130,6 +131,7 @@ class AnalyticCollective(ABC):
             self.fall_back()
         member = CollectiveMember(node, position, value, node.now, node.log.waited, ImmediateEvent(self._env))
         self.members[position] = member
+        self._last_entry = node.now
         if self.is_full and self.has_results:
             values = [self.members[index].value for index in range(self._num_members)]
             self._results = await collective_results(self.exchange.pattern, values, node.compute)
@@ -186,6 +188,20 @@ class AnalyticCollective(ABC):
         # The whole collective was logged as a wait, except where the rank has computed beside it.
         log.charge_wait("transfer", min(float(timing.transfer[member.position]), log.waited - member.waited))
         log.count_sent(*sent[member.position].tolist())
+        if log.has_timeline or log.budget.has_faults:
+            self._add_events(member, sent)
+
+    def _add_events(self, member: CollectiveMember, sent: Ints, /) -> None:
+        """Record a member's part in the form that `TraceEvent` describes."""
+        node = member.node
+        nbytes = int(sent[member.position, 0])
+        successor = self.exchange.ranks[(member.position + 1) % self._num_members]
+        path = self._network.path(node.host, self._run.nodes[successor].host)
+        end = self._env.now if self.has_fallen_back else self._end_time
+        if rate := path.goodput * uncontended_rate(path, self._network.bandwidths):
+            end = min(end, self._last_entry + path.delay + 8.0 * nbytes / rate)
+        node.log.add_event("send", self.tag, self._last_entry, end=end, peer=successor, nbytes=nbytes)
+        node.log.add_event("receive", self.tag, self._last_entry)
 
     # --- as messages ------------------------------------------------------------------------------------------
 

@@ -23,7 +23,7 @@ from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.ranks.services import SimContext
 
 FEW_MEMBERS: Final = 16
-"""Groups up to this size simulate each message, which is cheap, if ranks overlap work or links change."""
+"""Groups up to this size simulate each message, which is cheap, for a timeline, overlaps or changing links."""
 
 
 class _StagedCollective:
@@ -99,8 +99,9 @@ class CollectiveDispatcher:
         num = len(exchange.ranks)
         if exchange.chunk is not None:
             return [partial(self._create_chunked_ring, exchange, tag)]
-        min_members = 3 if self._has_steady_links and self._is_global(node, exchange) else FEW_MEMBERS + 1
-        if num < min_members or node.log.has_timeline or self._network.slow_start is not None:
+        is_plain = self._has_steady_links and self._is_global(node, exchange) and not node.log.has_timeline
+        min_members = 3 if is_plain else FEW_MEMBERS + 1
+        if num < min_members or self._network.slow_start is not None:
             return []
         if len((FALLBACK_TAG_PREFIX + tag).encode()) > MAX_TAG_BYTES:  # the messages tell whether their own tags fit
             return []

@@ -127,7 +127,6 @@ class AnalyticChunkedRing(_BaseAnalyticRing):
     ) -> None:
         super().__init__(run, routes, exchange, tag, hops)
         self._send_starts: Floats | None = None  # by member [s]; None if the ring fell back before all entered
-        self._full_at = 0.0
         self._num_streaming = self._num_members
         self._stream_seconds = np.zeros(self._num_members)  # of each stream
         self._hops_end = 0.0
@@ -143,7 +142,6 @@ class AnalyticChunkedRing(_BaseAnalyticRing):
 
     def _timing_and_sizes(self) -> tuple[RingTiming, Ints]:
         starts = self._start_times()
-        self._full_at = self._env.now
         self._send_starts = starts
         if self._network.slow_start is not None:
             self._send_starts = starts + self._network.slow_start.extra_delays(
@@ -154,29 +152,14 @@ class AnalyticChunkedRing(_BaseAnalyticRing):
         timing = self._ring_model.timing(self._send_starts)
         return replace(timing, transfer=timing.transfer + self._send_starts - starts), np.zeros_like(self._sent_sizes)
 
-    def _log_transfer(self, member: CollectiveMember, timing: RingTiming, sent: Ints) -> None:
-        super()._log_transfer(member, timing, sent)
-        if member.node.log.has_timeline:
-            self._add_events(member)
-
     @cached_property
     def _uncontended_seconds(self) -> Floats:
         """The time of each member's stream without other traffic [s]."""
         seconds: Floats = self._ring_routes.delay + 8.0 * self._sent_sizes[:, 0] * self._ring_routes.seconds_per_bit
         return seconds
 
-    def _add_events(self, member: CollectiveMember) -> None:
-        log = member.node.log
-        position = member.position
-        end = min(
-            self._full_at + float(self._uncontended_seconds[position]),
-            self._env.now if self.has_fallen_back else self._end_time,
-        )
-        successor = self.exchange.ranks[(position + 1) % self._num_members]
-        log.add_event(
-            "send", self.tag, self._full_at, end=end, peer=successor, nbytes=int(self._sent_sizes[position, 0])
-        )
-        log.add_event("receive", self.tag, self._full_at)
+    def _add_events(self, member: CollectiveMember, _sent: Ints, /) -> None:
+        super()._add_events(member, self._sent_sizes)
 
     def _hand_over(self, unfinished: Sequence[CollectiveMember]) -> tuple[RingTiming, Ints] | None:
         if self._send_starts is None:
@@ -190,7 +173,7 @@ class AnalyticChunkedRing(_BaseAnalyticRing):
                 delay = max(0.0, float(self._send_starts[position] + self._ring_routes.delay[position]) - now)
                 rest = MessageRemainder(delay, float(state.unsent[position]))
                 self._send_remainder(member, position + 1, self.tag, int(self._sent_sizes[position, 0]), rest)
-        self._hops_end = min(self._end_time, self._full_at + self._critical_path(self._uncontended_seconds))
+        self._hops_end = min(self._end_time, self._last_entry + self._critical_path(self._uncontended_seconds))
         return state.timing, np.zeros_like(self._sent_sizes)
 
     async def _finish_with_messages(self, member: CollectiveMember) -> None:

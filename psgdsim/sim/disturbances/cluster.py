@@ -81,7 +81,10 @@ class SimCluster:
 
         delays = MessageDelays(experiment.changes, virtual, scenario.seed)
         self.transport = SimTransport(env, self.network, nodes, deliver, delays if delays.has_any else None)
-        self.event_log = DisturbanceLog(lambda: float(env.now), experiment.max_events)
+        self.timeline_budget = experiment.timeline_budget()
+        self.event_log = DisturbanceLog(
+            lambda: float(env.now), experiment.max_simulated_events(), self.timeline_budget.note_fault
+        )
 
         hosts = [self.topology.host_of(rank) for rank in range(experiment.num_ranks)]
         self.partitions = PartitionTracker(

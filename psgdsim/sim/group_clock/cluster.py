@@ -25,6 +25,8 @@ from psgdsim.sim.group_clock.links import NetworkTimeline
 from psgdsim.sim.group_clock.timeline import GroupTimeline
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.ranks.kernel_times import KernelTimes
+from psgdsim.sim.recovery.column_log import ColumnLog
+from psgdsim.sim.recovery.row_archive import RowArchive
 from psgdsim.sim.values.shapes import ShapeBackend
 
 
@@ -37,16 +39,28 @@ class CallCounts:
 
 
 class GroupClockCluster:
-    """The machines, links, faults and records of an experiment. `env` has the time of the slowest worker."""
+    """The machines, links, faults and records of an experiment. `env` has the time of the slowest worker.
 
-    def __init__(self, experiment: Experiment, on_estimate: OnEstimate, shapes: ShapeBackend | None = None) -> None:
+    `is_precise` is that of `RingHops`.
+    """
+
+    def __init__(
+        self,
+        experiment: Experiment,
+        on_estimate: OnEstimate,
+        shapes: ShapeBackend | None,
+        archive: RowArchive,
+        *,
+        is_precise: bool,
+    ) -> None:
         num = experiment.world_size
         self.experiment = experiment
         self.on_estimate = on_estimate
+        self._is_precise = is_precise
         self.call_counts = CallCounts()
         self.shapes = shapes or ShapeBackend()
         self.env = VirtualClock()
-        self.topology = experiment.topology.build(num)
+        self.topology = experiment.topology.build(experiment.num_ranks)
         self.links = NetworkTimeline(experiment, self.topology)
         self.speeds = np.array([self.topology.speed(rank) for rank in range(num)])
         self.kernel_times = KernelTimes.for_rank(experiment, self.topology, 0)
@@ -56,14 +70,21 @@ class GroupClockCluster:
         self.delays = RandomDelays(experiment, self.topology)
         self._fault_queues = (self.outages.queue, self.slowdowns.queue, self.links.cuts.queue)
         self._may_freeze = any(fault.effect(SuspendEffect) for fault in experiment.faults)
-        self.counters = RankCounters(num, 1 if experiment.trace == "off" else num)
+        self.counters = RankCounters(
+            num, 1 if experiment.trace == "off" else num, ColumnLog(experiment.num_ranks, archive)
+        )
         self.usage = GroupLinkStats([link.name for link in self.topology.links])
-        self.timeline = GroupTimeline(experiment)
+        self.timeline = GroupTimeline(experiment, self.outages, self.slowdowns, self.links.cuts)
 
     def reset(self, ranks: Ints, time: float) -> CostCache:
         """Drop all scheduled events, set the clock [s], and return a cost cache for the collectives of `ranks`."""
         self.env.restart_at(time)
-        return CostCache(self.links, ranks, has_only_streams=fast_paths.has_only_streams(self.experiment))
+        return CostCache(
+            self.links,
+            ranks,
+            has_only_streams=fast_paths.has_only_streams(self.experiment),
+            is_precise=self._is_precise,
+        )
 
     def begin_step(self, step: int, ranks: Ints, times: Floats) -> None:
         """Trigger the faults due when `ranks` begin a step at `times` [s]; infinity means that a rank does not."""

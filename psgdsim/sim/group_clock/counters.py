@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from psgdsim.base.io.row_file import Row
 from psgdsim.core.columns import ACTIVITIES, StepMeasurements, step_row
 from psgdsim.core.trace import RankReport
 from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.recovery.column_log import ColumnLog, StepTable, select_rows
 
 
 class _StepColumns(NamedTuple):
-    """Rows of `steps.csv` as columns. The last axis has the rows; `recorded` indexes `RankCounters._recorded`."""
+    """Rows of `steps.csv` as columns. The last axis has the rows; `recorded` holds dicts."""
 
     rank: Ints
     step: Ints
@@ -25,10 +27,19 @@ class _StepColumns(NamedTuple):
     seconds: Floats
     samples: Ints
     incarnation: Ints
-    recorded: Ints
+    recorded: NDArray[Any]
 
     def select(self, index: Any) -> _StepColumns:
         return _StepColumns._make(column[..., index].copy() for column in self)
+
+    def tables(self, recorded: Row) -> list[StepTable]:
+        """Return rows that have recorded the same; only those of restarted ranks have an incarnation."""
+        measured = StepMeasurements(self.rank, self.step, self.time, self.nbytes, list(self.seconds), self.samples)
+        table = step_row(measured) | recorded
+        is_restarted = self.incarnation > 1
+        if not is_restarted.any():
+            return [table]
+        return [select_rows(table, ~is_restarted), select_rows(table | {"incarnation": self.incarnation}, is_restarted)]
 
 
 @dataclass
@@ -40,13 +51,18 @@ class StepEndTotals:
     samples: Ints
     staleness: dict[int | float, Ints]
 
+    def copy(self) -> StepEndTotals:
+        """Return totals that share no array with these."""
+        staleness = copy.deepcopy(self.staleness)
+        return StepEndTotals(self.last.select(slice(None)), self.seconds.copy(), self.samples.copy(), staleness)
+
 
 class RankCounterSnapshot(NamedTuple):
     """A copy of the counters at the end of a step."""
 
     ended: StepEndTotals
     sent: Ints
-    num_blocks: int
+    num_tables: int
 
 
 class RankCounters:
@@ -56,21 +72,27 @@ class RankCounters:
         sent: each rank's total frame size and tensor size [byte].
         seconds: each rank's time in each activity except waiting, which is the rest.
         samples: the number of samples in each rank's finished gradients.
+        log: the rows.
     """
 
-    def __init__(self, num: int, num_traced: int) -> None:
+    def __init__(self, num: int, num_traced: int, log: ColumnLog) -> None:
         self.sent = np.zeros((num, 2), np.int64)
         self.seconds = np.zeros((len(ACTIVITIES) - 1, num))
         self.samples = np.zeros(num, np.int64)
         self._num_traced = num_traced
         zeros = np.zeros(num, np.int64)
         empty = _StepColumns(
-            np.arange(num), zeros, np.zeros(num), zeros, np.zeros((len(ACTIVITIES), num)), zeros, zeros, zeros
+            np.arange(num),
+            zeros,
+            np.zeros(num),
+            zeros,
+            np.zeros((len(ACTIVITIES), num)),
+            zeros,
+            zeros,
+            np.full(num, None),
         )
         self._ended = StepEndTotals(empty.select(slice(None)), self.seconds.copy(), zeros, {})
-        self._recorded: list[Row] = []
-        self._row_blocks: list[_StepColumns] = []
-        self._num_reported = 0
+        self.log = log
 
     @property
     def last_step(self) -> int:
@@ -86,8 +108,6 @@ class RankCounters:
         index = self.index(ranks)
         ended = self._ended
         last = ended.last
-        if self._recorded[-1:] != [recorded]:
-            self._recorded.append(recorded)
         seconds = self.seconds[:, index] - ended.seconds[:, index]
         last.seconds[:-1, index] = seconds
         last.seconds[-1, index] = np.maximum(times - last.time[index] - seconds.sum(axis=0), 0.0)
@@ -96,21 +116,30 @@ class RankCounters:
         last.nbytes[index] = self.sent[index, 0]
         last.samples[index] = self.samples[index] - ended.samples[index]
         last.incarnation[index] = incarnations[index]
-        last.recorded[index] = len(self._recorded) - 1
+        last.recorded[index] = recorded
         ended.seconds[:, index] = self.seconds[:, index]
         ended.samples[index] = self.samples[index]
         ended.staleness.setdefault(recorded.get("staleness", 0), np.zeros_like(self.samples))[index] += 1
-        self._row_blocks.append(last.select(ranks[: np.searchsorted(ranks, self._num_traced)]))
+        self.log.tables += last.select(ranks[: np.searchsorted(ranks, self._num_traced)]).tables(recorded)
+
+    def charge_last_wait(self, seconds: Floats) -> None:
+        """Count a part of each worker's wait in the last step as transfer [s]; no worker has been lost."""
+        transfer = ACTIVITIES.index("transfer")
+        self.seconds[transfer] += seconds
+        self._ended.seconds[transfer] += seconds
+        table = self.log.tables[-1]
+        table["transfer_s"] += seconds[table["rank"]]
+        table["wait_s"] = np.maximum(table["wait_s"] - seconds[table["rank"]], 0.0)
 
     def snapshot(self) -> RankCounterSnapshot:
         """Return the present state, for `rewind` and `repeat`."""
-        return RankCounterSnapshot(copy.deepcopy(self._ended), self.sent.copy(), len(self._row_blocks))
+        return RankCounterSnapshot(self._ended.copy(), self.sent.copy(), len(self.log.tables))
 
     def rewind(self, snapshot: RankCounterSnapshot) -> None:
         """Drop the steps since a snapshot; the lost time goes to the next row, and the bytes stay counted."""
-        self._ended = copy.deepcopy(snapshot.ended)
+        self._ended = snapshot.ended.copy()
         self.samples = snapshot.ended.samples.copy()
-        del self._row_blocks[snapshot.num_blocks :]
+        del self.log.tables[snapshot.num_tables :]
 
     def repeat(self, snapshot: RankCounterSnapshot, num: int, seconds: float) -> None:
         """Record `num` repetitions of the steps since a snapshot, which have taken `seconds`."""
@@ -118,17 +147,16 @@ class RankCounters:
         num_steps = ended.last.step - snapshot.ended.last.step  # 0 for the ranks that take no part
         sent = self.sent - snapshot.sent
 
-        def shift(rows: _StepColumns, turn: int | Ints) -> _StepColumns:
-            return rows._replace(
-                step=rows.step + turn * num_steps[rows.rank],
-                time=rows.time + turn * seconds * (num_steps[rows.rank] > 0),
-                nbytes=rows.nbytes + turn * sent[rows.rank, 0],
-            )
-
-        one_round = _concat_rows(self._row_blocks[snapshot.num_blocks :])
-        turns, index = np.indices((num, len(one_round.rank))).reshape(2, -1)
-        self._row_blocks.append(shift(one_round.select(index), turns + 1))
-        ended.last = shift(ended.last, num)
+        durations = seconds * (num_steps > 0)
+        for table in self.log.tables[snapshot.num_tables :]:
+            turns, index = np.indices((num, len(table["rank"]))).reshape(2, -1)
+            rows = select_rows(table, index)
+            for name, growth in {"step": num_steps, "time": durations, "bytes": sent[:, 0]}.items():
+                rows[name] += (turns + 1) * growth[rows["rank"]]
+            self.log.tables.append(rows)
+        ended.last.step[:] += num * num_steps
+        ended.last.time[:] += num * durations
+        ended.last.nbytes[:] += num * sent[:, 0]
         self.sent += num * sent
         worked = num * (ended.seconds - snapshot.ended.seconds)
         self.seconds += worked
@@ -141,25 +169,16 @@ class RankCounters:
 
     # --- results ----------------------------------------------------------------------------------------------
 
-    def _to_dicts(self, rows: _StepColumns) -> Iterator[Row]:
-        for *measured, incarnation, recorded in zip(*(column.T.tolist() for column in rows), strict=True):
-            row = step_row(StepMeasurements(*measured)) | self._recorded[recorded]
-            if incarnation > 1:
-                row["incarnation"] = incarnation
-            yield row
-
-    def num_rows(self) -> int:
-        """Return the number of rows since the last call of `rows`."""
-        return sum(len(block.rank) for block in self._row_blocks[self._num_reported :])
-
-    def rows(self, every: int) -> list[Row]:
-        """Return the rows since the last call, of one step in `every`."""
-        new = self._row_blocks[self._num_reported :]
-        self._num_reported += len(new)
-        return [row for block in new for row in self._to_dicts(block.select(block.step % every == 0))]
+    def last_tables(self) -> Iterator[StepTable]:
+        """Yield the last rows of the workers whose other rows are not kept."""
+        last = self._ended.last
+        untraced = last.select((last.rank >= self._num_traced) & (last.step > 0))
+        for step in np.unique(untraced.step):
+            rows = untraced.select(untraced.step == step)
+            yield from rows.tables(rows.recorded[0])
 
     def reports(self, end: float) -> list[RankReport]:
-        """Return the report of each rank, without events, for a run that ends at a time [s]."""
+        """Return the report of each rank, without rows and events, for a run that ends at a time [s]."""
         ended = self._ended
         waits = np.maximum(end - self.seconds.sum(axis=0), 0.0)
         columns = zip(np.vstack([self.seconds, waits]).T.tolist(), self.sent.tolist(), strict=True)
@@ -172,14 +191,4 @@ class RankCounters:
             report.staleness = {
                 staleness: int(counts[rank]) for staleness, counts in ended.staleness.items() if counts[rank]
             }
-        untraced = ended.last.select((ended.last.rank >= self._num_traced) & (ended.last.step > 0))
-        rows: list[list[dict[str, Any]]] = [[] for _ in reports]
-        for row in self._to_dicts(_concat_rows([*self._row_blocks, untraced])):
-            rows[row["rank"]].append(row)
-        for report, rank_rows in zip(reports, rows, strict=True):
-            report.rows = rank_rows
         return reports
-
-
-def _concat_rows(blocks: Sequence[_StepColumns]) -> _StepColumns:
-    return _StepColumns(*(np.concatenate(columns, axis=-1) for columns in zip(*blocks, strict=True)))

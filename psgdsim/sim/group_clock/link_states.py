@@ -97,7 +97,7 @@ class LinkChangeHistory:
         bandwidth = np.array([link.bandwidth for link in topology.links], float)
         self.nominal = NetworkState(bandwidth, np.array([link.latency for link in topology.links], float))
         self._env = VirtualClock()
-        self.event_log = DisturbanceLog(lambda: self._env.now, experiment.max_events)
+        self.event_log = DisturbanceLog(lambda: self._env.now, experiment.max_simulated_events())
         self._effects = _LinkEffects(self.nominal)
         self._interned = lru_cache(cache_size)(_state_from_bytes)
         schedules = LinkScheduler(self._env, topology, self._effects, self.event_log, lambda: None)

@@ -18,6 +18,7 @@ from psgdsim.sim.group_clock.faults import RankStatusChange, just_after
 from psgdsim.sim.group_clock.workers import WorkerClocks
 from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.ranks.elastic import initial_quorum
+from psgdsim.sim.recovery.restart_policy import RankSet
 from psgdsim.strategies.common.elastic.worker import STATE_TAG
 
 
@@ -95,9 +96,9 @@ class GroupMembership:
         """The times from which late workers may take part [s]."""
         return ()
 
-    def restartable_ranks(self, ranks: set[int], _now: float = math.inf, /) -> set[int]:
-        """Return the subset of `ranks` that can restart together at a time [s]; empty if too few can."""
-        return ranks if len(ranks) == self._world_size else set()
+    def eligible(self, ranks: set[int], _now: float = math.inf, /) -> RankSet:
+        """Return the subset of `ranks` that may restart at a time [s]."""
+        return RankSet(ranks, len(ranks) == self._world_size)
 
 
 class ElasticGroupMembership(GroupMembership):
@@ -208,10 +209,15 @@ class ElasticGroupMembership(GroupMembership):
         workers.update_counters(times)
         workers.step_starts = np.maximum(began, loss.time)
 
-    def regroup(self, step: int) -> View:
-        """Form and return the next view after a step, as seen by the first worker, with positions for ranks."""
+    def regroup(self, step: int) -> View | None:
+        """Form and return the next view after a step, as seen by the first worker, with positions for ranks.
+
+        The result is None if `max_time` passes first.
+        """
         now = self._request_views(step)
         while self._loss is None and self._quorum.state.is_revoked:
+            if self._quorum.is_over:
+                return None
             now = self._wait_for_change(now)
         if self._loss is not None:
             raise self._loss
@@ -296,8 +302,8 @@ class ElasticGroupMembership(GroupMembership):
         """The times from which late workers may take part [s]."""
         return self._quorum.state.from_time.values()
 
-    def restartable_ranks(self, ranks: set[int], now: float = math.inf, /) -> set[int]:
-        """Return the subset of `ranks` that can restart together at `now` [s]; empty if too few can."""
+    def eligible(self, ranks: set[int], now: float = math.inf, /) -> RankSet:
+        """Return the subset of `ranks` that may restart at `now` [s]."""
         state = self._quorum.state
         eligible = state.eligible(ranks, now)
-        return eligible if state.are_enough(eligible) else set()
+        return RankSet(eligible, state.are_enough(eligible))

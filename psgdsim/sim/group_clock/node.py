@@ -2,31 +2,35 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, NoReturn
+from typing import Any
 
 import numpy as np
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import Params, Payload, PyTree
-from psgdsim.core.collectives.base import JOIN
+from psgdsim.core.collectives.neighbours import GossipGraph, Neighbourhood
 from psgdsim.core.columns import recorded_columns
 from psgdsim.core.fast_paths import CollectiveSpec
-from psgdsim.core.node import ANY, Job, Kernel, Message, Node, snapshot
+from psgdsim.core.node import ANY, Job, Kernel, Message, snapshot
 from psgdsim.core.views.protocol import MembershipRequest
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
+from psgdsim.sim.group_clock.costs.base import CollectiveTiming
+from psgdsim.sim.group_clock.gossip import GroupNeighbourhood
+from psgdsim.sim.group_clock.kernel_shapes import result_shapes
 from psgdsim.sim.group_clock.members import ElasticGroupMembership, GroupMembership
 from psgdsim.sim.group_clock.steps import GroupStepHandler
 from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.node.lock_step import LockStepNode, refuse_message
 from psgdsim.sim.ranks.coroutines import SimJob, wait
 from psgdsim.sim.values import Value
-from psgdsim.sim.values.shapes import BlankValue, ShapeBackend
 
 # ruff: noqa: D102, ARG002 - `Node` documents the methods
 
 
-class GroupClockNode(Node):
+class GroupClockNode(LockStepNode):
     """Rank 0, with a clock for each worker. Anything that may differ between workers raises `EngineNotApplicable`.
 
     Args:
@@ -39,10 +43,6 @@ class GroupClockNode(Node):
         jobs: the spawned jobs that still run.
     """
 
-    rank = 0
-    num_servers = 0
-    fuses_steps = False
-
     def __init__(
         self,
         cluster: GroupClockCluster,
@@ -51,7 +51,7 @@ class GroupClockNode(Node):
         restored: PyTree,
         fail: Callable[[BaseException], None],
     ) -> None:
-        self.world_size = cluster.experiment.world_size
+        super().__init__(cluster.experiment, 0)
         self.times = members.workers.step_starts
         self.jobs: dict[SimJob, None] = {}
         self._cluster = cluster
@@ -75,6 +75,8 @@ class GroupClockNode(Node):
         return self._cluster.shapes.read(value)
 
     async def sleep(self, seconds: float) -> None:
+        if not 0 <= seconds < math.inf:  # the event-driven engine has the error
+            raise EngineNotApplicable("strategy")
         times = self.times + seconds
         await self._members.workers.wait_until(times)
         self.times = times
@@ -82,32 +84,32 @@ class GroupClockNode(Node):
     # --- communication ----------------------------------------------------------------------------------------
 
     async def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str) -> Any:
+        if self.num_servers:  # the collective and the server would not share their links
+            refuse_message(tag)
         self._cluster.call_counts.exchanges[exchange] += 1
         workers = self._members.workers
         self.times = await workers.run_collective(self.times, lambda costs: costs.cost_model(exchange, value), tag)
         return workers.costs.result_shapes(exchange, value)
 
+    def neighbours(self, graph: GossipGraph, /) -> Neighbourhood:
+        return GroupNeighbourhood(self, graph, self._cluster, self._members.workers)
+
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         members = self._members
-        if not (isinstance(members, ElasticGroupMembership) and members.is_copying):
-            _refuse_message(tag)
-        members.state_payloads.append(payload)
-
-    async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
-        _refuse_message(tag)
+        if isinstance(members, ElasticGroupMembership) and members.is_copying:
+            members.state_payloads.append(payload)
+            return
+        self._expect_server(dst, tag)
+        ends = self._steps.servers[0].push(payload, tag, self.times)
+        self.times = await members.workers.finish_transfer(CollectiveTiming(ends, ends - self.times))
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
-        _refuse_message(tag)
-
-    async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
-        jobs = []
-        try:
-            for coroutine in coroutines:
-                jobs.append(self.spawn(coroutine))
-        finally:
-            for coroutine in coroutines[len(jobs) :]:
-                coroutine.close()
-        return [await job.wait() for job in jobs]
+        self._expect_server(src, tag, timeout)
+        payload, start, ends = await self._steps.servers[0].replies.take(tag)
+        if self.times.max() > start:
+            refuse_message(tag)
+        self.times = await self._members.workers.finish_transfer(CollectiveTiming(ends, ends - start))
+        return Message(self.world_size, tag, payload)
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
         async def with_end() -> tuple[Any, Floats]:
@@ -135,13 +137,15 @@ class GroupClockNode(Node):
 
     def record(self, **values: Any) -> None:
         columns = recorded_columns(self.rank, values)
-        self._recorded |= {name: None if isinstance(value, Value) else value for name, value in columns.items()}
+        self._recorded |= {
+            name: None if isinstance(value, Value) else np.asarray(value).item() for name, value in columns.items()
+        }
 
     async def restore(self, state: PyTree) -> Any:
         return state if self._restored is None else snapshot(self._restored)
 
     async def is_last(self, step: int) -> bool:
-        return self._steps.is_last(step, self.times)
+        return self._steps.ends_round(step, self.times)
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         recorded = self._recorded
@@ -149,31 +153,6 @@ class GroupClockNode(Node):
         continues = await self._steps.end(step, self.times, state, recorded)
         self.times = self._members.workers.step_starts
         return continues
-
-    def end_step(self, step: int, moment: Any = None) -> None:
-        raise EngineNotApplicable("strategy")
-
-
-def result_shapes(shapes: ShapeBackend, kernel: Kernel, arguments: tuple[Any, ...]) -> PyTree:
-    """Return the shapes of a kernel's result."""
-    if kernel.forwards is not None:
-        return tuple(arguments[place] for place in kernel.forwards)
-    if kernel is JOIN and all(isinstance(part, Value) and part.shape for part in arguments[0]):
-        return _concat_shape(shapes, arguments[0])
-    if kernel.is_weighted_sum or kernel.is_reduction:  # tracing thousands of terms would take minutes
-        arguments = (arguments[0][:2], arguments[1][:2], *arguments[2:])
-    result = shapes.call(kernel, arguments)
-    return result if kernel.judge is None else result[0]
-
-
-def _concat_shape(shapes: ShapeBackend, parts: Sequence[Value]) -> BlankValue:
-    """Return the shape of a concatenation; one part of each shape is traced, because thousands would take seconds."""
-    sample = shapes.call(JOIN, (list({part.code: part for part in parts}.values()),))
-    return BlankValue((sum(part.shape[0] for part in parts), *sample.shape[1:]), sample.dtype)
-
-
-def _refuse_message(tag: str) -> NoReturn:
-    raise EngineNotApplicable(f"strategy (its message {tag!r} belongs to no collective with a price)")
 
 
 class _GroupClockJob:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from time import monotonic
 from typing import Any, Final
@@ -14,7 +16,9 @@ from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.signals import route_interrupts
 from psgdsim.base.units import time_left_text
-from psgdsim.core.trace import Outcome, ProgressCallback, RunJournal
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.core.trace import Outcome, ProgressCallback, RankReport, RunJournal
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import fast_paths
 from psgdsim.sim.gc_tuning import reduced_gc
@@ -24,13 +28,18 @@ from psgdsim.sim.group_clock.exactness import OnEstimate
 from psgdsim.sim.group_clock.members import ElasticGroupMembership, GroupMembership, TrainingStopped
 from psgdsim.sim.group_clock.node import GroupClockNode
 from psgdsim.sim.group_clock.restarts import GroupRestartManager
+from psgdsim.sim.group_clock.server import GroupServerNode
 from psgdsim.sim.group_clock.steps import GroupStepHandler
 from psgdsim.sim.group_clock.symmetry import check_symmetry
-from psgdsim.sim.node.outcome import OUT_OF_TIME_WARNING
+from psgdsim.sim.node.outcome import OUT_OF_TIME_WARNING, note_unfinished_pause
 from psgdsim.sim.ranks.coroutines import CoroutineRunner
 from psgdsim.sim.ranks.failure import FailureState
 from psgdsim.sim.recovery.resuming import empty_checkpoint
+from psgdsim.sim.recovery.row_archive import RowArchive
+from psgdsim.sim.values.fork_pool import use_fork_pool
+from psgdsim.sim.values.last_loss import MAX_LOOK_BACK, last_loss
 from psgdsim.sim.values.shapes import ShapeBackend
+from psgdsim.sim.vectorized.training import VectorizedTraining
 
 FEW_IN_ALL_TO_ALL: Final = 64
 """Estimates of all-to-alls are the least accurate, so messages are simulated up to this many workers."""
@@ -49,7 +58,7 @@ ESTIMATE_WARNING: Final = Diagnostic(
 class GroupClockRun:
     """One run on the group clock, which also supplies the intermediate results for the journal.
 
-    See `run_sim` and `StepTimer` for the arguments.
+    See `run_sim` and `StepTimer` for the arguments; `training` computes the values beside the clock.
     """
 
     def __init__(
@@ -61,12 +70,20 @@ class GroupClockRun:
         on_estimate: OnEstimate | None = None,
         shapes: ShapeBackend | None = None,
         is_rough: bool = False,
+        training: VectorizedTraining | None = None,
     ) -> None:
         self._is_rough = is_rough
         self._experiment = experiment
         self._progress = progress
         self._journal = journal
-        self._cluster = GroupClockCluster(experiment, on_estimate or self._on_estimate, shapes)
+        self._training = training
+        self._may_estimate = fast_paths.may_estimate(experiment)
+        archive = RowArchive(None) if training is None else training.resuming.archive
+        is_precise = experiment.task.model.facts.has_values and not self._may_estimate
+        self._cluster = GroupClockCluster(
+            experiment, on_estimate or self._on_estimate, shapes, archive, is_precise=is_precise
+        )
+        self._servers = [GroupServerNode(self._cluster) for _ in range(experiment.strategy.num_servers)]
         self.call_counts = self._cluster.call_counts
         self._has_estimates = False
         self._wall_start = monotonic()
@@ -75,6 +92,8 @@ class GroupClockRun:
         self._members = ElasticGroupMembership(self._cluster) if is_elastic else GroupMembership(self._cluster)
         self._restarts = GroupRestartManager(self._cluster, self._members)
         self._fast_paths = {fast_paths.NO_VALUES, fast_paths.GROUP_CLOCK}
+        if experiment.large is not None:
+            self._fast_paths.add(fast_paths.TIMED_AS)
         self._stopped_at: float | None = None  # when the run has ended, if no worker was training then [s]
 
     def run(self, *, keeps_series: bool = True, is_checked: bool = True) -> Outcome:
@@ -85,33 +104,49 @@ class GroupClockRun:
         experiment = self._experiment
         if is_checked:
             check_symmetry(self._cluster, self._members.workers.costs)
-        with route_interrupts(self._failure.interrupt):
-            self._members.begin(set(range(experiment.world_size)), 0, 0.0)
-            self._train()
-            while isinstance(self._failure.error, TrainingStopped) and self._restart(self._failure.error):
-                self._train()
-        with reduced_gc(experiment.num_ranks):
-            outcome = self._build_outcome(keeps_series=keeps_series)
+        host = None if self._training is None else experiment.task.model.host
+        # Without values, the garbage of restarts has large arrays, and must be collected soon.
+        gc_rule = nullcontext() if self._training is None else reduced_gc(experiment.num_ranks)
+        with gc_rule, use_fork_pool(host) as simulating:
+            with route_interrupts(self._failure.interrupt):
+                simulating(self._train_with_restarts)
+            with reduced_gc(experiment.num_ranks):
+                outcome = simulating(lambda: self._finish(keeps_series=keeps_series))
         is_resumable = experiment.task.schedule.is_saved and isinstance(outcome.error, Interrupted | None)
-        if self._journal is not None and is_resumable and (step := self._cluster.counters.last_step):
+        step = self._cluster.counters.last_step
+        if self._journal is not None and self._training is None and is_resumable and step:
             self._journal.save(empty_checkpoint(step))
         return outcome
+
+    def _train_with_restarts(self) -> None:
+        self._members.begin(set(range(self._experiment.world_size)), 0, 0.0)
+        self._train()
+        while isinstance(self._failure.error, TrainingStopped) and self._restart(self._failure.error):
+            self._train()
+
+    def _start_program(self, node: Node, task: Task) -> CoroutineRunner:
+        coroutine = self._experiment.strategy.program(node.rank, node.world_size)(node, task)
+        return CoroutineRunner(self._cluster.env, coroutine, lambda ended: self._fail(ended.error))
 
     def _train(self) -> None:
         """Run the program from the last checkpoint to completion or failure."""
         env = self._cluster.env
         last = self._restarts.last
-        steps = GroupStepHandler(self._cluster, self._members, self._restarts, self._report_progress)
+        steps = GroupStepHandler(
+            self._cluster, self._members, self._restarts, self._report_progress, self._servers, self._training
+        )
         node = GroupClockNode(self._cluster, self._members, steps, last.state, self._fail)
-        task = self._experiment.task
+        task = self._experiment.clock_task
         task = task.derived(first_step=last.step + 1, schedule=replace(task.schedule, last_ended=lambda: steps.step))
-        coroutine = self._experiment.strategy.program(0, node.world_size)(node, task)
-        program = CoroutineRunner(env, coroutine, lambda ended: self._fail(ended.error))
+        programs = [self._start_program(each, task) for each in (node, *self._servers)]
         try:
-            while not program.is_done and self._failure.error is None:
+            while self._failure.error is None and not all(program.is_done for program in programs):
+                if not env.event_heap:
+                    raise EngineNotApplicable("strategy (all ranks wait for each other)")
                 env.step()
         finally:
-            program.cancel()
+            for program in programs:
+                program.cancel()
             for job in list(node.jobs):
                 job.cancel()
         if self._failure.error is None:
@@ -126,6 +161,8 @@ class GroupClockRun:
         is_dense = cost is not None and cost.is_dense
         if not self._is_rough and experiment.world_size <= (FEW_IN_ALL_TO_ALL if is_dense else fast_paths.FEW_WORKERS):
             raise EngineNotApplicable
+        if not self._may_estimate:
+            raise EngineNotApplicable(fast_paths.NEEDS_ESTIMATE)
         self._has_estimates = True
 
     def _fail(self, error: BaseException | None) -> None:
@@ -142,45 +179,71 @@ class GroupClockRun:
         self._stopped_at = self._restarts.now
         return False
 
+    def _finish(self, *, keeps_series: bool) -> Outcome:
+        if self._training is None:
+            return self._build_outcome(keeps_series=keeps_series)
+        self._training.stop(self._failure.error)
+        outcome = self._build_outcome(keeps_series=keeps_series)
+        self._training.complete(outcome)
+        return outcome
+
+    def _rank_reports(self, end: float) -> list[RankReport]:
+        counters = self._cluster.counters
+        reports = counters.reports(end)
+        last_tables = list(counters.last_tables())
+        for server in self._servers:
+            reports.append(server.report())
+            last_tables += server.last_tables
+        for report, rows in zip(reports, counters.log.rows_by_rank(last_tables), strict=True):
+            report.rows = rows
+        return reports
+
     def _build_outcome(self, *, keeps_series: bool) -> Outcome:
         cluster = self._cluster
         experiment = self._experiment
         end = cluster.env.now if self._stopped_at is None else self._stopped_at
+        if self._members.history is not None:
+            end = self._members.history.out_of_time_at or end
         self._members.workers.close()
-        reports = cluster.counters.reports(end)
-        cluster.timeline.fill_reports(reports, cluster.outages, cluster.slowdowns, cluster.links.cuts, end)
+        reports = self._rank_reports(end)
+        cluster.timeline.fill_reports(reports, end)
         outcome = Outcome(
             end, reports, [], [], self._failure.located_error(), ways=fast_paths.ordered_names(self._fast_paths)
         )
         outcome.network_events = cluster.links.events(end)
         outcome.dropped_network_events = cluster.links.event_log.num_dropped
+        outcome.timeline_end = cluster.timeline.budget.timeline_end
         outcome.membership = self._members.history
-        if keeps_series:
+        if self._servers:
+            outcome.links, outcome.link_bins = self._servers[0].link_results()
+        elif keeps_series:
             cluster.count_background(end)
             outcome.links = cluster.usage.reports(end, has_queues=experiment.scenario.network.model != "ideal")
             outcome.link_bins = cluster.usage.bins(end)
-        if experiment.may_restart or self._restarts.log.records:
-            outcome.restarts = self._restarts.log.records
+        if experiment.may_restart or self._restarts.policy.records:
+            outcome.restarts = self._restarts.policy.records
         if self._has_estimates:
             outcome.warnings.append(ESTIMATE_WARNING)
         if outcome.error is None and self._stopped_at is None:
             outcome.time = experiment.end_time(reports)
         elif outcome.error is None:
             outcome.warnings.append(OUT_OF_TIME_WARNING)
+        note_unfinished_pause(outcome)
         return outcome
 
     # --- progress ---------------------------------------------------------------------------------------------
 
     def _report_progress(self) -> None:
+        self._failure.share_signal(self._cluster.counters.last_step)
         if self._failure.error is not None:  # a program in which nothing takes time would not notice a signal
             raise self._failure.error
         if self._progress is not None:
             state = self.state()
             last_step = self._experiment.task.schedule.last_step
-            self._progress(state["time_s"], state["steps"], last_step, None, state["bytes"]["total"])
+            self._progress(state["time_s"], state["steps"], last_step, self._last_loss(), state["bytes"]["total"])
         if self._journal is not None and self._journal.is_due:
             self._journal.write(self)
-        if self._journal is not None and monotonic() - self._wall_start > NOTICE_DELAY:
+        if self._journal is not None and self._training is None and monotonic() - self._wall_start > NOTICE_DELAY:
             self._announce_if_long()
 
     def _announce_if_long(self) -> None:
@@ -198,17 +261,21 @@ class GroupClockRun:
         """Return the run's progress."""
         counters = self._cluster.counters
         nbytes = int(counters.sent[:, 0].sum(dtype=float))  # a week of a large cluster overflows 64 bits
+        nbytes += sum(server.sent_nbytes for server in self._servers)
         now = float(self._members.workers.step_starts[0])
         return {"steps": counters.last_step, "time_s": now, "bytes": {"total": nbytes}}
 
-    def evals(self) -> list[Row]:
-        """Return the evaluations: none, because there are no values."""
-        return []
+    def _last_loss(self) -> float | None:
+        return last_loss([table for table in self._cluster.counters.log.tables[-MAX_LOOK_BACK:] if "loss" in table])
+
+    def evals(self) -> Sequence[Row]:
+        """Return the rows of all evaluations whose models have been computed."""
+        return [] if self._training is None else self._training.evaluations.ready_rows()
 
     def num_rows(self) -> int:
         """Return the number of step rows that have not been reported yet."""
-        return self._cluster.counters.num_rows()
+        return self._cluster.counters.log.num_new_rows
 
-    def rows(self, every: int) -> list[Row]:
+    def rows(self, every: int) -> Iterable[Row]:
         """Return the step rows since the last call, of one step in `every`."""
-        return self._cluster.counters.rows(every)
+        return self._cluster.counters.log.new_rows(every)

@@ -72,10 +72,12 @@ class RoundSkipper:
         is_local = self._period == 1 and self._members.is_between_votes(step)
         join_step, join_time = (math.inf, math.inf) if is_local else self._members.next_change()
         fault_step = cluster.next_fault_step(step)
-        next_step = min(schedule.last_step, self._restarts.next_step(step), fault_step - 1, join_step)
+        next_step = min(schedule.last_step, self._restarts.policy.next_step(step), fault_step - 1, join_step)
         earliest = float(self._members.workers.step_starts.min())
         fault_time = min(cluster.outages.next_time, cluster.slowdowns.next_time(earliest))
-        deadline = min(schedule.max_time or math.inf, self._restarts.due_at, cluster.links.interval_at(earliest).end)
+        deadline = min(
+            schedule.max_time or math.inf, self._restarts.policy.due_at, cluster.links.interval_at(earliest).end
+        )
         return next_step, min(deadline, fault_time, join_time) * (1 - 3 * ROUNDING)
 
     def _num_skippable(self, start: _RoundSnapshot, lengths: Floats, stop: float) -> int:

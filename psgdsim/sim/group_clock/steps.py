@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import numpy as np
 
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import PyTree
 from psgdsim.core.node import snapshot
+from psgdsim.core.stop_rules import EvaluationTimer
 from psgdsim.core.trace import WRITE_EVENT
 from psgdsim.scenario.building.device_memory import state_nbytes
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
@@ -18,9 +19,11 @@ from psgdsim.sim.group_clock.costs.base import CollectiveCostModel
 from psgdsim.sim.group_clock.faults import just_after
 from psgdsim.sim.group_clock.members import GroupMembership
 from psgdsim.sim.group_clock.restarts import GroupCheckpoint, GroupRestartManager
+from psgdsim.sim.group_clock.server import GroupServerNode
 from psgdsim.sim.group_clock.skipping import RoundSkipper
 from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.ranks.standstill import StandstillDetector
+from psgdsim.sim.vectorized.training import VectorizedTraining
 
 
 class GroupStepHandler:
@@ -29,6 +32,7 @@ class GroupStepHandler:
     Attributes:
         step: the last step that has ended or was skipped.
         has_skipped: whether any step was skipped.
+        servers: the server, if there is one.
     """
 
     def __init__(
@@ -37,6 +41,8 @@ class GroupStepHandler:
         members: GroupMembership,
         restarts: GroupRestartManager,
         report: Callable[[], None],
+        servers: Sequence[GroupServerNode],
+        training: VectorizedTraining | None,
     ) -> None:
         experiment = cluster.experiment
         self.step = restarts.last.step
@@ -45,6 +51,9 @@ class GroupStepHandler:
         self._members = members
         self._restarts = restarts
         self._report = report
+        self.servers = servers
+        self._training = training
+        self._timer = EvaluationTimer(experiment.task.schedule)
         self._schedule = experiment.task.schedule
         self._step_spec = experiment.strategy.steps
         self._standstill = StandstillDetector(experiment)
@@ -52,6 +61,7 @@ class GroupStepHandler:
         self._final_step = math.inf
         is_steady = experiment.compute.is_steady and not cluster.delays.has_any
         self._may_skip = is_steady and self._step_spec.repeats_from is not None
+        self._may_skip &= training is None and not self._schedule.has_target
         self._round_skipper = RoundSkipper(cluster, members, restarts, self._step_spec.period)
         self._local_skipper = RoundSkipper(cluster, members, restarts, 1)
         cluster.timeline.step = self.step + 1
@@ -61,7 +71,7 @@ class GroupStepHandler:
         is_reached = times <= self._members.workers.stops
         return times[is_reached] if is_reached.any() and not is_reached.all() else times
 
-    def is_last(self, step: int, times: Floats) -> bool:
+    def _is_last(self, step: int, times: Floats) -> bool:
         """Return whether the run ends with a step; the first worker to ask decides for all."""
         if self._decided_step < step < self._final_step:
             self._decided_step = step
@@ -69,34 +79,67 @@ class GroupStepHandler:
                 self._final_step = step
         return step >= self._final_step
 
+    def ends_round(self, step: int, times: Floats) -> bool:
+        """Return the answer of `Node.is_last`, which is also true where a resumed run had ended before."""
+        is_last = self._is_last(step, times)
+        return is_last if self._training is None else self._training.resuming.is_last(step, is_over=is_last)
+
     async def end(self, step: int, times: Floats, state: PyTree, recorded: Row) -> bool:
         """End a step at `times` [s], and return whether the run continues.
 
         `WorkerClocks.step_starts` then holds the times at which the next step begins.
         """
         members = self._members
-        is_saved = self._restarts.is_due(step, float(self._times_before_stop(times).min()))
+        is_saved = self._restarts.policy.is_due(step, float(self._times_before_stop(times).min()))
         if is_saved:
             times = await members.workers.wait_for_thaw(await self._write_checkpoint(times, state))
-        is_last = self.is_last(step, times)
-        self._apply_faults(step, times, is_last=is_last)
-        collectives = self._close_step(step, times, recorded)
+        tensors = self._compute_values(step)
+        next_starts, is_last = self._evaluate_and_decide(step, times)
+        self._apply_faults(step, times if is_last else next_starts, is_last=is_last)
+        collectives = self._close_step(step, times, recorded | tensors[0])
+        for server in self.servers:
+            server.follow_workers(step, times, tensors[-1], continues=not is_last)
+        if next_starts is not times and not is_last:
+            members.workers.begin_step_at(next_starts)
         if is_saved:
             self._record_checkpoint(step, times, state)
         members.raise_if_stopped(times, is_last=is_last)
         if standstill := self._standstill.check_step(0, step, float(times[0])):
             raise standstill
+        self._save_values(step, is_last=is_last)
         self._report()
         if self._may_skip and not is_last and not self._cluster.timeline.is_recording:
             self._skip_repeated_steps(collectives)
             await members.workers.wait_until(members.workers.step_starts)
         return not is_last
 
+    def _compute_values(self, step: int) -> list[Row]:
+        """Let the training catch up; return the tensors that the workers have recorded, and last the server's."""
+        if self._training is None:
+            return [{}]
+        self._training.advance(step)
+        return [node.recorded for node in self._training.nodes]
+
+    def _evaluate_and_decide(self, step: int, times: Floats) -> tuple[Floats, bool]:
+        """Return when the workers continue [s] and whether the run ends, by the rules of `StepBarrier`."""
+        schedule = self._schedule
+        is_evaluation = self._timer.is_due(step, float(times.min()))
+        if step >= schedule.last_step or (is_evaluation and schedule.has_target):
+            times = np.full_like(times, times.max())
+        is_last = self._is_last(step, times)
+        if self._training is not None and (is_evaluation or is_last):
+            time = times[0] if self._members.history is None else times.min()  # the first member to get here leads
+            is_last |= schedule.is_reached(self._training.evaluate(step, float(time)))
+        return times, is_last
+
+    def _save_values(self, step: int, *, is_last: bool) -> None:
+        if self._training is not None:
+            self._cluster.counters.log.release_old()
+            self._training.resuming.end_step(step, self._training.evaluations.ready_rows, is_end=is_last)
+
     async def _write_checkpoint(self, times: Floats, state: PyTree) -> Floats:
-        settings = self._cluster.experiment.scenario.checkpoint
-        if settings is None or settings.write_rate is None:
-            return times
-        return await self._members.workers.pause(times, state_nbytes(state) / settings.write_rate, WRITE_EVENT)
+        seconds = self._restarts.policy.writing_seconds(state_nbytes(state))
+        return await self._members.workers.pause(times, seconds, WRITE_EVENT) if seconds else times
 
     def _record_checkpoint(self, step: int, times: Floats, state: PyTree) -> None:
         checkpoint = None
@@ -137,7 +180,7 @@ class GroupStepHandler:
         ended = times <= workers.stops
         cluster.counters.close_step(step, workers.ranks[ended], times[ended], cluster.outages.incarnations, recorded)
         self.step = step
-        cluster.timeline.step = step + 1
+        cluster.timeline.end_step(step, float(times.max()))
         return collectives
 
     def _skip_repeated_steps(self, collectives: Counter[CollectiveCostModel]) -> None:
@@ -153,4 +196,5 @@ class GroupStepHandler:
         else:
             num, _ = self._round_skipper.after_round(self.step)
         self.step += num
+        self._cluster.timeline.step = self.step + 1
         self.has_skipped |= num > 0

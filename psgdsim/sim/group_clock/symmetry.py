@@ -13,11 +13,12 @@ from psgdsim.base.output.log import logger
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node, snapshot
-from psgdsim.core.views.protocol import COMMITTED, MembershipRequest, View
+from psgdsim.core.views.protocol import MembershipRequest
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.costs.cache import CostCache, ScatteredPart
-from psgdsim.sim.group_clock.node import result_shapes
+from psgdsim.sim.group_clock.kernel_shapes import result_shapes
+from psgdsim.sim.node.lock_step import answer_without_losses
 from psgdsim.sim.ranks.coroutines import CoroutineRunner, SimJob, gather, wait
 from psgdsim.sim.values.shapes import BlankValue
 from psgdsim.strategies.symmetric import Symmetric
@@ -94,7 +95,7 @@ class _DryRunNode(Node):
     def run(self) -> None:
         """Run the first round of this rank's program; raise `EngineNotApplicable` if a call is not the expected one."""
         experiment = self._cluster.experiment
-        coroutine = experiment.strategy.program(self.rank, self.world_size)(self, experiment.task)
+        coroutine = experiment.strategy.program(self.rank, self.world_size)(self, experiment.clock_task)
         programs: list[CoroutineRunner | SimJob] = []
         with contextlib.suppress(_DryRunEnded):
             programs.append(running := CoroutineRunner(self._env, coroutine, lambda _: None))
@@ -181,9 +182,7 @@ class _DryRunNode(Node):
         return SimJob(self._env, coroutine, self._jobs, self._on_program_end)
 
     async def consult(self, request: MembershipRequest) -> Any:
-        if request.is_watch:
-            return await wait(self._env.event())
-        return COMMITTED if request.kind == "commit" else View(1, tuple(range(self.world_size)))
+        return await answer_without_losses(self._env, request, self.world_size)
 
     def record(self, **values: Any) -> None:
         pass

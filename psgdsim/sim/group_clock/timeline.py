@@ -1,17 +1,47 @@
-"""The timeline of the first steps: each computation, and each collective as one message of each member."""
+"""The timeline as columns: each computation, and each collective as one message of each member.
+
+Of very many workers in collectives, the timeline shows a sample and those that any shown worker has waited for.
+The critical path is then complete.
+"""
 
 from __future__ import annotations
 
+import heapq
 import math
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
 
 import numpy as np
 
 from psgdsim.base.units import ROUNDING
+from psgdsim.core.timeline_budget import RecentEvents
 from psgdsim.core.trace import RankReport, TraceEvent
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim import fast_paths
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel
 from psgdsim.sim.group_clock.faults import LinkCutSchedule, OutageSchedule, SlowdownSchedule
-from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.network.max_min import Bools, Floats, Ints
+
+MAX_SHOWN: Final = 128
+NUM_SAMPLED: Final = 32
+"""With more than `MAX_SHOWN` workers, the sample has this size."""
+
+_STOP: Final = "stop"
+"""The kind of a column that removes each rank's earlier events that end after `ends`."""
+
+
+class _EventColumn(NamedTuple):
+    """One event of each of `ranks`; `peers` and `nbytes` may hold for all. A collective has a `cost` instead."""
+
+    kind: str
+    name: str
+    step: int
+    ranks: Ints
+    starts: Floats
+    ends: Floats
+    peers: Ints | int = -1
+    nbytes: Ints | int = 0
+    cost: CollectiveCostModel | None = None
 
 
 class GroupTimeline:
@@ -19,66 +49,150 @@ class GroupTimeline:
 
     Attributes:
         step: the current step.
+        budget: chooses the steps that are kept.
     """
 
-    def __init__(self, experiment: Experiment) -> None:
+    def __init__(
+        self, experiment: Experiment, outages: OutageSchedule, slowdowns: SlowdownSchedule, cuts: LinkCutSchedule
+    ) -> None:
         self.step = 1
-        self._last_step = experiment.timeline_steps
-        self._events: list[list[TraceEvent]] = [[] for _ in range(experiment.world_size if self._last_step else 0)]
+        self.budget = experiment.timeline_budget()
+        self._experiment = experiment
+        self._fault_histories = outages.history, slowdowns.history, cuts.history
+        self._num_known = [0, 0, 0]
+        self._faults: list[tuple[Sequence[int], str, float, float]] = []
+        self._fault_times: list[float] = []  # a heap of the starts and ends that no step has passed
+        self._columns: list[_EventColumn] = []
+        self._recent = RecentEvents[_EventColumn]()
+        self._is_sampled = experiment.world_size > MAX_SHOWN and fast_paths.is_symmetric(experiment)
 
     @property
     def is_recording(self) -> bool:
-        """Whether the current step is recorded."""
-        return self.step <= self._last_step
+        """Whether the current step is among the first ones, which are all recorded."""
+        return self.step <= self.budget.last_step
+
+    def _add(self, column: _EventColumn) -> None:
+        if self.is_recording:
+            self._keep(column)
+        elif self.budget.has_faults:
+            self._recent.current.append(column)
+
+    def _keep(self, column: _EventColumn) -> None:
+        self._columns.append(column)
+        num_shown = MAX_SHOWN if self._is_sampled else len(column.ranks)
+        self.budget.num_events += num_shown * (1 if column.cost is None else 2)
 
     def add(self, kind: str, name: str, ranks: Ints, starts: Floats, ends: Floats) -> None:
         """Record an event for each rank, omitting events of zero duration."""
-        if not self.is_recording:
-            return
-        for rank, start, end in zip(ranks.tolist(), starts.tolist(), ends.tolist(), strict=True):
-            if end > start * (1 + ROUNDING):
-                self._events[rank].append(TraceEvent(kind, name, start, end, self.step))
+        self._add(_EventColumn(kind, name, self.step, ranks, starts, ends))
 
     def add_collective(self, tag: str, ranks: Ints, cost: CollectiveCostModel, starts: Floats, ends: Floats) -> None:
         """Record a collective from each group's last entry on; see `TraceEvent` for the form."""
-        if not self.is_recording:
-            return
-        groups = cost.groups
-        begins = groups.latest_in_group(starts)
-        total = groups.broadcast(cost.seconds)
-        shares = np.divide(cost.peer_seconds, total, out=np.ones_like(total), where=total > cost.peer_seconds)
-        arrivals = begins + shares * (groups.latest_in_group(ends) - begins)
-        columns = (ranks, ranks[cost.peers], begins, arrivals, np.maximum(ends, begins), cost.sent[:, 0])
-        for rank, dst, begin, arrival, end, nbytes in zip(*(column.tolist() for column in columns), strict=True):
-            if nbytes:
-                self._events[rank].append(TraceEvent("send", tag, begin, arrival, self.step, dst, nbytes))
-            self._events[rank].append(TraceEvent("receive", tag, begin, end, self.step))
+        self._add(_EventColumn("receive", tag, self.step, ranks, starts, ends, cost=cost))
+
+    def add_messages(self, tag: str, pairs: tuple[Ints, Ints], starts: Floats, ends: Floats, nbytes: int) -> None:
+        """Record a message for each pair of a sender and a receiver."""
+        srcs, dsts = pairs
+        self._add(_EventColumn("send", tag, self.step, srcs, starts, ends, dsts, nbytes))
+        self._add(_EventColumn("receive", tag, self.step, dsts, starts, ends, srcs, nbytes))
 
     def truncate(self, ranks: Ints, stops: Floats) -> None:
         """Drop each rank's events that end after the rank's time in `stops` [s]."""
-        if self.is_recording:
-            for rank, stop in zip(ranks.tolist(), stops.tolist(), strict=True):
-                self._events[rank] = [event for event in self._events[rank] if event.end <= stop]
+        self._add(_EventColumn(_STOP, "", self.step, ranks, stops, stops))
 
-    def fill_reports(
-        self,
-        reports: list[RankReport],
-        outages: OutageSchedule,
-        slowdowns: SlowdownSchedule,
-        cuts: LinkCutSchedule,
-        end: float,
-    ) -> None:
+    def end_step(self, step: int, now: float) -> None:
+        """Begin the next step; the slowest worker has ended `step` at `now` [s]."""
+        self.budget.end_step(0, step, now)
+        self.step = step + 1
+        if self.budget.has_faults:
+            self._keep_near_faults(now)
+
+    # --- faults -----------------------------------------------------------------------------------------------
+
+    def _keep_near_faults(self, now: float) -> None:
+        for ranks, name, start, end in self._new_faults():
+            self._faults.append((ranks, name, start, end))
+            heapq.heappush(self._fault_times, start)
+            heapq.heappush(self._fault_times, end)
+        while self._fault_times and self._fault_times[0] <= now:
+            self.budget.note_fault(heapq.heappop(self._fault_times))
+        for column in self._recent.end_step(now, self.budget.fault_time):
+            self._keep(column)
+
+    def _new_faults(self) -> Iterator[tuple[Sequence[int], str, float, float]]:
+        """Yield the ranks, name, start and end [s] of each fault that has become known since the last call."""
+        losses, slowdowns, cuts = self._fault_histories
+        num_losses, num_slowdowns, num_cuts = self._num_known
+        self._num_known = [len(losses), len(slowdowns), len(cuts)]
+        for loss in losses[num_losses:]:
+            yield [loss.rank], "crash", loss.time, loss.back_at
+        for rank, span in slowdowns[num_slowdowns:]:
+            yield [rank], "freeze" if span.factor == math.inf else f"{span.factor:g}x slower", span.start, span.end
+        for fault, outage in cuts[num_cuts:]:
+            yield fault.ranks or (), "cut", outage.start, sum(outage)
+
+    # --- results ----------------------------------------------------------------------------------------------
+
+    def fill_reports(self, reports: list[RankReport], end: float) -> None:
         """Add the events to each rank's report, including the faults up to the run's `end` [s]."""
-        if not self._events:
+        if not self._experiment.timeline_steps:
             return
-        faults = [(loss.rank, "crash", loss.time, loss.back_at) for loss in outages.history]
-        for rank, span in slowdowns.history:
-            faults.append((rank, "freeze" if span.factor == math.inf else f"{span.factor:g}x slower", *span[:2]))
-        for fault, outage in cuts.history:
-            faults += [(rank, "cut", outage.start, sum(outage)) for rank in fault.ranks or ()]
-        for rank, name, start, stop in faults:
-            if start < end:
-                self._events[rank].append(TraceEvent("fault", name, start, min(stop, end), 0))
-        for report, events in zip(reports, self._events, strict=True):
-            report.events = events
-            report.dropped_events = int(max(0, self.step - 1 - self._last_step))  # at least one in each later step
+        self._keep_near_faults(end)
+        for rank, event in reversed(list(self._events_backwards())):
+            reports[rank].events.append(event)
+        for ranks, name, start, stop in self._faults[: self._experiment.max_simulated_events()]:
+            for rank in ranks if start < end else ():
+                reports[rank].events.append(TraceEvent("fault", name, start, min(stop, end), 0))
+        num_missing = self.step - 1 - len({column.step for column in self._columns})
+        for report in reports:  # at least one event in each missing step
+            report.dropped_events = max(num_missing, int(self._is_sampled and not report.events))
+
+    def _events_backwards(self) -> Iterator[tuple[int, TraceEvent]]:
+        """Yield the shown events with their ranks; a worker is shown up to the last time that it was awaited."""
+        num = self._experiment.num_ranks
+        is_shown = np.arange(num) % (num // NUM_SAMPLED + 1 if self._is_sampled else 1) == 0
+        stops = np.full(num, math.inf)
+        for column in reversed(self._columns):
+            if column.kind == _STOP:
+                stops[column.ranks] = np.minimum(stops[column.ranks], column.ends)
+                continue
+            if self._is_sampled:
+                is_shown[column.ranks[column.ends.argmax()]] = True
+                is_shown[_awaited_ranks(column, is_shown)] = True
+            for part in _plain_columns(column):
+                yield from _column_events(part, is_shown[part.ranks] & (part.ends <= stops[part.ranks]))
+
+
+def _awaited_ranks(column: _EventColumn, is_shown: Bools) -> Ints:
+    """Return the last member to enter, and the slowest sender, of each group that has a shown member."""
+    if (cost := column.cost) is None:
+        return column.ranks[:0]
+    members = cost.groups.members[:, np.unique(cost.groups.group_of[is_shown[column.ranks]])]
+    places = np.array([times[members].argmax(axis=0) for times in (column.starts, cost.peer_seconds)])
+    return column.ranks[np.take_along_axis(members, places, 0)]
+
+
+def _plain_columns(column: _EventColumn) -> list[_EventColumn]:
+    """Return the receives and the sends of a collective, and any other column as it is."""
+    if (cost := column.cost) is None:
+        return [column]
+    groups = cost.groups
+    begins = groups.latest_in_group(column.starts)
+    total = groups.broadcast(cost.seconds)
+    shares = np.divide(cost.peer_seconds, total, out=np.ones_like(total), where=total > cost.peer_seconds)
+    arrivals = begins + shares * (groups.latest_in_group(column.ends) - begins)
+    receives = column._replace(starts=begins, ends=np.maximum(column.ends, begins))
+    return [
+        receives,
+        receives._replace(kind="send", ends=arrivals, peers=column.ranks[cost.peers], nbytes=cost.sent[:, 0]),
+    ]
+
+
+def _column_events(column: _EventColumn, is_kept: Bools) -> Iterator[tuple[int, TraceEvent]]:
+    if column.kind == "send":
+        is_kept &= column.nbytes > 0
+    elif column.kind != "receive":
+        is_kept &= column.ends > column.starts * (1 + ROUNDING)
+    arrays = np.broadcast_arrays(column.ranks, column.starts, column.ends, column.peers, column.nbytes)
+    for rank, start, end, peer, nbytes in zip(*(array[is_kept].tolist() for array in arrays), strict=True):
+        yield rank, TraceEvent(column.kind, column.name, start, end, column.step, peer, nbytes)

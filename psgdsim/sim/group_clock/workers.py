@@ -19,6 +19,7 @@ from psgdsim.core.columns import ACTIVITIES, Activity
 from psgdsim.core.node import Kernel
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming
+from psgdsim.sim.group_clock.costs.bursts import GossipCostModel
 from psgdsim.sim.group_clock.costs.cache import CostCache
 from psgdsim.sim.group_clock.exactness import ExactnessChecker
 from psgdsim.sim.group_clock.fabric import CollectiveFabric
@@ -59,6 +60,7 @@ class WorkerClocks:
 
     Attributes:
         step_starts: when each worker began the current step [s].
+        cpu_free_at: when each worker ends its last kernel [s].
         stops: when a fault stops each worker [s]; infinite for workers that continue.
     """
 
@@ -72,7 +74,7 @@ class WorkerClocks:
         self._cluster = cluster
         self._exactness = ExactnessChecker(cluster.on_estimate)
         self._speeds = cluster.speeds[ranks]
-        self._cpu_free_at = self.step_starts  # when each CPU is free
+        self.cpu_free_at = self.step_starts
         self._gradient_seconds = np.zeros(len(ranks))  # the time of the whole gradient, of which kernels take shares
         self._seconds = np.zeros((len(ACTIVITIES) - 1, len(ranks)))
         self._kernel_spans: list[_KernelSpan] = []
@@ -106,17 +108,17 @@ class WorkerClocks:
         if kernel.is_concurrent:
             return times
         # Only a job's kernel can find the CPU busy, and its turn among the others may differ between workers.
-        is_queued = times is not self._cpu_free_at and bool((self._cpu_free_at > times).any())
+        is_queued = times is not self.cpu_free_at and bool((self.cpu_free_at > times).any())
         if is_queued:
             self._cluster.on_estimate(None)
-            times = np.maximum(times, self._cpu_free_at)
+            times = np.maximum(times, self.cpu_free_at)
         elif is_free:
             return times
         ends = times
         if not is_free:
             ends = self._run_kernel(kernel, arguments, result, times)
             # The slowest worker sets the kernel's turn; faster workers have continued computing meanwhile.
-            self._cpu_free_at = self._cpu_free_at + (ends - times) if is_queued else ends
+            self.cpu_free_at = self.cpu_free_at + (ends - times) if is_queued else ends
         await self.wait_until(ends)
         return ends
 
@@ -169,11 +171,11 @@ class WorkerClocks:
         for timing in self._transfers:
             if timing.ends[first] > until[first] or (timing.ends > until).any():
                 pending.append(timing)
-            elif (timing.ends > self._cpu_free_at).any():
-                in_flight.append(np.clip(timing.ends - self._cpu_free_at, 0.0, timing.transfer))
+            elif (timing.ends > self.cpu_free_at).any():
+                in_flight.append(np.clip(timing.ends - self.cpu_free_at, 0.0, timing.transfer))
         self._transfers = pending
         if in_flight:
-            self._seconds[_TRANSFER] += np.clip(until - self._cpu_free_at, 0.0, sum(in_flight))
+            self._seconds[_TRANSFER] += np.clip(until - self.cpu_free_at, 0.0, sum(in_flight))
 
     async def pause(self, times: Floats, seconds: float | Floats, name: str) -> Floats:
         """Let time pass, under a name on the timeline, and return the new times [s]."""
@@ -203,7 +205,14 @@ class WorkerClocks:
             await self.wait_until(timing.ends)
         entry.end = cluster.env.now
         self._transfers.append(timing)
-        cluster.timeline.add_collective(tag, self.ranks, cost, starts, timing.ends)
+        if not isinstance(cost, GossipCostModel):
+            cluster.timeline.add_collective(tag, self.ranks, cost, starts, timing.ends)
+        return timing.ends
+
+    async def finish_transfer(self, timing: CollectiveTiming) -> Floats:
+        """Wait for messages that belong to no collective, and return each worker's end time [s]."""
+        self._transfers.append(timing)
+        await self.wait_until(timing.ends)
         return timing.ends
 
     # --- booking ----------------------------------------------------------------------------------------------
@@ -227,7 +236,7 @@ class WorkerClocks:
         self._gradients = []
         self._step_collectives = []
         self.step_starts = times
-        self._cpu_free_at = np.maximum(self._cpu_free_at, times)
+        self.cpu_free_at = np.maximum(self.cpu_free_at, times)
         if not self.fabric.is_busy:
             self._update_link_stats()
         elif len(self._open_collectives) > MAX_OPEN_COLLECTIVES:
@@ -273,7 +282,11 @@ class WorkerClocks:
         self.costs.forget()  # reference cycles would keep the cost models of all restarts alive
         self.fabric.forget()
 
+    def begin_step_at(self, times: Floats) -> None:
+        """Move all workers ahead to `times` [s], at the end of a step."""
+        self.step_starts = self.cpu_free_at = times
+
     def advance(self, seconds: float) -> None:
-        """Move all workers ahead, at the end of a step."""
-        self.step_starts = self._cpu_free_at = self.step_starts + seconds
+        """Move all workers and their connections ahead, at the end of a step."""
+        self.begin_step_at(self.step_starts + seconds)
         self.costs.shift_last_use(seconds)

@@ -198,7 +198,7 @@ class SimNetwork:
             self._carrier.cancel(delivery.flow)
 
     def _create_flow(self, delivery: DeliveryEvent | BatchDelivery, path: FlowPath, nbits: float) -> Flow:
-        if type(delivery) is DeliveryEvent:  # only the vectorized engine sends parts, and it claims no links
+        if type(delivery) is DeliveryEvent:  # only the group clock sends batches, and it claims no links
             self.claims.add_message(path.links, self._env.now + path.delay)
         delivery.flow = Flow(path, nbits, delivery)
         return delivery.flow

@@ -8,8 +8,7 @@ multicast that the network copies reaches the remaining ranks.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
@@ -81,22 +80,12 @@ class SimTransport:
         self._delay = delay
         self._topology = network.topology
         self._in_flight: dict[InFlightMessage, None] = {}
-        self._num_bypassing = 0  # messages in flight that bypass this transport; see `busy`
         self.lost: dict[int, dict[int, str]] = {}
 
     @property
     def is_busy(self) -> bool:
         """Whether any message is in flight."""
-        return bool(self._in_flight) or self._num_bypassing > 0
-
-    @contextmanager
-    def busy(self) -> Iterator[None]:
-        """Count a message that bypasses this transport as in flight for the duration of a `with` block."""
-        self._num_bypassing += 1
-        try:
-            yield
-        finally:
-            self._num_bypassing -= 1
+        return bool(self._in_flight)
 
     # --- sending ----------------------------------------------------------------------------------------------
 

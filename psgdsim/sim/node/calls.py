@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Protocol
 
 from psgdsim.core.node import Kernel
 from psgdsim.core.trace import RankLog
 from psgdsim.sim import fast_paths
-from psgdsim.sim.node.services import NodeContext
+from psgdsim.sim.ranks.deferred_checks import DeferredChecks
 from psgdsim.sim.values import ValueBackend
 
 
+class KernelContext(Protocol):
+    """The parts of a run that a kernel's call reports to."""
+
+    has_values: bool
+    ways_used: set[fast_paths.FastPath]
+    late_checks: DeferredChecks
+
+
 def call_kernel(
-    run: NodeContext, values: ValueBackend, kernel: Kernel, arguments: tuple[Any, ...], log: RankLog
+    run: KernelContext, values: ValueBackend, kernel: Kernel, arguments: tuple[Any, ...], log: RankLog
 ) -> Any:
     """Return a kernel's result from a backend; `log` counts the updates that the kernel's `judge` replaces."""
     if kernel.forwards is not None:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, Protocol
 
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.types import Array, Params
 from psgdsim.core.trace import Outcome, RankReport
+from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import fast_paths
-from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.ranks.services import SimContext
 from psgdsim.sim.recovery.restarts import RestartManager
 from psgdsim.sim.recovery.resuming import ResumeManager
@@ -23,6 +23,9 @@ from psgdsim.sim.values.parallel import ParallelBackend
 OUT_OF_TIME_WARNING: Final = Diagnostic(
     "out-of-time", "max_time has passed while the run waited for workers, so its result is the last checkpoint"
 )
+ENDED_IN_PAUSE_WARNING: Final = Diagnostic(
+    "out-of-time", "max_time has passed while the run waited for workers, so it ends with the step before that pause"
+)
 
 
 class _OutcomeContext(SimContext, Protocol):
@@ -30,9 +33,6 @@ class _OutcomeContext(SimContext, Protocol):
     evaluations: SimEvaluations
     restarts: RestartManager
     resuming: ResumeManager
-
-    @property
-    def distinct_nodes(self) -> Sequence[BaseSimNode]: ...
 
 
 def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
@@ -46,6 +46,7 @@ def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
         links=run.cluster.link_stats.reports(run.env.now),
         network_events=run.cluster.event_log.network_events,
         dropped_network_events=run.cluster.event_log.num_dropped,
+        timeline_end=run.cluster.timeline_budget.timeline_end,
         membership=run.members.history,
         downtimes=list(run.cluster.downtimes),
         ways=_fast_path_names(run),
@@ -56,7 +57,9 @@ def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
         outcome.models = to_numpy(list(models))
     if can_compute:
         outcome.personal = to_numpy(run.personal.committed)
-        outcome.drift = _replica_drift(run, reports)
+        outcome.drift = replica_drift(
+            run.experiment, reports, {node.rank: node.models for node in run.nodes if node.is_up}
+        )
     if isinstance(run.values, ParallelBackend):
         outcome.devices = run.values.device_names
     if run.experiment.may_restart or run.restarts.records:
@@ -66,20 +69,25 @@ def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
     outcome.error = run.failure.located_error()
     if outcome.error is not None or run.restarts.is_out_of_time:
         outcome.time = float(run.env.now)
+    note_unfinished_pause(outcome)
     return outcome
 
 
-def _replica_drift(run: _OutcomeContext, reports: Sequence[RankReport]) -> float:
+def note_unfinished_pause(outcome: Outcome) -> None:
+    """Count and report the pause of an elastic run, if `max_time` has ended the run in it."""
+    if outcome.membership is not None and outcome.membership.out_of_time_at is not None:
+        outcome.time = outcome.membership.out_of_time_at
+        outcome.warnings.append(ENDED_IN_PAUSE_WARNING)
+
+
+def replica_drift(
+    experiment: Experiment, reports: Sequence[RankReport], models: Mapping[int, Sequence[Params]]
+) -> float:
     """Return `Outcome.drift`; only replicas with different digests are read."""
-    replicas = run.experiment.strategy.replicas(run.experiment.world_size)
-    distinct = {
-        report.digest: report.rank for report in reports if report.rank in replicas and run.nodes[report.rank].is_up
-    }
+    replicas = experiment.strategy.replicas(experiment.world_size)
+    distinct = {report.digest: report.rank for report in reports if report.rank in replicas and report.rank in models}
     if len(distinct) < 2:
         return 0.0
-    models: dict[int, Sequence[Params]] = {}
-    for node in run.distinct_nodes:
-        models |= zip(node.ranks, node.models_of_each(), strict=True)
     vectors = (_flatten_models(models[rank]) for rank in distinct.values())
     first = next(vectors)
     with np.errstate(all="ignore"):  # a run may have diverged
@@ -108,5 +116,12 @@ def _fast_path_names(run: _OutcomeContext) -> list[str]:
 
 def _rank_reports(run: _OutcomeContext, *, can_compute: bool) -> list[RankReport]:
     read = to_numpy if can_compute else contents_if_ready
-    digests = DigestCache() if can_compute else None
-    return [report for node in run.distinct_nodes for report in run.resuming.archive.reports(node, read, digests)]
+    digests = DigestCache()
+    archive = run.resuming.archive
+    reports = []
+    for node in run.nodes:
+        archive.drop_replayed(node.log, max(0, len(node.log.rows) - 1))
+        report = node.log.report(read, digests.digest(node.models) if can_compute else "", len(node.mailbox.unread))
+        report.rows = archive.prepend_to(report.rows, node.rank, node.log.num_released)
+        reports.append(report)
+    return reports

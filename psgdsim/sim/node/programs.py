@@ -9,7 +9,6 @@ from psgdsim.base.errors import PeerLost, RankFailed
 from psgdsim.sim.collectives.dispatcher import CollectiveDispatcher
 from psgdsim.sim.ranks.coroutines import CoroutineRunner
 from psgdsim.sim.ranks.process import RankProcess
-from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.ranks.services import SimContext
 from psgdsim.sim.recovery.restarts import RestartManager
 from psgdsim.sim.recovery.saving import SimCheckpointer
@@ -35,23 +34,23 @@ class ProgramSupervisor:
     """
 
     def __init__(self, run: _SupervisorContext, launch: ProgramFactory) -> None:
-        self.running: dict[BaseSimNode, CoroutineRunner] = {}
-        self.awaited: set[BaseSimNode] = set()
+        self.running: dict[RankProcess, CoroutineRunner] = {}
+        self.awaited: set[RankProcess] = set()
         self.must_look = False
         self.unnoticed: RankFailed | None = None
         self._run = run
         self._launch = launch
 
     def start_all(self) -> None:
-        """Start the program of each node; vectorized workers share one program."""
+        """Start the program of each node."""
         self.awaited.update(self._run.nodes)
-        for node in dict.fromkeys(self._run.nodes):
+        for node in self._run.nodes:
             self._start(node, self._launch(node, 1))
 
-    def _start(self, node: BaseSimNode, coroutine: Coroutine[Any, Any, None]) -> None:
+    def _start(self, node: RankProcess, coroutine: Coroutine[Any, Any, None]) -> None:
         self.running[node] = CoroutineRunner(self._run.env, coroutine, lambda program: self._on_end(node, program))
 
-    def _on_end(self, node: BaseSimNode, program: CoroutineRunner) -> None:
+    def _on_end(self, node: RankProcess, program: CoroutineRunner) -> None:
         run = self._run
         if not node.is_returning:
             self.awaited.discard(node)
@@ -59,8 +58,8 @@ class ProgramSupervisor:
         if program.error is not None:
             self.fail(node.rank, program.error)
         elif not (program.is_cancelled or run.restarts.is_pending):
-            run.barrier.record_end(node.ranks)
-            if node.ranks[0] in run.experiment.counting_ranks and self._is_training_over:
+            run.barrier.record_end(node.rank)
+            if node.rank in run.experiment.counting_ranks and self._is_training_over:
                 self._forget_absent()
 
     @property

@@ -9,7 +9,7 @@ from psgdsim.sim.node.programs import ProgramSupervisor
 from psgdsim.sim.node.steps import StepEndHandler
 from psgdsim.sim.ranks.deferred_checks import DeferredChecks
 from psgdsim.sim.ranks.frame_sizes import FrameSizeCache
-from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.ranks.services import SimContext
 from psgdsim.sim.recovery.resuming import ResumeManager
 from psgdsim.sim.recovery.saving import SimCheckpointer
@@ -29,5 +29,5 @@ class NodeContext(SimContext, Protocol):
     saving: SimCheckpointer
     skipping: StepSkipper | None
 
-    def values_of(self, node: BaseSimNode) -> ValueBackend:
+    def values_of(self, node: RankProcess, /) -> ValueBackend:
         """Return the backend that computes a rank's values."""

@@ -32,7 +32,7 @@ class SimNode(RankProcess):
     """
 
     def __init__(self, run: NodeContext, rank: int) -> None:
-        super().__init__(run.experiment, run.env, run.cluster.topology, rank)
+        super().__init__(run.cluster, rank)
         self.fuses_steps = fast_paths.FUSED_STEPS.applies(run.experiment)
         self._run = run
         self._transport = run.cluster.transport
@@ -260,7 +260,7 @@ class SimNode(RankProcess):
 
     def _close_step(self, step: int, moment: RankLogSnapshot | None = None) -> None:
         if self.is_restarted:
-            self.log.record_incarnation(self.incarnation)
+            self.log.record_columns({"incarnation": self.incarnation})
         self.log.close_step(step, moment)
         self.processor.end_step()
         self.step = step

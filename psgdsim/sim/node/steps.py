@@ -7,17 +7,15 @@ from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import Any, Protocol
 
-from psgdsim.base.errors import Interrupted
 from psgdsim.base.types import Params
 from psgdsim.core.stop_rules import TargetScore
 from psgdsim.core.trace import ProgressCallback, RunJournal
 from psgdsim.sim.node.live_results import SimLiveResults
 from psgdsim.sim.ranks.coroutines import wait
-from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.ranks.services import SimContext
 from psgdsim.sim.recovery.restarts import RestartManager
 from psgdsim.sim.recovery.resuming import ResumeManager
-from psgdsim.sim.values import processes
 from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.last_loss import last_loss
 
@@ -29,9 +27,6 @@ class _StepEndContext(SimContext, Protocol):
     resuming: ResumeManager
     restarts: RestartManager
     evaluations: SimEvaluations
-
-    @property
-    def distinct_nodes(self) -> Sequence[BaseSimNode]: ...
 
 
 class StepEndHandler:
@@ -49,12 +44,9 @@ class StepEndHandler:
         self._journal = journal
         self._verdict = verdict
         self._needs_replicas = run.has_values and run.experiment.task.measures.needs_replicas
-        is_untraced = run.experiment.trace == "off"
-        self._live_results = SimLiveResults(
-            run.nodes, run.resuming.archive, run.evaluations, self._progress_state, is_untraced=is_untraced
-        )
+        self._live_results = SimLiveResults(run.nodes, run.resuming.archive, run.evaluations, self._progress_state)
 
-    async def end(self, node: BaseSimNode) -> bool:
+    async def end(self, node: RankProcess) -> bool:
         """Return whether a node continues after ending a step."""
         run = self._run
         if run.failure.error is not None:
@@ -64,17 +56,17 @@ class StepEndHandler:
         if node is run.members.reporter:
             self._report_progress(node)
             run.personal.end_step(run.nodes)
-            run.resuming.archive.collect(run.distinct_nodes, self._num_final_rows)
+            run.resuming.archive.collect(run.nodes, self._num_final_rows)
         continues = await self._should_continue(node)
         if node is run.members.leader:
-            run.resuming.end_step(node.step, run.distinct_nodes, run.evaluations.ready_rows, is_end=not continues)
+            run.resuming.end_step(node.step, run.evaluations.ready_rows, is_end=not continues)
         if not continues:
             run.members.dismiss_waiting()
             if node is run.members.leading_server:
                 run.cluster.link_stats.end_training(run.env.now)
         return continues
 
-    def _num_final_rows(self, node: BaseSimNode) -> int:
+    def _num_final_rows(self, node: RankProcess) -> int:
         """Return how many of the rows in a node's log can no longer change."""
         run = self._run
         num = run.restarts.num_final_rows(node)
@@ -84,12 +76,12 @@ class StepEndHandler:
             num = min(num, bisect_left(node.log.rows, replayed_until, key=itemgetter("time")))
         return num
 
-    async def _should_continue(self, node: BaseSimNode) -> bool:
+    async def _should_continue(self, node: RankProcess) -> bool:
         """Ask the barrier whether to continue; submit the node's models if the evaluation needs all replicas."""
         run = self._run
         if not (self._needs_replicas and run.experiment.strategy.is_lock_step):
             return await run.barrier.decide(node)
-        is_evaluation = run.barrier.is_evaluation(node.earliest, node.step)
+        is_evaluation = run.barrier.is_evaluation(node.now, node.step)
         if is_evaluation:
             run.evaluations.add_replicas(node.step, self._worker_models(node))
         continues = await run.barrier.decide(node)
@@ -107,6 +99,17 @@ class StepEndHandler:
         num_awaited = self._collect_replicas(step, time) if self._needs_replicas else 0
         return run.evaluations.add(time, step, run.members.leader.models, num_awaited)
 
+    def end_in_pause(self) -> None:
+        """Evaluate the last step of an elastic run that ends while its members wait."""
+        run = self._run
+        members = [run.nodes[rank] for rank in sorted(run.members.workers)]
+        last = max([*members, *run.nodes], key=lambda node: node.step if node.models else 0)
+        for node in members:
+            node.models = node.models or last.models  # a new member has a copy of the state, but has ended no step
+        if run.has_values and last.models:
+            replicas = {node.rank: node.models for node in members if self._needs_replicas}
+            run.evaluations.evaluate_final(run.env.now, last.step, run.members.leader.models, replicas)
+
     def _collect_replicas(self, step: int, time: float) -> int:
         """Give an evaluation the workers' models; return how many workers the evaluation must wait for instead."""
         run = self._run
@@ -118,7 +121,7 @@ class StepEndHandler:
         if not strategy.is_lock_step:
             # The workers have no common step, so each counts with its latest models.
             latest: dict[int, Sequence[Params]] = {}
-            for node in run.distinct_nodes:
+            for node in run.nodes:
                 latest |= self._worker_models(node)
             run.evaluations.add_replicas(step, latest)
             return 0
@@ -126,35 +129,30 @@ class StepEndHandler:
             return 0
         return sum(run.nodes[rank].is_up for rank in run.members.workers)
 
-    def _worker_models(self, node: BaseSimNode) -> dict[int, Sequence[Params]]:
-        """Return the latest models of a node's workers, by rank."""
-        is_worker = node.ranks[0] < node.world_size
+    def _worker_models(self, node: RankProcess) -> dict[int, Sequence[Params]]:
+        """Return a node's latest models by rank; nothing unless it is a worker that is up."""
+        is_worker = node.rank < node.world_size
         if not (is_worker and node.is_up and node.models):
             return {}
-        return dict(zip(node.ranks, node.models_of_each(), strict=True))
+        return {node.rank: node.models}
 
     # --- progress ---------------------------------------------------------------------------------------------
 
-    def _report_progress(self, node: BaseSimNode) -> None:
+    def _report_progress(self, node: RankProcess) -> None:
         run = self._run
-        if processes.is_distributed() and (signum := processes.end_step(node.step, run.failure.signum)):
-            run.failure.error = Interrupted(signum)
+        run.failure.share_signal(node.step)
         if self._progress is not None:
             # A server has no loss of its own.
             worker = node if run.members.is_elastic else run.nodes[0]
             last_step = run.experiment.task.schedule.last_step
-            self._progress(node.first_time, node.step, last_step, last_loss(worker.log), self._sent_nbytes())
+            self._progress(node.now, node.step, last_step, last_loss(worker.log.rows), self._sent_nbytes())
         if self._journal is not None and self._journal.is_due:
             self._journal.write(self._live_results)
 
     def _progress_state(self) -> dict[str, Any]:
         first = self._run.members.leader
-        return {"steps": first.step, "time_s": first.first_time, "bytes": {"total": self._sent_nbytes()}}
+        return {"steps": first.step, "time_s": first.now, "bytes": {"total": self._sent_nbytes()}}
 
     def _sent_nbytes(self) -> int:
         """Return the total that all ranks have sent so far [byte]."""
-        total = 0
-        for node in self._run.distinct_nodes:
-            nbytes: Any = node.log.sent_nbytes  # vectorized workers have an array once their counts differ
-            total += nbytes * len(node.ranks) if isinstance(nbytes, int) else int(nbytes.sum())
-        return total
+        return sum(node.log.sent_nbytes for node in self._run.nodes)

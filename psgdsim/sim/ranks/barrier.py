@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import simpy
 
@@ -14,7 +14,6 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.membership import SimMembership
 from psgdsim.sim.ranks.process import RankProcess
-from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.ranks.standstill import StandstillDetector
 
 
@@ -46,8 +45,7 @@ class StepBarrier:
         self._standstill = StandstillDetector(self._experiment)
         self._timer = EvaluationTimer(self._schedule, self._env.now)
         self._release_event: simpy.Event = self._env.event()
-        self._arrived: list[BaseSimNode] = []
-        self._num_arrived = 0  # the number of ranks that these nodes stand for
+        self._arrived: list[RankProcess] = []
         self._ended_ranks: list[int] = []
         self._continues = True
         self._has_reached_target = False
@@ -75,15 +73,14 @@ class StepBarrier:
         """Whether it is too late for a restart: there is a final model, or a counting rank's program has ended."""
         return self.has_final_model or bool(self._ended_ranks)
 
-    def is_waiting(self, node: BaseSimNode) -> bool:
+    def is_waiting(self, node: RankProcess) -> bool:
         """Whether a rank waits for others at the end of a step."""
         return node in self._arrived
 
-    def record_end(self, ranks: Sequence[int]) -> None:
-        """Record that the program of `ranks` has ended."""
-        counting = [rank for rank in ranks if rank in self._experiment.counting_ranks]
-        if counting:
-            self._ended_ranks += counting
+    def record_end(self, rank: int) -> None:
+        """Record that a rank's program has ended."""
+        if rank in self._experiment.counting_ranks:
+            self._ended_ranks.append(rank)
             self._open_if_complete()
 
     def record_crash(self, node: RankProcess) -> None:
@@ -93,7 +90,6 @@ class StepBarrier:
         if node.rank in self._experiment.counting_ranks:
             if node in self._arrived:
                 self._arrived.remove(node)
-                self._num_arrived -= len(node.ranks)
             self._open_if_complete()
 
     def is_last(self, now: float, step: int) -> bool:
@@ -121,7 +117,7 @@ class StepBarrier:
         """Record that a rank ends all steps up to `step` before the time limit."""
         self._passed_step = max(self._passed_step, step)
 
-    async def decide(self, node: BaseSimNode) -> bool:
+    async def decide(self, node: RankProcess) -> bool:
         """Return whether a node continues after a step; ranks wait only if an evaluation must be judged first.
 
         Otherwise, in lock step, the first rank to end a step decides for all. Models are evaluated as soon as the first
@@ -129,28 +125,27 @@ class StepBarrier:
         alone, and waits for no worker.
         """
         step = node.step
-        standstill = self._standstill.check_step(node.ranks[0], step, node.first_time)
+        standstill = self._standstill.check_step(node.rank, step, node.now)
         if standstill is not None:
             raise standstill
         if not self._is_lock_step:
             return await self._decide_async(node)
         if node is self._members.leading_server:
-            return await self._decide_as_leader(node)
+            return self._decide_as_leader(node)
         if step <= self._verdict.step:
             return self._verdict.continues_after(step)
-        is_evaluation = self.is_evaluation(node.earliest, step)
-        if self.awaits_evaluation(node.earliest, step):
+        is_evaluation = self.is_evaluation(node.now, step)
+        if self.awaits_evaluation(node.now, step):
             return await self._wait_for_all(node)
-        is_last = self.is_last(node.earliest, step)
+        is_last = self.is_last(node.now, step)
         if is_last:
             self._continues = False
         if node is self._members.leader and (is_evaluation or is_last):
-            self._evaluate(step, node.first_time)
+            self._evaluate(step, node.now)
         return not is_last
 
-    async def _decide_as_leader(self, server: BaseSimNode) -> bool:
+    def _decide_as_leader(self, server: RankProcess) -> bool:
         """Decide whether a leading server's step ends the run, and release the workers waiting for the decision."""
-        await server.catch_up()
         continues = self._evaluate_and_decide(server.step)
         self._verdict = ServerVerdict(server.step, continues)
         self._continues &= continues
@@ -158,7 +153,7 @@ class StepBarrier:
             self._release(continues=continues)
         return continues
 
-    async def _decide_async(self, node: BaseSimNode) -> bool:
+    async def _decide_async(self, node: RankProcess) -> bool:
         """Decide by an asynchronous rank's local step and time; the end is a barrier for all counting ranks."""
         step = node.step
         is_first = node is self._members.leader  # the others count their own steps, which are not evaluated
@@ -180,22 +175,19 @@ class StepBarrier:
         self._evaluated_step = step
         return self._score(step, time)
 
-    async def _wait_for_all(self, node: BaseSimNode) -> bool:
+    async def _wait_for_all(self, node: RankProcess) -> bool:
         """Wait for all counting ranks, and return whether the run continues."""
-        await node.catch_up()
         self._arrived.append(node)
-        self._num_arrived += len(node.ranks)
         opened = self._release_event  # opening replaces it
         self._open_if_complete()
         with node.log.during("wait"):
             if not opened.triggered:
                 await wait(opened)
-            node.set_time(self._env.now)
         return bool(opened.value)
 
     def _open_if_complete(self) -> None:
         """Open the barrier once all ranks not permanently lost have arrived; fail the run if a rank never will."""
-        num = self._num_arrived
+        num = len(self._arrived)
         if not num or num + len(self._ended_ranks) < self._members.num_expected:
             return
         nodes = self._arrived
@@ -203,7 +195,7 @@ class StepBarrier:
             # A restarted rank begins at step 1, and an asynchronous rank has its own step count.
             nodes = [node for node in nodes if self._is_lock_step and not node.is_restarted]
         try:
-            check_together({rank: node.step for node in nodes for rank in node.ranks}, self._ended_ranks)
+            check_together({node.rank: node.step for node in nodes}, self._ended_ranks)
         except StrategyError as error:
             self._fail(self._arrived[0].rank, error)
         else:
@@ -218,7 +210,6 @@ class StepBarrier:
 
     def _release(self, *, continues: bool) -> None:
         self._arrived = []
-        self._num_arrived = 0
         opened = self._release_event
         self._release_event = self._env.event()
         opened.succeed(continues)

@@ -25,7 +25,6 @@ from psgdsim.sim.disturbances.faults import SimFaultInjector
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.membership import SimMembership
 from psgdsim.sim.ranks.process import RankProcess
-from psgdsim.sim.ranks.rank import BaseSimNode
 
 
 def initial_quorum(experiment: Experiment) -> Quorum:
@@ -37,6 +36,7 @@ def initial_quorum(experiment: Experiment) -> Quorum:
     waits_for_machines = experiment.may_restart or any(fault.lacks_workers_at_start for fault in experiment.faults)
     if waits_for_machines and has_default_timeout:
         quorum.state.timeout = math.inf  # as in the wait for a restart
+    quorum.state.max_time = experiment.task.schedule.max_time or math.inf
     return quorum
 
 
@@ -180,7 +180,7 @@ class ElasticMembership(SimMembership):
             members = [self._nodes[rank] for rank in sorted(self._quorum_state.members)]
             self._leader_rank = max(members, key=lambda node: node.step, default=self.leader).rank
 
-    def end_step(self, node: BaseSimNode) -> None:
+    def end_step(self, node: RankProcess) -> None:
         """Record that a member has ended a step."""
         if node.step > self.leader.step:
             self._leader_rank = node.rank

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 
-from psgdsim.base.arrays.per_rank import EngineNotApplicable, PerRank
 from psgdsim.base.errors import Interrupted, wrap_program_error
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.values import processes
@@ -30,12 +29,10 @@ class FailureState:
         if self.error is None:
             self.error = error
 
-    def fail_rank(self, rank: int | PerRank, error: BaseException) -> None:
+    def fail_rank(self, rank: int, error: BaseException) -> None:
         """End the run with an error in a rank's program."""
         if self.error is not None:
             return
-        if type(rank) is PerRank:
-            raise EngineNotApplicable("an error must name its rank") from error
         self._location = f"in the program of rank {rank} at {self._env.now:.9g} s of virtual time"
         self.error = error
 
@@ -50,6 +47,11 @@ class FailureState:
         if not processes.is_distributed():  # several processes must stop after the same step
             self.fail_run(Interrupted(signum))
         signal.signal(signum, signal.SIG_DFL)
+
+    def share_signal(self, step: int) -> None:
+        """End a distributed run after a step if any of its processes has received a signal."""
+        if processes.is_distributed() and (signum := processes.end_step(step, self.signum)):
+            self.error = Interrupted(signum)
 
     def located_error(self) -> Exception | None:
         """Return the error with its rank and time, for the run's outcome."""

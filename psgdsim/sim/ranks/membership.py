@@ -12,7 +12,6 @@ from psgdsim.core.views.history import ViewHistory
 from psgdsim.core.views.protocol import MembershipRequest, View
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.process import RankProcess
-from psgdsim.sim.ranks.rank import BaseSimNode
 
 
 class SimMembership(ABC):
@@ -37,16 +36,16 @@ class SimMembership(ABC):
 
     @property
     @abstractmethod
-    def leader(self) -> BaseSimNode:
+    def leader(self) -> RankProcess:
         """The node whose models are the run's result."""
 
     @property
     @abstractmethod
-    def reporter(self) -> BaseSimNode:
+    def reporter(self) -> RankProcess:
         """The node whose steps are reported as the run's progress."""
 
     @property
-    def leading_server(self) -> BaseSimNode | None:
+    def leading_server(self) -> RankProcess | None:
         """The server in lock step that has taken the lead, if any; see `Experiment.may_server_lead`."""
         return None
 
@@ -87,7 +86,7 @@ class SimMembership(ABC):
     def record_crash(self, node: RankProcess, at_step: int | None) -> None:
         """Record a crash; `at_step` is the step at which the rank is expected back."""
 
-    def end_step(self, node: BaseSimNode) -> None:  # noqa: B027 - only a coordinator follows the steps
+    def end_step(self, node: RankProcess) -> None:  # noqa: B027 - only a coordinator follows the steps
         """Record that a member has ended a step."""
 
     def dismiss_waiting(self) -> None:  # noqa: B027
@@ -155,13 +154,13 @@ class FixedMembership(SimMembership):
         return len(self._counting) - len(self._lost_ranks)
 
     @property
-    def leading_server(self) -> BaseSimNode | None:
+    def leading_server(self) -> RankProcess | None:
         """The server, if it may lead and has ended a step without some workers."""
         server = self._nodes[-1]
         return server if self._may_server_lead and server.log.has_skipped_workers and server.is_up else None
 
     @property
-    def leader(self) -> BaseSimNode:
+    def leader(self) -> RankProcess:
         """A leading server; otherwise the first counting rank that is up, or the first counting rank if none is."""
         if (server := self.leading_server) is not None:
             return server
@@ -171,7 +170,7 @@ class FixedMembership(SimMembership):
         return self.reporter
 
     @property
-    def reporter(self) -> BaseSimNode:
+    def reporter(self) -> RankProcess:
         """A leading server, or else the node of the first counting rank."""
         return self.leading_server or self._nodes[self._counting[0]]
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from psgdsim.base.types import PersonalParams
-from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.ranks.process import RankProcess
 
 
 class PersonalModels:
@@ -25,12 +25,12 @@ class PersonalModels:
         """Replace a worker's local parameters."""
         self._latest[rank] = dict(local)
 
-    def end_step(self, nodes: Sequence[BaseSimNode]) -> None:
+    def end_step(self, nodes: Sequence[RankProcess]) -> None:
         """Commit the workers' latest parameters, except parameters lost in a crash."""
         self.committed = self.latest(nodes)
         self._latest = dict(self.committed)
 
-    def latest(self, nodes: Sequence[BaseSimNode]) -> PersonalParams:
+    def latest(self, nodes: Sequence[RankProcess]) -> PersonalParams:
         """Return the latest parameters of the workers that are up."""
         return {rank: local for rank, local in self._latest.items() if local and nodes[rank].is_up}
 

@@ -2,30 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Sequence
 from functools import partial
-from typing import Any
 
 import simpy
 
 from psgdsim.base.errors import RankFailed
-from psgdsim.base.types import PyTree
-from psgdsim.core.trace import RankReport
-from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.clock import VirtualClock
+from psgdsim.base.types import Params, PyTree
+from psgdsim.core.node import Node
+from psgdsim.sim.disturbances.cluster import SimCluster
 from psgdsim.sim.ranks.coroutines import SimJob, wait
 from psgdsim.sim.ranks.cpu import SimCpu
 from psgdsim.sim.ranks.inbox import OrderedInbox
 from psgdsim.sim.ranks.kernel_times import KernelTimes
-from psgdsim.sim.ranks.rank import BaseSimNode
-from psgdsim.sim.values import DigestCache
-from psgdsim.topologies.base import Topology
 
 
-class RankProcess(BaseSimNode):
+class RankProcess(Node):
     """The state of one rank that faults, restarts, shortcuts and skips act on; `SimNode` adds a program's operations.
 
     Attributes:
+        log: the rank's log.
+        models: the models at the last checkpoint.
+        step: the last step that ended.
+        incarnation: the number of processes that the rank has had.
+        is_up: whether the process is alive.
+        is_returning: whether the rank is down, but will be up again.
+        fate: why the rank is down.
         host: the index of the rank's host.
         times: the durations of the rank's kernels.
         processor: the rank's CPU.
@@ -35,12 +37,22 @@ class RankProcess(BaseSimNode):
         restored: the state that the program continues from after a restart; None for the initial state.
     """
 
-    def __init__(self, experiment: Experiment, env: VirtualClock, topology: Topology, rank: int) -> None:
+    def __init__(self, cluster: SimCluster, rank: int) -> None:
+        experiment = cluster.experiment
+        env = cluster.env
         # The log reads the clock at every event, and this is faster than a lambda.
-        super().__init__(experiment, range(rank, rank + 1), partial(getattr, env, "now"))
+        self.log = experiment.start_log(rank, partial(getattr, env, "now"), cluster.timeline_budget)
         self.rank = rank
-        self.host = topology.host_of(rank)
-        self.times = KernelTimes.for_rank(experiment, topology, rank)
+        self.world_size = experiment.world_size
+        self.num_servers = experiment.strategy.num_servers
+        self.models: Sequence[Params] = ()
+        self.step = 0
+        self.incarnation = 1
+        self.is_up = True
+        self.is_returning = False
+        self.fate = ""
+        self.host = cluster.topology.host_of(rank)
+        self.times = KernelTimes.for_rank(experiment, cluster.topology, rank)
         self.processor = SimCpu(env)
         self.mailbox = OrderedInbox(env, rank)
         self.jobs: dict[SimJob, None] = {}
@@ -53,6 +65,11 @@ class RankProcess(BaseSimNode):
     def now(self) -> float:
         """The virtual time [s]."""
         return self._env.now
+
+    @property
+    def is_restarted(self) -> bool:
+        """Whether the node's program has crashed and restarted."""
+        return self.incarnation > 1
 
     @property
     def is_idle(self) -> bool:
@@ -113,8 +130,3 @@ class RankProcess(BaseSimNode):
     def loss(self, remark: str = "") -> RankFailed:
         """Return the error of a run that cannot continue without this rank; `suffix` follows `fate`."""
         return RankFailed(f"rank {self.rank}", f"step {self.log.step}", self.fate + remark)
-
-    def reports(self, read: Callable[[Any], Any], digests: DigestCache | None) -> list[RankReport]:
-        """Return the report of this rank."""
-        digest = "" if digests is None else digests.digest(self.models)
-        return [self.log.report(read, digest, len(self.mailbox.unread))]

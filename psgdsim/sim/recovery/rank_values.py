@@ -21,7 +21,7 @@ from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.recovery.decisions import DecisionLog
 from psgdsim.sim.values import Value, ValueBackend, to_numpy
-from psgdsim.sim.values.rows import StackedValue
+from psgdsim.sim.values.rows import CollectiveKernel, StackedValue
 from psgdsim.sim.values.shapes import BlankValue, ShapeBackend
 from psgdsim.sim.values.vectorized import VectorizedBackend
 
@@ -186,12 +186,12 @@ class VectorizedResumableBackend(ResumableBackend):
         self._deferred = set() if saved is None else {tuple(key) for key in saved["deferred"]}
 
     def _compute(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
-        if _is_per_rank(arguments):
+        if _is_per_rank(kernel, arguments):
             return self._values.call(kernel, arguments)
         return super()._compute(kernel, arguments)
 
     def _replay_call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
-        if _is_per_rank(arguments):
+        if _is_per_rank(kernel, arguments):
             return self._values.replay_call(kernel, arguments)
         return super()._replay_call(kernel, arguments)
 
@@ -215,7 +215,9 @@ def _is_large(value: PyTree) -> bool:
     return sum(array_nbytes(leaf) for leaf in arrays) > LARGE_READ_NBYTES
 
 
-def _is_per_rank(arguments: tuple[Any, ...]) -> bool:
+def _is_per_rank(kernel: Kernel, arguments: tuple[Any, ...]) -> bool:
+    if isinstance(kernel, CollectiveKernel):
+        return True
     return any(type(leaf) in (StackedValue, PerRank, Each) for leaf in jax.tree.leaves(arguments))
 
 

@@ -14,8 +14,7 @@ from psgdsim.core.trace import READ_EVENT
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.elastic import ElasticMembership
 from psgdsim.sim.ranks.process import RankProcess
-from psgdsim.sim.ranks.rank import BaseSimNode
-from psgdsim.sim.recovery.restart_log import RestartLog, absence_known_at
+from psgdsim.sim.recovery.restart_policy import RankSet, WaitOutcome
 from psgdsim.sim.recovery.rewinding import RewindContext, end_at_checkpoint, reconnect, rewind
 from psgdsim.sim.recovery.saving import SimCheckpointer
 
@@ -44,19 +43,15 @@ class RestartManager:
     Attributes:
         records: the restarts so far.
         is_out_of_time: whether `max_time` has ended the run during a wait for workers.
-        absence_known_at: up to this time a restart needs no `checkpoint`, because the run waits for workers that never
-            began.
     """
 
     def __init__(self, run: _RestartContext) -> None:
-        self._log = RestartLog(run.experiment)
-        self.records = self._log.records
+        self._policy = run.saving.policy
+        self.records = self._policy.records
         self.is_out_of_time = False
         self._run = run
         self._env = run.env
-        self._max_time = run.experiment.task.schedule.max_time
         self._cause: _RestartCause | None = None  # from a fatal loss until the programs begin again
-        self.absence_known_at = absence_known_at(run.experiment)
         self._is_waiting = False
         self._has_loss = False
         self._num_left = 0  # the ranks that were up when training stopped
@@ -69,17 +64,13 @@ class RestartManager:
 
     @property
     def _can_restart(self) -> bool:
-        if self._run.experiment.may_restart:
-            return self._run.saving.has_states
-        if self.absence_known_at is None:
-            return False
-        return self.is_pending or self._env.now <= self.absence_known_at
+        return self.is_pending or self._policy.can_restart(self._env.now)
 
-    def num_final_rows(self, node: BaseSimNode) -> int:
+    def num_final_rows(self, node: RankProcess) -> int:
         """Return how many of the rows in a node's log no restart will drop or continue from."""
         run = self._run
         rows = node.log.rows
-        is_rewound = run.experiment.strategy.is_lock_step or node.ranks[0] in run.experiment.counting_ranks
+        is_rewound = run.experiment.strategy.is_lock_step or node.rank in run.experiment.counting_ranks
         if not (self._can_restart and is_rewound):
             return len(rows)
         return next((index for index in reversed(range(len(rows))) if rows[index]["step"] <= run.saving.last.step), 0)
@@ -110,21 +101,14 @@ class RestartManager:
             run.faults.relaunch(node.rank)
         rewind(run, run.saving.last)
         self._is_waiting = True
-        if reason := self._log.no_progress_reason():
-            self._give_up(reason)
-            return
         self.request_ready_check()
-        # At these times the wait may end although no rank comes or goes.
-        for time in (self._max_time, *run.members.join_times):
-            if time is not None and time > self._env.now:
-                self._env.call_first_at(time, self.request_ready_check)
+        for time in self._policy.decision_times(self._env.now, run.members.join_times):
+            self._env.call_first_at(time, self.request_ready_check)
 
     def _record_stop(self) -> None:
         run = self._run
         last_rows = [row for node in run.nodes for row in node.log.rows[-1:]]
-        self._log.record_stop(
-            self._env.now, run.saving.last.step, run.experiment.num_steps(last_rows), run.saving.saved_at
-        )
+        self._policy.record_stop(self._env.now, run.experiment.num_steps(last_rows))
 
     # --- the wait for workers ---------------------------------------------------------------------------------
 
@@ -138,41 +122,35 @@ class RestartManager:
         if not self._is_waiting:
             return
         run = self._run
-        all_ranks = set(range(len(run.nodes)))
         up = {node.rank for node in run.nodes if node.is_up}
         returning = {node.rank for node in run.nodes if node.is_returning}
         ready = run.members.eligible(up, self._env.now)
         possible = run.members.eligible(up | returning)
-        may_suffice = run.members.are_enough(possible, self._num_left)
-        is_late = self._max_time is not None and self._env.now >= self._max_time
-        if is_late and run.saving.last.ranks:
-            self._end_wait()
+        outcome = self._policy.decide(self._env.now, self._rank_set(ready), self._rank_set(possible))
+        self._is_waiting = outcome is WaitOutcome.WAIT
+        if outcome is WaitOutcome.OUT_OF_TIME:
             self.is_out_of_time = True
             end_at_checkpoint(run, run.saving.last)
-        elif run.members.are_enough(ready, self._num_left):
+        elif outcome is WaitOutcome.RESUME:
             self._resume_training(ready)
-        elif reason := self._log.give_up_reason(
-            self._env.now, all_ranks - ready, all_ranks - possible, may_suffice=may_suffice
-        ):
-            self._give_up(reason)
+        elif isinstance(outcome, str):
+            self._give_up(outcome)
 
-    def _end_wait(self, reading_seconds: float = 0.0) -> None:
-        self._is_waiting = False
-        self._log.end_wait(self._env.now, reading_seconds)
+    def _rank_set(self, ranks: set[int]) -> RankSet:
+        return RankSet(ranks, self._run.members.are_enough(ranks, self._num_left))
 
     def _give_up(self, reason: str) -> None:
         assert self._cause is not None
-        self._end_wait()
         self._cause.error.add_note(reason)
         self._run.failure.fail_rank(self._cause.rank, self._cause.error)
 
     def _resume_training(self, ranks: set[int]) -> None:
         run = self._run
-        seconds = run.saving.reading_seconds()
-        self._end_wait(seconds)
+        nbytes = max((shard.nbytes for shard in run.saving.last.ranks.values()), default=0)
+        seconds = self._policy.resume(self._env.now, nbytes)
         self._cause = None
         self._has_loss = len(ranks) < len(run.nodes)
-        run.saving.restart_interval(self._env.now + seconds)
+        run.saving.forget_incomplete()
         reconnect(run, ranks)
         ready = self._ready
         self._ready = self._env.event()

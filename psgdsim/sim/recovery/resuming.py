@@ -9,17 +9,16 @@ Such a checkpoint holds no values, and the run is computed again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from time import monotonic
 from typing import Any, Final
 
 from psgdsim.base.errors import ResumeMismatchError, ScenarioError
 from psgdsim.base.lazy import jax
-from psgdsim.compat.checkpoints import CURRENT_CALLS_KEY, CURRENT_COLLECTIVES_KEY
+from psgdsim.compat.checkpoints import CURRENT_CALLS_KEY, CURRENT_COLLECTIVES_KEY, TIMELINE_BUDGET_KEY
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.trace import RunJournal
+from psgdsim.core.trace import RankLog, RunJournal
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.ranks.rank import BaseSimNode
 from psgdsim.sim.recovery.rank_values import ResumableBackend, VectorizedResumableBackend
 from psgdsim.sim.recovery.row_archive import RowArchive
 from psgdsim.sim.values import ValueBackend
@@ -100,7 +99,9 @@ class ResumeManager:
         self._journal = journal
         self._values = values
         # Without values, skipped steps copy earlier rows, and a retimed run fills its rows in afterwards.
-        self.archive = RowArchive(None if isinstance(values, ShapeBackend) else journal, self._saved)
+        self._file = None if journal is None else journal.row_file
+        self.archive = RowArchive(None if isinstance(values, ShapeBackend) else self._file, self._saved)
+        self._logs: list[RankLog] = []
         self._shapes = ShapeBackend()
         self._backends: dict[int, ResumableBackend] = {}
         self._changed: set[ResumableBackend] = set()
@@ -109,6 +110,7 @@ class ResumeManager:
         self._is_empty = isinstance(values, ShapeBackend) and experiment.times_checkpoints
         self._saved_at = monotonic()
         self._timing = _timing_signature(experiment)
+        self._has_timeline_budget = experiment.scenario.trace is None
         self._has_file = self._saved is not None
         self._last_step = 0 if self._saved is None else self._saved.step
         self._min_end_step = self._last_step  # the run must not end before this step
@@ -131,6 +133,10 @@ class ResumeManager:
             self._end_steps.add(step)
         return is_over or step in self._previous_end_steps
 
+    def was_last(self, step: int) -> bool:
+        """Return the answer that `is_last` has given for a step."""
+        return step in self._end_steps
+
     def rewind(self, step: int) -> None:
         """Record a rollback to `step`, which allows a resumed run to end before the step of the checkpoint."""
         if self.has_caught_up:
@@ -151,9 +157,10 @@ class ResumeManager:
         """The step after which the run was saved, and the rows of all evaluations until then."""
         return (0, []) if self._saved is None else (self._saved.step, self._saved.evals)
 
-    def backend_for(self, node: BaseSimNode) -> ValueBackend:
-        """Return the `ValueBackend` for a node's values; vectorized workers and servers share one backend."""
-        rank = node.ranks[0]
+    def backend_for(self, log: RankLog) -> ValueBackend:
+        """Return the `ValueBackend` for the owner of a log; vectorized workers and servers share one backend."""
+        self._logs.append(log)
+        rank = log.rank
         values = self._values
         if isinstance(values, ParallelBackend):
             values = values.for_rank(rank)
@@ -161,17 +168,16 @@ class ResumeManager:
             return values
         saved = None if self._saved is None else self._saved.ranks[rank]
         if saved is not None:
-            node.log.num_replaced = saved["num_replaced"]
-        file = None if self._journal is None else self._journal.row_file
+            log.num_replaced = saved["num_replaced"]
         if not isinstance(self._values, VectorizedBackend):
-            self._backends[rank] = ResumableBackend(values, self._shapes, saved, self._changed, file)
+            self._backends[rank] = ResumableBackend(values, self._shapes, saved, self._changed, self._file)
         elif rank == 0:
-            self._backends[rank] = VectorizedResumableBackend(self._values, self._shapes, saved, self._changed, file)
+            self._backends[rank] = VectorizedResumableBackend(
+                self._values, self._shapes, saved, self._changed, self._file
+            )
         return self._backends.get(rank) or self._backends[0]
 
-    def end_step(
-        self, step: int, nodes: Iterable[BaseSimNode], evals: Callable[[], Sequence[dict[str, Any]]], *, is_end: bool
-    ) -> None:
+    def end_step(self, step: int, evals: Callable[[], Sequence[dict[str, Any]]], *, is_end: bool) -> None:
         """Save a checkpoint if one is due, after the counting rank has ended a step, possibly the last."""
         if not self.is_due(step, is_end=is_end):
             return
@@ -180,7 +186,7 @@ class ResumeManager:
         if reason := next(filter(None, reasons), ""):
             self.save(step, {0: {_NO_REPLAY_KEY: reason}}, evals())
             return
-        ranks: dict[int, dict[str, Any]] = {node.ranks[0]: {"num_replaced": node.log.num_replaced} for node in nodes}
+        ranks: dict[int, dict[str, Any]] = {log.rank: {"num_replaced": log.num_replaced} for log in self._logs}
         for rank, values in self._backends.items():
             ranks[rank] |= values.state()
         ranks[0] |= self.archive.state()
@@ -218,4 +224,5 @@ class ResumeManager:
             ends.add(step)
         ranks[0]["ends"] = sorted(ends)
         ranks[0] |= {CURRENT_CALLS_KEY: True, CURRENT_COLLECTIVES_KEY: True, _TIMING_KEY: self._timing}
+        ranks[0][TIMELINE_BUDGET_KEY] = self._has_timeline_budget
         self._journal.save(RunState(step, ranks, evals))

@@ -7,15 +7,16 @@ the same rows again, blank, and drops the rows that are already in the file.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from psgdsim.base.io.row_file import Row
-from psgdsim.base.io.row_series import BLOCK_ROWS, RowSeries, chain_rows
+from psgdsim.base.io.row_file import Row, RowFile
+from psgdsim.base.io.row_series import RowSeries, chain_rows
 from psgdsim.core.run_checkpoints import LOGS_KEY, RunState
-from psgdsim.core.trace import RankReport, RunJournal
-from psgdsim.sim.ranks.rank import BaseSimNode
-from psgdsim.sim.values import DigestCache, Value
+from psgdsim.core.trace import RankLog, plain_rows
+from psgdsim.sim.ranks.process import RankProcess
+from psgdsim.sim.values import Value
+from psgdsim.sim.values.handles import contents_if_ready
 
 ARCHIVE_INTERVAL: Final = 1024
 """The number of new rows after which a node's rows are moved."""
@@ -30,55 +31,57 @@ def is_row_computed(row: Row) -> bool:
 
 
 class RowArchive:
-    """The rows that a simulation's logs no longer hold; without a journal there are none."""
+    """The rows that a simulation's logs no longer hold; without a file there are none."""
 
-    def __init__(self, journal: RunJournal | None, saved: RunState | None) -> None:
-        self._file = None if journal is None else journal.row_file
+    def __init__(self, file: RowFile | None, saved: RunState | None = None) -> None:
+        self.file = file
         logs = {} if saved is None else saved.ranks[0].get(LOGS_KEY, {})
-        self._series = {rank: RowSeries.from_state(self._file, log) for rank, log in logs.items()}
-        self._thresholds: dict[BaseSimNode, int] = {}
+        self._series = {rank: RowSeries.from_state(self.file, log) for rank, log in logs.items()}
+        self._thresholds: dict[RankProcess, int] = {}
 
-    def collect(self, nodes: Iterable[BaseSimNode], num_final: Callable[[BaseSimNode], int]) -> None:
+    def collect(self, nodes: Iterable[RankProcess], num_final: Callable[[RankProcess], int]) -> None:
         """Move the rows of nodes that have many; `num_final` says how many rows in a log can no longer change."""
-        if self._file is None:
+        if self.file is None:
             return
         for node in nodes:
             if len(node.log.rows) >= self._thresholds.get(node, ARCHIVE_INTERVAL + NUM_RECENT_ROWS):
                 num = min(num_final(node), len(node.log.rows) - NUM_RECENT_ROWS)
-                self._move_to_file(node, num - self._drop_replayed(node, num))
+                self._move_to_file(node.log, num - self.drop_replayed(node.log, num))
                 self._thresholds[node] = len(node.log.rows) + ARCHIVE_INTERVAL
 
-    def _drop_replayed(self, node: BaseSimNode, at_most: int) -> int:
+    def drop_replayed(self, log: RankLog, at_most: int) -> int:
         """Drop the rows that were archived before the run was resumed; return the number dropped."""
-        num = min(at_most, len(self._series.get(node.ranks[0], ())) - node.log.num_released)
-        node.log.release_rows(num)
+        num = min(at_most, self.num_rows(log.rank) - log.num_released)
+        log.release_rows(num)
         return num
 
-    def _move_to_file(self, node: BaseSimNode, at_most: int) -> None:
-        rows = list(itertools.takewhile(is_row_computed, node.log.rows[:at_most]))
-        for start in range(0, len(rows), BLOCK_ROWS):
-            for rank, block in zip(node.ranks, node.rows_of_each(rows[start : start + BLOCK_ROWS]), strict=False):
-                series = self._series.setdefault(rank, RowSeries(self._file))
-                series.extend(block)
-                series.flush()
-        node.log.release_rows(len(rows))
+    def _move_to_file(self, log: RankLog, at_most: int) -> None:
+        rows = plain_rows(itertools.takewhile(is_row_computed, log.rows[:at_most]), contents_if_ready)
+        self.extend(log.rank, rows)
+        log.release_rows(len(rows))
 
-    def sampled_rows(self, node: BaseSimNode, start: int, every: int) -> Iterator[Row]:
-        """Yield a node's released rows from an index on, for the steps that are multiples of `every`."""
-        if start < node.log.num_released:
-            for rank in filter(self._series.__contains__, node.ranks):
-                yield from self._series[rank].iter_every(start, node.log.num_released, every)
+    def extend(self, rank: int, rows: Sequence[Row]) -> None:
+        """Write a rank's next rows."""
+        if rows:
+            series = self._series.setdefault(rank, RowSeries(self.file))
+            series.extend(rows)
+            series.flush()
+
+    def num_rows(self, rank: int) -> int:
+        """Return how many of a rank's rows are archived."""
+        return len(self._series.get(rank, ()))
+
+    def sampled_rows(self, rank: int, start: int, stop: int, every: int) -> Iterable[Row]:
+        """Return a rank's rows between two indices, for the steps that are multiples of `every`."""
+        return self._series[rank].iter_every(start, stop, every) if start < stop else ()
 
     def state(self) -> dict[str, Any]:
         """Return the entries for the first rank's part of a checkpoint."""
         return {LOGS_KEY: {rank: series.to_state() for rank, series in self._series.items()}} if self._series else {}
 
-    def reports(self, node: BaseSimNode, read: Callable[[Any], Any], digests: DigestCache | None) -> list[RankReport]:
-        """Return the `BaseSimNode.reports` of a node that has stopped, including the archived rows."""
-        self._drop_replayed(node, max(0, len(node.log.rows) - 1))
-        reports = node.reports(read, digests)
-        for report in reports:
-            if (series := self._series.get(report.rank)) is not None:
-                series.truncate(node.log.num_released)  # the run may have been stopped during its replay
-                report.rows = chain_rows([series, report.rows])
-        return reports
+    def prepend_to(self, rows: Sequence[Row], rank: int, num: int) -> Sequence[Row]:
+        """Return the first `num` archived rows of a rank that has stopped, followed by `rows`."""
+        if (series := self._series.get(rank)) is None:
+            return rows
+        series.truncate(num)  # the run may have been stopped during its replay
+        return chain_rows([series, rows])

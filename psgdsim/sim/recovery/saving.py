@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from psgdsim.base.types import Params, PersonalParams, PyTree
-from psgdsim.base.units import horizon
 from psgdsim.core.node import snapshot
-from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import WRITE_EVENT, RewindPoint
 from psgdsim.scenario.building.device_memory import state_nbytes
-from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.ranks.services import SimContext
+from psgdsim.sim.recovery.restart_policy import RestartPolicy
 
 
 class CheckpointShard(NamedTuple):
@@ -52,38 +50,24 @@ class TimedAsState(NamedTuple):
     small: PyTree
 
 
-def timed_schedule(experiment: Experiment) -> Schedule:
-    """Return a run's schedule, omitting checkpoints that would take no time and never be read."""
-    if experiment.times_checkpoints:
-        return experiment.task.schedule
-    return replace(experiment.task.schedule, checkpoint_every=None, checkpoint_seconds=None)
-
-
 class SimCheckpointer:
-    """The checkpointer, which chooses the steps to save and keeps the last complete checkpoint.
+    """The checkpointer, which collects the ranks' states and keeps the last complete checkpoint.
 
     Attributes:
         last: the last checkpoint that all counting ranks have written; at first, step 0 without any state.
-        saved_at: when that checkpoint was written, or read at a restart [s].
-        due_at: the time after which the next step that ends is saved [s].
-        has_states: whether the programs hand over their states, as a restart needs.
+        policy: decides which steps are saved.
     """
 
     def __init__(self, run: SimContext) -> None:
         self._run = run
-        self._settings = run.experiment.scenario.checkpoint
-        self._schedule = timed_schedule(run.experiment)
-        self._interval = self._schedule.checkpoint_seconds or math.inf
+        self.policy = RestartPolicy(run.experiment)
         self.last = SimCheckpoint()
-        self.has_states = True
-        self.restart_interval(0.0)
+        self.forget_incomplete()
 
-    def restart_interval(self, now: float) -> None:
-        """Count the interval from `now` [s], when training begins after the last checkpoint."""
+    def forget_incomplete(self) -> None:
+        """Begin after the last checkpoint."""
         self._incomplete: dict[int, SimCheckpoint] = {}  # by step, those that some rank has yet to write
         self._decided_step = self.last.step  # the last step for which it is decided whether to save
-        self.saved_at = now
-        self.due_at = now + self._interval
 
     def pass_until(self, step: int) -> None:
         """Record that a rank ends all steps up to this one before `due_at`."""
@@ -91,19 +75,15 @@ class SimCheckpointer:
 
     def next_step(self, after: int) -> float:
         """Return the next step that is known to be saved."""
-        steps = [step for step in self._incomplete if step > after]
-        every = self._schedule.checkpoint_every
-        if every is not None:
-            steps.append((after // every + 1) * every)
-        return min(steps, default=math.inf)
+        return min([self.policy.next_step(after), *(step for step in self._incomplete if step > after)])
 
     def _is_due(self, step: int, now: float) -> bool:
         """Return whether to save after a step; the first rank to get there decides for all."""
-        if self._decided_step < step < self._schedule.last_step:
+        if self._decided_step < step:
             self._decided_step = step
-            if horizon(now) >= self.due_at or self._schedule.is_checkpoint(step):
+            if self.policy.is_due(step, now):
                 self._incomplete[step] = SimCheckpoint(step)
-                self.due_at = math.inf
+                self.policy.due_at = math.inf
         return step in self._incomplete
 
     async def write(self, node: RankProcess, step: int, state: PyTree) -> int | None:
@@ -111,18 +91,10 @@ class SimCheckpointer:
         if not self._is_due(step, node.now):
             return None
         nbytes = state_nbytes(state.large if isinstance(state, TimedAsState) else state)
-        if self._settings is not None and self._settings.write_rate is not None:
-            await node.pause(nbytes / self._settings.write_rate, WRITE_EVENT)
+        await node.pause(self.policy.writing_seconds(nbytes), WRITE_EVENT)
         if node.thaw is not None:
             await node.sleep_until(node.thaw)
         return nbytes
-
-    def reading_seconds(self) -> float:
-        """Return how long the ranks take to read the last checkpoint, one shard per rank [s]."""
-        if self._settings is None or not self._settings.read_rate:
-            return 0.0
-        nbytes = max((shard.nbytes for shard in self.last.ranks.values()), default=0)
-        return float(nbytes / self._settings.read_rate)
 
     def add_shard(self, node: RankProcess, state: PyTree, nbytes: int) -> None:
         """Store the state that a rank has written at the end of a step."""
@@ -130,9 +102,9 @@ class SimCheckpointer:
         if checkpoint is None:  # a later one was completed while the rank wrote this one
             return
         if state is None:
-            self.has_states = False
+            self.policy.has_states = False
         if not checkpoint.ranks:
-            self.due_at = node.now + self._interval
+            self.policy.begin_interval(node.now)
         checkpoint.ranks[node.rank] = CheckpointShard(snapshot(state), nbytes, node.models)
         checkpoint.marks[node.rank] = node.log.mark()
         self.commit_complete()
@@ -145,7 +117,7 @@ class SimCheckpointer:
         if not (writers and complete):
             return
         self.last = self._incomplete[max(complete)]
-        self.saved_at = run.env.now
+        self.policy.record_checkpoint(self.last.step, run.env.now)
         for node in run.nodes:  # ranks that write nothing go back to where they are now
             self.last.marks.setdefault(node.rank, node.log.mark())
         self.last.personal = run.personal.latest(run.nodes)

@@ -16,7 +16,7 @@ class LockStepCoupling(ModelCoupling):
         """Run a rank's program with both models."""
         if not self.free_followers:  # all at once, because a timed node may end its first step before the others start
             self.free_followers = [
-                FreeRunningFollower(self, peer, self.services.resuming.backend_for(peer))
+                FreeRunningFollower(self, peer, self.services.resuming.backend_for(peer.log))
                 for peer in self.services.nodes
             ]
             for follower in self.free_followers:

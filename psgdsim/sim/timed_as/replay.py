@@ -84,7 +84,7 @@ class ReplayCoupling(ModelCoupling):
 
     def _add_followers(self) -> None:
         for node in self.services.nodes:
-            values = self.services.resuming.backend_for(node)
+            values = self.services.resuming.backend_for(node.log)
             self._followers.append(_ReplayFollower(self, node, values))
             self.free_followers.append(FreeRunningFollower(self, node, values))
 

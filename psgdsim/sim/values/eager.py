@@ -49,6 +49,8 @@ class EagerBackend:
         """Return the result of a kernel, a pytree of handles."""
         if kernel.is_pure is False:
             return call_impure(kernel, arguments)
+        if kernel.is_mapped and len(arguments[0]) > 1:  # a block's other holders may come thousands of calls later
+            self._cache(kernel).is_useful = True
         return call_per_element(self._call, kernel, arguments)
 
     def read(self, value: PyTree) -> PyTree:
@@ -56,9 +58,12 @@ class EagerBackend:
         return to_numpy(value)
 
     def _call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
+        return self._cache(kernel).result(arguments)
+
+    def _cache(self, kernel: Kernel) -> KernelCallCache:
         if id(kernel) not in self._caches:
             self._caches[id(kernel)] = self._new_cache(kernel)
-        return self._caches[id(kernel)].result(arguments)
+        return self._caches[id(kernel)]
 
     def _new_cache(self, kernel: Kernel) -> KernelCallCache:
         return KernelCallCache(kernel)
@@ -83,7 +88,7 @@ class KernelCallCache:
         self._kernel = kernel
         self._calls: dict[Hashable, _CachedCall] = {}
         self._num_missed = 0
-        self._has_hit = False
+        self.is_useful = False
         self._purge_threshold = PURGE_THRESHOLD
         num_kept = 0 if kernel.kind == "gradient" else NUM_RETAINED
         self._retained: deque[list[Leaf]] = deque(maxlen=num_kept)
@@ -98,7 +103,7 @@ class KernelCallCache:
         leaves, tree = jax.tree_util.tree_flatten(arguments)
         key: Hashable = None
         objects: list[Leaf] = []
-        if self._has_hit or self._num_missed < MAX_MISSES:
+        if self.is_useful or self._num_missed < MAX_MISSES:
             key, objects = self._call_key(leaves, tree)
         else:
             self._retained.clear()
@@ -106,7 +111,7 @@ class KernelCallCache:
         if call is not None:
             cached = call.result_of(objects)
             if cached is not None:
-                self._has_hit = True
+                self.is_useful = True
                 return cached
         results, result_tree = self._run(leaves, tree)
         if key is not None:

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Sequence
 from typing import Final
 
-from psgdsim.core.trace import RankLog
+from psgdsim.base.io.row_file import Row
 from psgdsim.sim.values import Value
 
 MAX_LOOK_BACK: Final = 256
 """The number of recent steps to search for a computed loss."""
 
 
-def last_loss(log: RankLog) -> float | None:
-    """Return a rank's most recent computed loss, without triggering a computation."""
-    for row in itertools.islice(reversed(log.rows), MAX_LOOK_BACK):
+def last_loss(rows: Sequence[Row]) -> float | None:
+    """Return the most recent computed loss in the rows of steps, without triggering a computation."""
+    for row in itertools.islice(reversed(rows), MAX_LOOK_BACK):
         loss = row.get("loss")
         if loss is None:
             return None

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array
 from psgdsim.core.node import Kernel
+from psgdsim.sim.values import processes
 from psgdsim.sim.values.devices import take_rows
 from psgdsim.sim.values.handles import Leaf, Value, type_code
 from psgdsim.sim.values.tracing import TracedKernel
@@ -104,7 +105,7 @@ class RowValue(Value):
     @property
     def numbers(self) -> Array:
         """The contents as a numpy array."""
-        if self.shape == ():  # the scalars of all ranks, such as their losses, are fetched once
+        if self.shape == () or not processes.is_distributed():  # the tensors of all ranks are fetched once
             return self._rows.numbers[self._index]
         return np.asarray(self.array)
 

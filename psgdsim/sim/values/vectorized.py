@@ -8,6 +8,7 @@ gradient of the sum.
 
 from __future__ import annotations
 
+import math
 import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -62,6 +63,7 @@ class VectorizedBackend:
         self._compiled: dict[tuple[RowPlan, _LiveResults], tuple[RowPlan, RowProgram]] = {}  # by outline
         self._consts: dict[int, tuple[Array, Array]] = {}  # by id: the original, which keeps the id, and its replica
         self._pending: deque[weakref.ref[VectorizedCall]] = deque()
+        self._scalars = weakref.WeakValueDictionary[int, StackedValue]()
         self._is_replaying = False
 
     # --- what programs call -----------------------------------------------------------------------------------
@@ -88,6 +90,12 @@ class VectorizedBackend:
     def read(self, value: PyTree) -> PyTree:
         """Return the contents of a server's value."""
         return to_numpy(value)
+
+    def compute_scalars(self) -> None:
+        """Compute the scalars that are still deferred, such as the last losses, and wait for all scalars."""
+        for scalar in list(self._scalars.values()):
+            if not scalar.is_blank:
+                scalar.array.block_until_ready()
 
     def _call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         leaves, tree = jax.tree.flatten(arguments)
@@ -116,6 +124,8 @@ class VectorizedBackend:
         for leaf, place in enumerate(traced.forwards):
             if place is None:
                 call.results[leaf] = weakref.ref(results[leaf])
+                if math.prod(results[leaf].shape) == 1:
+                    self._scalars[id(results[leaf])] = results[leaf]
         self._pending.append(weakref.ref(call))
         if len(self._pending) > MAX_PENDING:
             oldest = self._pending.popleft()()
@@ -143,8 +153,8 @@ class VectorizedBackend:
         """Compute all ranks' values now, and the result of the collective."""
         tree: TreeDef
         leaves, tree = jax.tree.flatten(value)
-        if processes.is_distributed() or not any(type(leaf) is StackedValue for leaf in leaves):
-            raise EngineNotApplicable(f"kernel {kernel.name!r} of other values than those of each rank in one process")
+        if processes.is_distributed() or not all(isinstance(leaf, Value) for leaf in leaves):
+            raise EngineNotApplicable(f"kernel {kernel.name!r} of anything but values in one process")
         if self._is_replaying:
             stacks = tree.unflatten([BlankValue((self._num_ranks, *leaf.shape), leaf.dtype) for leaf in leaves])
             if kernel.is_shared:

@@ -1,6 +1,5 @@
-"""The vectorized engine: one program runs for all workers, beside a server that handles all messages at once.
+"""The values of workers in lock step, computed by one program for all and without any time.
 
-The node in `workers` defers kernels to `values.vectorized`, and exchanges a `burst` of messages, one per worker, with
-the `server`. At the end, `reports` splits the shared log and `timeline` into one report per worker.
-Read `workers` first.
+A clock runs the same programs without values, and lets `training` catch up after each step. The `nodes` defer kernels
+to `values.vectorized`, and `gossip` mixes all workers at once. Read `training` first.
 """

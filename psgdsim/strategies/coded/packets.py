@@ -21,6 +21,9 @@ from psgdsim.strategies.coded.codes.base import CodeWeight, GradientCode
 MAX_GROWTH_IN_16_BITS: Final = 10
 """The largest accepted growth of rounding errors in packets of 16 bits; that makes about 2 % with bfloat16."""
 
+MAX_ADDENDS: Final = 64
+"""The most trees that one compiled program adds; a program for thousands takes minutes to compile."""
+
 
 def has_16_bit_params(task: Task) -> bool:
     """Whether the model that learns has parameters, and so packets, of 16 bits."""
@@ -46,6 +49,7 @@ class PacketCoder:
         self.code = code
         self._rows = rows
         self._global_rows = sum(rows)
+        self._encoding_weights = functools.cache(self._scaled_row)
         self._scale_of = functools.cache(lambda worker: _packet_scale(self._weighted_row(worker)))
 
     def _weighted_row(self, worker: int) -> list[CodeWeight]:
@@ -53,12 +57,15 @@ class PacketCoder:
         row = self.code.row(worker)
         return [self._rows[block] / self._global_rows * coefficient for block, coefficient in row.items()]
 
+    def _scaled_row(self, worker: int) -> np.ndarray:
+        return _split_float64(np.array(self._weighted_row(worker)) / self._scale_of(worker))
+
     async def encode(self, node: Node, gradients: Sequence[Params]) -> PyTree:
         """Return this worker's packet, given the gradients in ascending block order."""
-        weights = np.array(self._weighted_row(node.rank)) / self._scale_of(node.rank)
+        weights = self._encoding_weights(node.rank)
         if self.code.pieces == 1:
-            return await node.compute(_COMBINE, *_split_float64(weights).tolist(), list(gradients))
-        return await node.compute(_ENCODE, _split_float64(weights), list(gradients))
+            return await node.compute(_COMBINE, *weights.tolist(), list(gradients))
+        return await node.compute(_ENCODE, weights, list(gradients))
 
     async def decode(
         self, node: Node, weights: Mapping[int, CodeWeight], packets: Mapping[int, PyTree], like: Params
@@ -92,14 +99,32 @@ def _split_float64(weights: np.ndarray) -> np.ndarray:
 
 
 def _weighted_sum_f64(highs: Sequence[Any], lows: Sequence[Any], addends: Sequence[PyTree]) -> PyTree:
+    if type(highs[0]) is float:  # one array is passed much faster than many numbers
+        highs, lows = np.array([highs, lows], np.float32)
+    subtotal: list[PyTree] = []
+    for start in range(0, len(addends), MAX_ADDENDS):
+        part = slice(start, start + MAX_ADDENDS)
+        subtotal = [
+            _add_weighted_f64(subtotal, highs[part], lows[part], addends[part], is_last=part.stop >= len(addends))
+        ]
+    return subtotal[0]
+
+
+@functools.partial(lazy_jit, static=("is_last",))
+def _add_weighted_f64(
+    subtotal: Sequence[PyTree], highs: Sequence[Any], lows: Sequence[Any], addends: Sequence[PyTree], *, is_last: bool
+) -> PyTree:
+    """Add to the subtotal, if there is one. A subtotal holds the bits of float64, which jax would round."""
     with jax.enable_x64(True):
         weights = [jnp.float64(high) + jnp.float64(low) for high, low in zip(highs, lows, strict=True)]
 
-        def total(*leaves: Array) -> Array:
-            terms = [weight * leaf.astype(jnp.float64) for weight, leaf in zip(weights, leaves, strict=True)]
-            return functools.reduce(jnp.add, terms).astype(leaves[0].dtype)
+        def add(*leaves: Array) -> Array:
+            terms = [jax.lax.bitcast_convert_type(bits, jnp.float64) for bits in leaves[len(addends) :]]
+            terms += [weight * leaf.astype(jnp.float64) for weight, leaf in zip(weights, leaves, strict=False)]
+            total = functools.reduce(jnp.add, terms)
+            return total.astype(leaves[0].dtype) if is_last else jax.lax.bitcast_convert_type(total, jnp.uint32)
 
-        return jax.tree.map(total, *addends)
+        return jax.tree.map(add, *addends, *subtotal)
 
 
 def _to_pieces(array: Array, pieces: int) -> Array:
@@ -139,7 +164,7 @@ def _decode(weight_parts: Array, packets: Sequence[PyTree], like: Params) -> Par
         return jax.tree.map(gradient, like, *packets)
 
 
-_COMBINE: Final = Kernel("combine", lazy_jit(_weighted_sum_f64), "codec")
+_COMBINE: Final = Kernel("combine", _weighted_sum_f64, "codec")
 _ENCODE: Final = Kernel("linear_encode", lazy_jit(_encode), "codec")
 _DECODE: Final = Kernel("linear_decode", lazy_jit(_decode), "codec", has_template=True)
 _ZERO_PACKET: Final = Kernel("zeros", lazy_jit(_zero_packet, static=("pieces",)))

@@ -54,6 +54,12 @@ class ShuffleScheme:
     note: str = ""
     check_task: Callable[[Task], None] = lambda _task: None
 
+    @property
+    def num_messages(self) -> int:
+        """About how many messages all ranks receive in a step: the packets of the groups, and an all-gather."""
+        sizes = [self.placement.world_size, *(len(group.members) for group in self.placement.groups)]
+        return sum(size * (size - 1) for size in sizes)
+
     def summary(self, rows: Sequence[StepRow]) -> dict[str, Any]:
         """Return the loads of a run: bytes sent per byte of values needed, counting a multicast once."""
         placement = self.placement

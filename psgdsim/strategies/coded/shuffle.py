@@ -95,6 +95,7 @@ def coded_shuffle(
         steps=Steps(
             num_blocks=lambda world_size: scheme(world_size).placement.num_slots,
             depends_on_time=False,
+            num_messages=lambda world_size: scheme(world_size).num_messages,
             redundancy=declared_redundancy(redundancy),
         ),
         needs=Needs(idle_keys=idle_keys),

@@ -102,8 +102,8 @@ class Reducer:
 
     @property
     def is_vectorizable(self) -> bool:
-        """Whether all workers run the same operations (see `Engines`), except in collectives a driver can predict."""
-        return self.algorithm in ("auto", "ring", "direct")
+        """Whether all workers join the same collectives, and none looks at a single other worker's payload."""
+        return self.algorithm not in ("broadcast", "hierarchical")
 
     def resolve_auto(self, world_size: int, codec: Codec) -> Reducer:
         """Return the settings with `auto` resolved: `ring` if payloads can be summed, else `broadcast`."""

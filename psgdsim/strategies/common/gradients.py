@@ -64,7 +64,7 @@ class MicroBatchGradients:
         self._node, self._task = node, task
         self._order = task.blocks(node.world_size)
         self.rows: Sequence[int] = task.rows(node.world_size)
-        self._ends = list(itertools.accumulate(split_rows(self.rows[node.rank], num), initial=0))
+        self._ends = list(itertools.accumulate(split_rows(int(pick(self.rows, node.rank)), num), initial=0))
 
     async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
         """Return the mean loss and the mean gradient over this rank's samples."""

@@ -36,7 +36,7 @@ class SubgroupNode(WrappedNode):
         super().__init__(node)
         self._members = members
         self._scoped_tag = functools.partial(tag_with_view, number)
-        self.rank = self._local_rank(node.rank)
+        self.rank = node.rank if len(members) == node.world_size else self._local_rank(node.rank)
         self.world_size = len(members)
         self.num_servers = 0
 

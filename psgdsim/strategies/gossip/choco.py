@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 from pydantic import Field
@@ -11,10 +12,11 @@ from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Rank, Share
 from psgdsim.base.types import Params
 from psgdsim.codecs.base import Codec
+from psgdsim.core.collectives.neighbours import GossipGraph, Neighbourhood
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Models, Needs, Steps, Updates
+from psgdsim.strategies.capabilities import Engines, Models, Needs, Steps, Updates
 from psgdsim.strategies.common.gradients import local_gradient
 from psgdsim.strategies.common.ops import ADD_CHANGE, DIFFERENCE
 from psgdsim.strategies.common.state import Stateful, saved_as
@@ -62,14 +64,18 @@ def choco_sgd(
         weights: as in `d_psgd`.
     """
     mixing_graph = MixingGraph(graph, dims, degree, graph_seed, edges, weights)
-    mixing = functools.cache(mixing_graph.mixing)
+
+    @functools.cache
+    def mixing(world_size: int) -> GossipGraph:
+        rows = enumerate(mixing_graph.mixing(world_size))
+        return GossipGraph([_consensus_weights(rank, row, consensus_rate) for rank, row in rows])
 
     def check(world_size: int, _codec: Codec) -> None:
         mixing(world_size)
 
     async def worker(node: Node, task: Task) -> None:
         blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
-        copies = _PublicCopies(node, task, mixing(node.world_size)[node.rank])
+        copies = _PublicCopies(node, task, mixing(node.world_size))
         await copies.start(state.params)
         state, copies.snapshot = await node.restore((state, copies.snapshot))
         for step in task.steps():
@@ -79,7 +85,7 @@ def choco_sgd(
             state = await node.compute(task.apply, state, gradient)
             if mix == "after_step":
                 await copies.exchange(state.params, step)
-            state = state._replace(params=await copies.consensus_step(state.params, consensus_rate))
+            state = state._replace(params=await copies.consensus_step(state.params))
             node.record(loss=loss)
             if not await node.checkpoint(step, [state.params], (state, copies.snapshot)):
                 return
@@ -90,43 +96,46 @@ def choco_sgd(
         models=Models(is_replicated=False),
         updates=Updates(is_weighted=False, has_feedback=True),
         steps=Steps(depends_on_time=False),
+        engines=Engines(vectorized=True),
         needs=Needs(idle_keys=mixing_graph.idle_keys),
     )
 
 
+def _consensus_weights(rank: int, row: Mapping[int, float], rate: float) -> dict[int, float]:
+    """Return the weights of the differences to each neighbour, and then that of the rank's own parameters."""
+    return {other: rate * weight for other, weight in row.items() if other != rank} | {rank: 1.0}
+
+
 class _PublicCopies(Stateful):
-    """Public copies of the parameters of a rank and its neighbours, given a row of the mixing matrix."""
+    """Public copies of the parameters of a rank and its neighbours."""
 
     saved_attributes = saved_as(copies="_copies", encoder="_encoder", decoders="_decoders")
 
-    def __init__(self, node: Node, task: Task, row: dict[int, float]) -> None:
+    def __init__(self, node: Node, task: Task, graph: GossipGraph) -> None:
         self._node, self._task = node, task
-        self._weights = {rank: weight for rank, weight in row.items() if rank != node.rank}
+        self._neighbours = Neighbourhood.of(node, graph)
 
     async def start(self, params: Params) -> None:
-        self._copies = dict.fromkeys([self._node.rank, *self._weights], params)
+        self._copies = dict.fromkeys([self._neighbours.own, *self._neighbours.sources], params)
         self._encoder = await self._node.compute(self._task.init_codec, params)
         self._decoders = dict.fromkeys(self._copies, self._encoder)
 
     async def exchange(self, params: Params, step: int) -> None:
         """Exchange encoded differences, which move each copy towards the tracked parameters."""
         node, task = self._node, self._task
-        others = list(self._weights)
+        own = self._neighbours.own
         tag = f"difference {step}"
-        difference = await node.compute(DIFFERENCE, params, self._copies[node.rank])
+        difference = await node.compute(DIFFERENCE, params, self._copies[own])
         sent, self._encoder = await node.compute(task.encode, difference, self._encoder, node.rank, step)
-        _, *messages = await node.gather(
-            node.multicast(others, sent, tag=tag), *(node.recv(src, tag=tag) for src in others)
-        )
-        for src, payload in [(node.rank, sent), *((message.src, message.payload) for message in messages)]:
+        messages = await self._neighbours.exchange(sent, tag)
+        for src, payload in [(own, sent), *((message.src, message.payload) for message in messages)]:
             change, self._decoders[src] = await node.compute(
                 task.decode, payload, self._decoders[src], self._copies[src]
             )
             self._copies[src] = await node.compute(ADD_CHANGE, self._copies[src], change)
 
-    async def consensus_step(self, params: Params, rate: float) -> Any:
+    async def consensus_step(self, params: Params) -> Any:
         """Return the parameters after a consensus step on the differences between the neighbours' copies and ours."""
-        node, local_copy = self._node, self._copies[self._node.rank]
-        gaps = [await node.compute(DIFFERENCE, self._copies[rank], local_copy) for rank in self._weights]
-        weights = [rate * weight for weight in self._weights.values()]
-        return await node.compute(self._task.weighted_sum, [*weights, 1.0], [*gaps, params])
+        own = self._neighbours.own
+        trees = self._copies | {own: params}
+        return await self._neighbours.mix_differences(self._task.weighted_sum, DIFFERENCE, trees, self._copies[own])

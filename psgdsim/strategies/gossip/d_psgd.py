@@ -7,20 +7,22 @@ import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Annotated, Any, Final, Literal, NamedTuple
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
 
+from psgdsim.base.arrays.per_rank import pick
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Rank, Share
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
+from psgdsim.core.collectives.neighbours import GossipGraph, Neighbourhood
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Models, Needs, Recovery, Steps, Updates
+from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Steps, Updates
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.gradients import local_gradient
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
@@ -29,7 +31,7 @@ from psgdsim.strategies.gossip.graphs import (
     DirectedName,
     GraphName,
     MixingGraph,
-    MixingWeights,
+    Neighbours,
     directed_graphs,
     reverse_graph,
 )
@@ -89,11 +91,11 @@ def d_psgd(
     mixing_graph = MixingGraph(graph, dims, degree, graph_seed, edges, weights)
 
     @functools.cache
-    def mixing(world_size: int) -> MixingWeights:
+    def mixing(world_size: int) -> GossipGraph:
         try:
-            return mixing_graph.mixing(world_size)
+            return GossipGraph(mixing_graph.mixing(world_size))
         except ValueError:  # only after a loss, because `check` has passed
-            return MixingGraph("ring").mixing(world_size)
+            return GossipGraph(MixingGraph("ring").mixing(world_size))
 
     def check(world_size: int, _codec: Codec) -> None:
         mixing_graph.mixing(world_size)
@@ -101,7 +103,7 @@ def d_psgd(
     async def worker(node: Node, task: Task) -> None:
         blocks = task.blocks(node.world_size)
         state = await node.compute(task.init, 0, None)
-        mixer = _NeighbourMixer(node, task, mixing(node.world_size)[node.rank])
+        mixer = _NeighbourMixer(node, task, mixing(node.world_size))
         await mixer.start(state.params)
         state, mixer.snapshot = await node.restore((state, mixer.snapshot))
         for step in task.steps():
@@ -109,10 +111,12 @@ def d_psgd(
             if mix == "with_step":
                 mixed, (loss, gradient) = await node.gather(mixer(state.params, step), computing)
                 state = await node.compute(task.apply, state._replace(params=mixed), gradient)
+                del mixed
             else:
                 loss, gradient = await computing
                 state = await node.compute(task.apply, state, gradient)
                 state = state._replace(params=await mixer(state.params, step))
+            del gradient  # or it would stay in memory beside the next one
             node.record(loss=loss)
             if not await node.checkpoint(step, [state.params], (state, mixer.snapshot)):
                 return
@@ -123,6 +127,7 @@ def d_psgd(
         models=Models(is_replicated=False, averages_state=mix == "after_step"),
         updates=Updates(is_weighted=False, sends_models=True),
         steps=Steps(depends_on_time=False),
+        engines=Engines(vectorized=True),
         recovery=Recovery(invariant=_decoder_mismatch),
         needs=Needs(idle_keys=mixing_graph.idle_keys),
     )
@@ -138,31 +143,28 @@ def _decoder_mismatch(states: Sequence[Any]) -> str | None:
 
 
 class _NeighbourMixer(Stateful):
-    """Average the parameters of a rank and its neighbours, given the rank's row of the mixing matrix."""
+    """Average the parameters of a rank and its neighbours."""
 
     saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")
 
-    def __init__(self, node: Node, task: Task, row: dict[int, float]) -> None:
-        self._node, self._task, self._weights = node, task, row
-        self._neighbours = [rank for rank in row if rank != node.rank]
+    def __init__(self, node: Node, task: Task, graph: GossipGraph) -> None:
+        self._node = node
+        self._task = task
+        self._neighbours = Neighbourhood.of(node, graph)
 
     async def start(self, params: Params) -> None:
         self._encoder = await self._node.compute(self._task.init_codec, params)
-        self._decoders = dict.fromkeys(self._neighbours, self._encoder)
+        self._decoders = dict.fromkeys(self._neighbours.sources, self._encoder)
 
     async def __call__(self, params: Params, step: int) -> Any:
         node, task = self._node, self._task
         tag = f"params {step}"
         payload, self._encoder = await node.compute(task.uplink.whole.encode, params, self._encoder, node.rank, step)
-        receives = [node.recv(src, tag=tag) for src in self._neighbours]
-        _, *messages = await node.gather(node.multicast(self._neighbours, payload, tag=tag), *receives)
-        models = {node.rank: params}
-        for message in messages:
+        models = {self._neighbours.own: params}
+        for message in await self._neighbours.exchange(payload, tag):
             src, decoder = message.src, self._decoders[message.src]
             models[src], self._decoders[src] = await node.compute(task.decode, message.payload, decoder, params)
-        return await node.compute(
-            task.weighted_sum, list(self._weights.values()), [models[rank] for rank in self._weights]
-        )
+        return await self._neighbours.mix(task.weighted_sum, models)
 
 
 # --- SGP ----------------------------------------------------------------------------------------------------------
@@ -181,13 +183,6 @@ DIVIDE: Final = Kernel("divide", lazy_jit(_divide_by_weight))
 
 WEIGHT_TOLERANCE: Final = 1e-2
 """The tolerance for the sum of the weights: a rounded share such as 1/3 moves the sum by 3e-8 in every step."""
-
-
-class _StepPeers(NamedTuple):
-    """The destinations and sources of each rank in one step."""
-
-    dsts: list[tuple[int, ...]]
-    srcs: list[tuple[int, ...]]
 
 
 @register_strategy("sgp")
@@ -228,12 +223,12 @@ def sgp(
     """
 
     @functools.cache
-    def cycle(world_size: int) -> list[_StepPeers]:
+    def cycle(world_size: int) -> list[GossipGraph]:
         try:
             graphs = directed_graphs(graph, world_size, edges)
         except ValueError:  # only after a loss, because `check` has passed
             graphs = directed_graphs("ring", world_size)
-        return [_StepPeers(dsts, reverse_graph(dsts)) for dsts in graphs]
+        return [_push_graph(dsts) for dsts in graphs]
 
     def check(world_size: int, _codec: Codec) -> None:
         directed_graphs(graph, world_size, edges)
@@ -266,6 +261,7 @@ def sgp(
         models=Models(is_replicated=False),
         updates=Updates(is_weighted=False, sends_models=True),
         steps=Steps(depends_on_time=False),
+        engines=Engines(vectorized=True),
         recovery=Recovery(invariant=functools.partial(_weight_mismatch, cycle)),
     )
     wrap = functools.partial(elastic, strategy, on_peer_loss, min_workers, keeps_feedback=True)
@@ -282,13 +278,13 @@ def _with_unit_weight(saved: Any) -> Any:
     return (estimate, *rest), RESET, estimate, RESET
 
 
-def _weight_mismatch(cycle: Callable[[int], list[_StepPeers]], states: Sequence[Any]) -> str | None:
+def _weight_mismatch(cycle: Callable[[int], list[GossipGraph]], states: Sequence[Any]) -> str | None:
     """Return a flaw unless the weights, including shares in flight, add up to the number of members."""
     peers, total = cycle(len(states)), 0.0
     for rank, (_, weight, _, _, *in_flight) in enumerate(states):
         total += float(weight)
         for (_, sent), step in in_flight:
-            total += float(sent) * (1 - _push_share(peers[(step - 1) % len(peers)].dsts[rank]))
+            total += float(sent) * (1 - peers[(step - 1) % len(peers)].weights[rank][rank])
     is_kept = math.isclose(total, len(states), rel_tol=WEIGHT_TOLERANCE)
     return None if is_kept else f"the push weights of {len(states)} members add up to {total:.4g}"
 
@@ -306,59 +302,59 @@ class _PushSum(Stateful):
 
     saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")
 
-    def __init__(self, node: Node, task: Task, cycle: list[_StepPeers], tau: int) -> None:
-        self._node, self._task, self._cycle, self._tau = node, task, cycle, tau
+    def __init__(self, node: Node, task: Task, cycle: list[GossipGraph], tau: int) -> None:
+        self._node = node
+        self._task = task
+        self._tau = tau
+        self._kept_shares = cycle[0].own_weights
+        self._cycle = [Neighbourhood.of(node, graph) for graph in cycle]
         self._sends: deque[Job] = deque()
         self.in_flight: deque[tuple[Any, int]] = deque(maxlen=tau)
 
     async def start(self, params: Params) -> None:
         self._encoder = await self._node.compute(self._task.init_codec, params)
-        self._decoders = {src: self._encoder for peers in self._cycle for src in peers.srcs[self._node.rank]}
+        self._decoders = {src: self._encoder for peers in self._cycle for src in peers.sources}
 
     async def __call__(self, params: Params, weight: Any, step: int) -> Any:
         node, task = self._node, self._task
-        dsts = self._step_peers(step).dsts[node.rank]
         payload, self._encoder = await node.compute(task.uplink.whole.encode, params, self._encoder, node.rank, step)
         self.send((payload, weight), step)
-        shares, pairs = [_push_share(dsts)], [(params, weight)]
-        if len(self._sends) > self._tau:
-            their_shares, their_pairs = await self._receive(step - self._tau, params)
-            await self._sends.popleft().wait()
-            shares, pairs = shares + their_shares, pairs + their_pairs
-        return await node.compute(task.weighted_sum, shares, pairs)
+        if len(self._sends) <= self._tau:
+            kept = pick(self._kept_shares, node.rank)
+            return await node.compute(task.weighted_sum, [kept], [(params, weight)])
+        # A rank keeps the same share in each graph of a cycle, so the earlier step's graph has all weights.
+        peers = self._step_peers(step - self._tau)
+        pairs = await self._receive(step - self._tau, params)
+        await self._sends.popleft().wait()
+        return await peers.mix(task.weighted_sum, {peers.own: (params, weight), **pairs})
 
     def send(self, share: Any, step: int) -> None:
         """Start sending the encoded parameters and the weight of a step."""
-        node, dsts = self._node, self._step_peers(step).dsts[self._node.rank]
-        self._sends.append(node.spawn(node.multicast(dsts, share, tag=f"share {step}")))
+        self._sends.append(self._node.spawn(self._step_peers(step).send(share, f"share {step}")))
         self.in_flight.append((share, step))
 
     async def end(self) -> None:
         """Wait for the messages still in flight after the last step."""
         for _, late in self.in_flight:
-            await self._await_shares(late)
+            await self._step_peers(late).receive(f"share {late}")
         await self._node.gather(*(job.wait() for job in self._sends))
 
-    def _step_peers(self, step: int) -> _StepPeers:
+    def _step_peers(self, step: int) -> Neighbourhood:
         return self._cycle[(step - 1) % len(self._cycle)]
 
-    async def _await_shares(self, step: int) -> list[Any]:
-        """Return the messages sent to this rank in a step."""
-        node, srcs = self._node, self._step_peers(step).srcs[self._node.rank]
-        return await node.gather(*(node.recv(src, tag=f"share {step}") for src in srcs))
-
-    async def _receive(self, step: int, like: PyTree) -> tuple[list[float], list[tuple[Any, Any]]]:
-        """Return this rank's share of each message of a step, and the decoded messages."""
-        shares, pairs = [], []
-        for message in await self._await_shares(step):
+    async def _receive(self, step: int, like: PyTree) -> dict[int, tuple[Any, Any]]:
+        """Return the decoded parameters and the weight that each source has sent in a step."""
+        pairs = {}
+        for message in await self._step_peers(step).receive(f"share {step}"):
             payload, weight = message.payload
             decoder = self._decoders[message.src]
             params, self._decoders[message.src] = await self._node.compute(self._task.decode, payload, decoder, like)
-            shares.append(_push_share(self._step_peers(step).dsts[message.src]))
-            pairs.append((params, weight))
-        return shares, pairs
+            pairs[message.src] = params, weight
+        return pairs
 
 
-def _push_share(dsts: Sequence[int]) -> float:
-    """Return the fraction that a rank keeps, which equals the fraction each receiver gets."""
-    return 1 / (1 + len(dsts))
+def _push_graph(receivers: Neighbours) -> GossipGraph:
+    """Return the graph in which each rank keeps as large a share as each of its receivers gets."""
+    shares = [1 / (1 + len(dsts)) for dsts in receivers]
+    sources = enumerate(reverse_graph(receivers))
+    return GossipGraph([{src: shares[src] for src in (rank, *srcs)} for rank, srcs in sources])

@@ -12,7 +12,7 @@ from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Models, Recovery, Shard, Steps
+from psgdsim.strategies.capabilities import Engines, Models, Recovery, Shard, Steps
 from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer
 from psgdsim.strategies.common.elastic import MinWorkers
 from psgdsim.strategies.common.gradients import local_gradient
@@ -93,6 +93,7 @@ def diloco(
         check=check,
         models=Models(averages_state=True),
         recovery=Recovery(group=replicas),
+        engines=Engines(vectorized=reducer.is_vectorizable and replicas == 1),
     )
     return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk, replicas), on_peer_loss, min_workers)
 

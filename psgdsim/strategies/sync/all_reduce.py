@@ -136,8 +136,6 @@ def all_reduce(
     program = _AllReduceProgram(
         reducer, redundancy, assignment, accumulation, bucket_size, double_buffer, sharding, round_time, extra_bytes
     )
-    has_overlap = bucket_size is not None or double_buffer or shard is not None
-    is_plain = redundancy == 1 and accumulation == 1 and not (has_overlap or extra_bytes)
     idle_keys = {"assignment": "without redundancy"} if redundancy == 1 else {}
     strategy = reducer.make_strategy(
         Symmetric(program.run_worker) if redundancy == 1 else program.run_worker,
@@ -149,7 +147,7 @@ def all_reduce(
         ),
         updates=Updates(is_in_pieces=bucket_size is not None),
         needs=Needs(plain_ring=shard is not None, idle_keys=idle_keys),
-        engines=Engines(vectorized=reducer.is_vectorizable and is_plain),
+        engines=Engines(vectorized=reducer.is_vectorizable and redundancy == 1 and not extra_bytes),
         models=Models(evaluates_average=True, averages_state=not double_buffer, shard=shard),
         recovery=Recovery(
             invariant=lambda states: describe_mismatch("optimizer states", (saved.opt_state for saved, _ in states))

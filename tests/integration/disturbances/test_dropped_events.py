@@ -32,5 +32,5 @@ def count_events(folder, settings):
 def test_dropped_network_events_are_counted(tmp_path, monkeypatch, settings):
     num_changes, total = count_events(tmp_path / "all", settings)
     assert num_changes == len(ROWS)
-    monkeypatch.setattr(Experiment, "max_events", 3)
+    monkeypatch.setattr(Experiment, "max_simulated_events", lambda _, rank=None: 3 if rank is None else 999)
     assert count_events(tmp_path / "few", settings) == (3, total)

@@ -13,7 +13,7 @@ from psgdsim.base.errors import RankFailed
 from psgdsim.report import plot_timeline
 from psgdsim.report.explain import explain
 from psgdsim.runs.sweeps.table import SweepRecord, summary_row
-from psgdsim.sim.recovery import restart_log
+from psgdsim.sim.recovery import restart_policy
 from psgdsim.testing.training import run_scenario
 
 FAIL = {"kind": "all_reduce"}
@@ -172,7 +172,7 @@ def test_a_pause_loses_nothing_and_ends_only_by_a_timeout_that_was_set(tmp_path)
     ],
 )
 def test_a_run_that_cannot_restart_says_why(changes, words, monkeypatch):
-    monkeypatch.setattr(restart_log, "MAX_FUTILE_RESTARTS", 5)
+    monkeypatch.setattr(restart_policy, "MAX_FUTILE_RESTARTS", 5)
     with pytest.raises(RankFailed, match=words):
         run_scenario(scenario(FAIL, **CLOCK, **SAVED, **changes))
 

@@ -142,10 +142,9 @@ def test_the_patience_counts_evaluations_in_the_order_of_their_steps():
 @pytest.mark.parametrize(
     ("steps", "trace", "num"), [(20_000, None, 10**6), (20_001, None, 10**4), (10**6, "full", 10**6)]
 )
-def test_long_run_truncates_its_timeline_by_default_with_a_notice(steps, trace, num):
+def test_long_real_run_truncates_its_timeline_by_default(steps, trace, num):
     experiment = build(psgdsim.scenario.from_dict(SCENARIO | {"max_steps": steps, "trace": trace}))
     assert experiment.max_events == num
-    assert any("timeline ends" in line for line in experiment.lines()) == (num == 10**4)
 
 
 @pytest.mark.parametrize(

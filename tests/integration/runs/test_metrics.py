@@ -16,7 +16,7 @@ from psgdsim.runs.results import live
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import run as engines
-from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.composition import run_vectorized
 
 EVALUATE = {
     "every": "1 step",
@@ -99,7 +99,7 @@ def test_vectorized_workers_each_hand_in_their_model(tiny):
     count = Metric(of_model=lambda view: seen.append(len(view.replicas)) or 0, needs_replicas=True)
     experiment = build(from_dict(tiny | {"evaluate": {"every": "3 steps"}}))
     task = replace(experiment.task, measures=MetricSet({"count": count}, needs_replicas=True))
-    assert Simulation(replace(experiment, task=task), is_vectorized=True).run().error is None
+    assert run_vectorized(replace(experiment, task=task)).error is None
     assert seen == [3, 3]
 
 

@@ -41,7 +41,7 @@ def expected_steps(run, ranks, seconds=SECONDS, period=1):
     [
         (RING, range(4), "vectorized"),
         (LOCAL, range(4), "vectorized"),
-        ({"kind": "parameter_server"}, range(5), "event-driven"),
+        ({"kind": "parameter_server"}, range(5), "vectorized"),
         (ASYNC, [4], "arrivals first"),
         ({"kind": "ad_psgd"}, [0], "event-driven"),
         (FEDAVG, [4], "event-driven"),

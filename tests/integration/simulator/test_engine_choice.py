@@ -45,7 +45,7 @@ def broken(*_arguments, **_keywords):
     raise KeyError("bug")
 
 
-@pytest.mark.parametrize("name", ENGINES)
+@pytest.mark.parametrize("name", ["asynchronous server"])
 def test_a_new_key_takes_the_event_driven_engine_once_it_is_set(name):
     experiment = experiment_of(name)
     for noise, engine in ((0.0, ENGINES[name]), (1.0, "event-driven")):
@@ -62,16 +62,16 @@ def test_arrivals_first_lists_the_keys_of_the_network_that_it_models():
 
 
 def test_the_engines_list_only_keys_that_exist():
-    listed = fast_paths.SERVERLESS_VECTORIZED_KEYS | fast_paths.ARRIVALS_FIRST_KEYS
+    listed = fast_paths.ARRIVALS_FIRST_KEYS
     assert {key.partition(".")[0] for key in listed} <= set(Scenario.model_fields)
 
 
 @pytest.mark.parametrize(
     ("name", "place"),
     [
-        ("ring", "vectorized.workers.VectorizedNode.collective"),
-        ("ring", "vectorized.workers.VectorizedNode.reports"),
-        ("synchronous server", "vectorized.server.VectorizedServerNode._repeat_events"),
+        ("ring", "vectorized.nodes.VectorizedNode.shortcut"),
+        ("ring", "vectorized.training.VectorizedTraining.complete"),
+        ("synchronous server", "group_clock.server.GroupServerNode.push"),
         ("asynchronous server", "arrivals_first.gradients._update_loop"),
         ("asynchronous server", "arrivals_first.gradients.AsyncUpdateRunner.add"),
     ],

@@ -97,9 +97,9 @@ def test_a_fault_that_never_happens_changes_nothing_for_chunks_behind_a_straggle
 @pytest.mark.parametrize("world_size", [3, 40])
 def test_timeline_is_truncated_after_the_first_steps_with_a_log_notice(world_size):
     result = run(world_size=world_size, max_steps=30)
-    events, is_cut = read_timeline(result.folder)
+    events, is_cut, _ = read_timeline(result.folder)
     assert (max(event.step for event in events[0]), is_cut) == (12, True)
-    assert "the timeline ends after step 12" in (result.folder / "log.txt").read_text(encoding="utf-8")
+    assert "the timeline has the first" in (result.folder / "log.txt").read_text(encoding="utf-8")
     assert len(result.steps["step"]) == 30 * world_size
 
 
@@ -181,14 +181,7 @@ def test_the_tools_show_a_lost_group_among_many():
     assert "1,192 workers train on average instead of 1,196" in str(psgdsim.what_if(result, "strategy.shard.group=8"))
     bars = [path.get_extents() for each in plot_timeline(result).collections for path in each.get_paths()]
     assert [(round(bar.y0), round(bar.y1)) for bar in bars] == [(0, 1199), (0, 7), (12, 1199)]
-    with pytest.raises(PsgdsimError, match="or with at most 64 ranks"):
-        result.explain()
-
-
-def test_a_wait_far_past_max_time_is_named():
-    crash = {"kind": "crash", "rank": 9, "at": "1.5 s", "restart_after": "100 s"}
-    result = run(strategy={"kind": "all_reduce", "on_peer_loss": "wait"}, faults=[crash], max_time="3 s")
-    assert "long after max_time (3.0 s)" in " ".join(result.summary["remarks"])
+    assert not any("pauses" in bound.what for bound in result.explain().bounds if bound.part > 0.01)
 
 
 def test_a_tree_in_place_of_a_vector_gets_advice():

@@ -34,9 +34,9 @@ def outcome(**changes):
     ("changes", "engine"),
     [
         ({"world_size": 1, "topology": BASE["topology"]}, "event-driven"),
-        ({"world_size": 2}, "event-driven"),
-        ({"world_size": 3, "strategy": {"kind": "local_sgd", "period": 7}}, "event-driven"),
-        ({"world_size": 3, "strategy": {"kind": "d_psgd"}}, "event-driven"),
+        ({"world_size": 2, "execution": "exact"}, "event-driven"),
+        ({"world_size": 3, "strategy": {"kind": "local_sgd", "period": 7}}, "vectorized"),
+        ({"world_size": 3, "strategy": {"kind": "d_psgd"}}, "vectorized"),
         ({"world_size": 2, "strategy": ASYNC}, "arrivals first"),
         ({"world_size": 40, "trace": "steps", "topology": QUICK, "strategy": ASYNC}, "arrivals first"),
     ],

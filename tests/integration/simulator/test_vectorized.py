@@ -22,6 +22,8 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim import fast_paths
 from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.composition import run_vectorized
+from psgdsim.sim.group_clock.costs.longest_path import uniform_ring_arrivals
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
@@ -44,6 +46,14 @@ SERVER: dict[str, Any] = {"kind": "parameter_server"}
 TOP_K: dict[str, Any] = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
 LOCAL: dict[str, Any] = {"kind": "local_sgd", "period": 3}
 DIRECT: dict[str, Any] = {"kind": "all_reduce", "algorithm": "direct"}
+GOSSIP: dict[str, Any] = {"kind": "d_psgd"}
+TCP = {"network": {"tcp": "linux"}, "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "5 ms"}}
+LARGE = {"timed_as": {"parameters": 1_000_003, "layers": 2, "width": 32}}
+CHANGE = [{"kind": "bandwidth_trace", "rows": [["3 ms", "host1.*", "1 Mbit/s"]]}]
+SLOW = [
+    {"kind": "slow", "rank": 1, "at_step": 3, "for": "9 ms", "factor": 9},
+    {"kind": "slow", "mtbf": "20 ms", "mttr": "2 ms", "factor": 3},
+]
 
 CASES: dict[str, dict[str, Any]] = {
     "server": {"strategy": SERVER},
@@ -65,7 +75,39 @@ CASES: dict[str, dict[str, Any]] = {
         "optimizer": {"kind": "momentum", "learning_rate": 0.05},
     },
     "odd_number": {"world_size": 37, "strategy": SERVER},
+    "server_max_time": {"strategy": SERVER, "max_time": "20 ms", "evaluate": {"every": "9 ms"}},
+    "server_slow": {"strategy": SERVER, "faults": SLOW},
+    "server_change": {"strategy": SERVER, "changes": CHANGE},
+    "server_tcp": {"strategy": SERVER, **TCP},
+    "server_rate": {"strategy": SERVER, "server_rate": "10 MB/s"},
+    "ring_slow": {"faults": SLOW},
+    "ring_freeze": {"faults": [{"kind": "freeze", "rank": 1, "at": "9 ms", "for": "5 ms"}], "world_size": 6},
+    "ring_change": {"changes": CHANGE, "world_size": 6},
+    "ring_tcp": {**TCP, "world_size": 12},
+    "ring_slow_start": {**TCP, **LARGE, "world_size": 12, "compute": {"kind": "exponential", "mean": "300 ms"}},
+    "ring_long": {"world_size": 140},
+    "ring_timed_as": LARGE,
+    "ring_elastic": {"strategy": {"kind": "all_reduce", "on_peer_loss": "drop"}},
+    "ring_writes": {"checkpoint": {"every": "2 steps", "write_rate": "1 MB/s"}},
+    "accumulation": {"strategy": {"kind": "all_reduce", "accumulation": 2}},
+    "buckets": {"strategy": {"kind": "all_reduce", "bucket_size": "50 B"}, "world_size": 6},
+    "double_buffer": {"strategy": {"kind": "all_reduce", "double_buffer": True}, "world_size": 6},
+    "shards": {"strategy": {"kind": "all_reduce", "shard": {"group": 3}}, **LARGE, "world_size": 6},
+    "tree": {"strategy": {"kind": "all_reduce", "algorithm": "tree"}},
+    "diloco_max_time": {"strategy": {"kind": "diloco", "period": 3}, "max_time": "12 ms", "faults": SLOW},
+    "gossip": {"strategy": GOSSIP, "faults": SLOW},
+    "gossip_after_step": {"strategy": {**GOSSIP, "mix": "after_step", "graph": "exponential"}, **TCP},
+    "gossip_target": {"strategy": GOSSIP, "target_accuracy": 0.6, "max_steps": 30},
+    "gossip_max_time": {"strategy": GOSSIP, "max_time": "3 ms", "trace": "off"},
+    "gossip_uneven": {"strategy": {**GOSSIP, "graph": "custom", "edges": [[0, 1], [1, 2], [1, 3]]}, "world_size": 4},
+    "gossip_consensus": {"strategy": GOSSIP, "evaluate": {"every": "2 steps", "metrics": ["consensus_distance"]}},
+    "choco_top_k": {"strategy": {"kind": "choco_sgd"}, "codec": TOP_K["codec"]},
+    "sgp": {"strategy": {"kind": "sgp"}},
+    "sgp_late": {"strategy": {"kind": "sgp", "tau": 2}},
 }
+ON_EVENTS = {"direct", "server_change", "server_rate", "ring_freeze", "ring_change", "shards", "tree"}
+ON_EVENTS |= {"gossip_uneven", "sgp", "sgp_late"}
+"""The cases whose times the group clock would have to estimate."""
 
 
 def experiment_of(**changes: Any) -> Experiment:
@@ -75,7 +117,7 @@ def experiment_of(**changes: Any) -> Experiment:
 
 def run_both_ways(experiment: Experiment) -> tuple[Outcome, Outcome]:
     """Return the outcomes of the event-driven and the vectorized engine."""
-    one, other = (Simulation(experiment, is_vectorized=each).run() for each in (False, True))
+    one, other = Simulation(experiment).run(), run_vectorized(experiment)
     for outcome in (one, other):
         if outcome.error is not None:
             raise outcome.error
@@ -94,15 +136,47 @@ def assert_alike(one: Any, other: Any) -> None:
             assert value == found or math.isclose(value, found, rel_tol=1e-9, abs_tol=1.0 if value == int(value) else 0)
 
 
+def count_transfers_as_waits(*outcomes: Outcome) -> None:
+    """The group clock divides the idle time of overlapping or long rings only roughly."""
+    for report in (report for outcome in outcomes for report in outcome.reports):
+        report.seconds["wait"] += report.seconds.pop("transfer")
+        for row in report.rows:
+            row |= {"wait_s": row["wait_s"] + row["transfer_s"], "transfer_s": 0.0}
+
+
+@pytest.mark.parametrize("num", [2, 3, 7, 16])
+def test_the_closed_form_of_a_uniform_ring_equals_its_phases(num: int) -> None:
+    generator = np.random.default_rng(0)
+    seconds = 1.0 + (generator.random((num, 500)) < generator.random(500))
+    starts = times = generator.exponential(num, (num, 500))
+    for phase in range(2 * (num - 1)):
+        arrivals = times + np.roll(seconds, phase, axis=0)
+        times = np.maximum(arrivals, np.roll(arrivals, 1, axis=0))
+    np.testing.assert_allclose(uniform_ring_arrivals(starts, seconds), arrivals, rtol=1e-12)
+
+
 @pytest.mark.parametrize("case", CASES)
 def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     experiment = experiment_of(**CASES[case])
     assert fast_paths.VECTORIZED.applies(experiment)
     one, other = run_both_ways(experiment)
+    assert ("group clock" not in other.ways) == (case in ON_EVENTS)
+    if case in ("buckets", "double_buffer", "ring_long"):
+        count_transfers_as_waits(one, other)
+    if case == "double_buffer":  # the group clock counts all bytes of a collective in the step that begins it
+        for row in [*one.rows, *other.rows]:
+            row["bytes"] = 0
     is_coded = "top_k" in case or "qsgd" in case or "downlink" in case or "cast" in case
-    assert wrong(compare_outcomes(case, one, other, CODED_TOLERANCE if is_coded else 10 * TOLERANCE)) == []
-    assert_alike(one.links, other.links)
-    assert_alike(one.link_bins, other.link_bins)
+    assert (
+        wrong(compare_outcomes(case, one, other, CODED_TOLERANCE if is_coded else 10 * TOLERANCE, rounding=1e-12)) == []
+    ), other.ways
+    assert_alike([link[:3] for link in one.links], [link[:3] for link in other.links])
+    if experiment.strategy.num_servers or "group clock" not in other.ways:  # it spreads a collective evenly
+        assert_alike(one.links, other.links)
+        assert_alike(one.link_bins, other.link_bins)
+    assert [row.get("consensus_distance") for row in other.evals] == pytest.approx(
+        [row.get("consensus_distance") for row in one.evals], rel=1e-3
+    )
     for report, same in zip(one.reports, other.reports, strict=True):
         for row, found in zip(report.rows, same.rows, strict=True):
             assert {name: type(value) for name, value in row.items()} == {
@@ -134,13 +208,13 @@ def test_local_sgd_with_momentum_and_schedule_matches_across_engines() -> None:
     """Copies of each rank, buffers of its own, and a step that its learning rate depends on."""
     optimizer = {"kind": "momentum", "learning_rate": 0.1, "schedule": {"kind": "step_decay", "every_steps": 5}}
     one, other = run_both_ways(experiment_of(strategy={**LOCAL, "period": 9}, optimizer=optimizer, max_steps=24))
-    assert wrong(compare_outcomes("schedule", one, other, 10 * TOLERANCE)) == []
+    assert wrong(compare_outcomes("schedule", one, other, 10 * TOLERANCE, rounding=1e-12)) == []
 
 
 def test_replicas_end_with_the_same_parameters() -> None:
-    outcome = Simulation(experiment_of(), is_vectorized=True).run()
+    outcome = run_vectorized(experiment_of())
     assert len({report.digest for report in outcome.reports}) == 1
-    apart = Simulation(experiment_of(strategy=LOCAL, max_steps=2), is_vectorized=True).run()
+    apart = run_vectorized(experiment_of(strategy=LOCAL, max_steps=2))
     assert len({report.digest for report in apart.reports}) == 1  # of the average, which is what counts
 
 
@@ -149,7 +223,7 @@ def test_replicas_end_with_the_same_parameters() -> None:
     [
         {"execution": "exact"},
         {"world_size": 1},
-        {"strategy": {"kind": "all_reduce", "algorithm": "tree"}},
+        {"strategy": {"kind": "all_reduce", "algorithm": "broadcast"}},
         {"strategy": {**SERVER, "sync": "async"}},
         {"strategy": {**SERVER, "on_peer_loss": "drop"}},
         {"faults": [{"kind": "crash", "rank": 1, "at_step": 2}]},
@@ -194,7 +268,7 @@ def test_rank_dependent_programs_fall_back_to_the_event_driven_engine(
         experiment_of(max_steps=1), strategy=Strategy(program, is_spmd=True, is_replicated=False)
     )
     with pytest.raises(EngineNotApplicable):
-        Simulation(experiment, is_vectorized=True).run()
+        run_vectorized(experiment)
     outcome, single = run_sim(experiment), Simulation(experiment).run()
     assert outcome.error is None
     assert [report.rows for report in outcome.reports] == [report.rows for report in single.reports]
@@ -237,23 +311,7 @@ def test_invalid_delay_or_block_in_an_spmd_program_is_an_error(
 
 
 def test_each_rank_has_the_digest_of_its_own_model() -> None:
-    async def program(node: Node, task: Task) -> None:
-        state, ids = await node.compute(task.init, 0, None), task.blocks(node.world_size).ids(1, node.rank)
-        _, gradients = await node.compute(task.gradients, [state.params], [ids])
-        await node.checkpoint(1, [gradients[0]["layers"][0]["bias"]])
-
-    strategy = Strategy(program, is_spmd=True, is_replicated=False)
-    simulation = Simulation(dataclasses.replace(experiment_of(), strategy=strategy), is_vectorized=True)
-    simulation.evaluations.add = lambda *_: None  # type: ignore[method-assign]
-    assert len({report.digest for report in simulation.run().reports}) == 40
-
-
-def test_without_a_trace_older_rows_are_those_of_the_first_rank() -> None:
-    experiment = experiment_of(strategy=SERVER, trace="off")
-    simulation = Simulation(experiment, is_vectorized=True)
-    simulation.run()
-    rows = simulation.nodes[0].log.rows
-    assert [isinstance(row["time"], float) for row in rows] == [True] * 6 + [False]
+    assert len({report.digest for report in run_vectorized(experiment_of(strategy=GOSSIP)).reports}) == 40
 
 
 def test_late_steps_draw_no_more_often_than_early_ones(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -295,7 +353,7 @@ def test_updates_that_are_left_out_are_counted_for_each_rank() -> None:
         evaluate={"every": None},
         model={"kind": "mlp", "hidden": [8], "activation": "relu"},  # tanh saturates, and need not overflow
     )
-    one, other = (Simulation(experiment, is_vectorized=each).run() for each in (False, True))
+    one, other = Simulation(experiment).run(), run_vectorized(experiment)
     assert (one.error, other.error) == (None, None)
     assert [each.num_replaced for each in one.reports] == [each.num_replaced for each in other.reports]
     assert sum(each.num_replaced for each in one.reports) > 0

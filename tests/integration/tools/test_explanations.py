@@ -160,6 +160,6 @@ def test_what_if_warns_of_a_wait_far_past_max_time(tmp_path, caplog):
     crash = {"kind": "crash", "rank": 1, "at": "0.1 s", "restart_after": "100 s"}
     strategy = {"kind": "all_reduce", "on_peer_loss": "drop"}
     run = psgdsim.run({**SIZED, "strategy": strategy, "faults": [crash], "max_time": "1 s"}, out=tmp_path / "run")
-    assert "long after max_time" not in caplog.text
+    assert "waited for workers" not in caplog.text
     what_if(run.folder, "strategy.on_peer_loss=wait")
-    assert [each.levelname for each in caplog.records if "long after max_time (1.0 s)" in each.message] == ["WARNING"]
+    assert [each.levelname for each in caplog.records if "waited for workers" in each.message] == ["WARNING"]

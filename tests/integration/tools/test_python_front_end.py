@@ -73,11 +73,11 @@ def test_a_sweep_rounds_computed_values_only_where_it_shows_them(tmp_path):
     assert table.records()[1]["optimizer.learning_rate"] == 10**-0.5
 
 
-def test_a_timeline_of_many_workers_needs_a_full_trace_and_names_some_of_them(tmp_path):
+def test_a_timeline_of_many_workers_names_some_of_them(tmp_path):
     many = SIZED | {"world_size": 65, "max_steps": 1, "strategy": {"kind": "parameter_server"}}
     with pytest.raises(PsgdsimError, match='no timeline; run it again with overrides="trace=full"'):
-        psgdsim.run(many, out=tmp_path / "default").plot("timeline")
-    axes = psgdsim.run(many, overrides="trace=full", out=tmp_path / "full").plot("timeline")
+        psgdsim.run(many, overrides="trace=steps", out=tmp_path / "steps").plot("timeline")
+    axes = psgdsim.run(many, out=tmp_path / "default").plot("timeline")
     names = [each.get_text() for each in axes.get_yticklabels()]
     assert (names[:2], names[-2:]) == (["rank 0", "rank 3"], ["rank 60", "rank 65 (server)"])
 

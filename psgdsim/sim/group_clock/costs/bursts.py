@@ -209,3 +209,16 @@ class BurstCostModel(CollectiveCostModel):
             sent += burst.sent * (starts < stops)[:, None]
             starts = self._end_times(burst, starts, burst.arrivals(starts, burst.windows and burst.windows.idle_copy()))
         return sent
+
+
+class GossipCostModel(BurstCostModel):
+    """One message along each edge of a graph; `group_clock.gossip` counts the time in flight."""
+
+    def is_exact(self, _starts: Floats, /) -> bool:
+        """Return whether no message can delay another sender's, even if the two are of different steps."""
+        [burst] = self._bursts
+        return burst.is_even and not burst.flows.cpu
+
+    def timing(self, starts: Floats) -> CollectiveTiming:
+        """Return when each worker has sent and received all messages [s]."""
+        return super().timing(starts)._replace(transfer=np.zeros_like(starts))

@@ -11,6 +11,7 @@ import numpy as np
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Payload
+from psgdsim.core.collectives.neighbours import GossipGraph
 from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.sim.collectives.frames import (
     AllToAllStage,
@@ -20,7 +21,7 @@ from psgdsim.sim.collectives.frames import (
     part_lengths,
 )
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, GroupLayout
-from psgdsim.sim.group_clock.costs.bursts import BurstCostModel, MessageBurst
+from psgdsim.sim.group_clock.costs.bursts import BurstCostModel, GossipCostModel, MessageBurst
 from psgdsim.sim.group_clock.costs.flows import FlowArrays
 from psgdsim.sim.group_clock.costs.pairs import MAX_SAMPLING_ERROR, LinkBundles, sample_pairs
 from psgdsim.sim.group_clock.costs.rings import ChunkedRingCost, PlainRingCost, RingHops, StreamRingCost
@@ -57,12 +58,15 @@ class _StateCosts:
 class CostCache:
     """The cost models of the collectives among `ranks`; a worker's position is its index in `ranks`."""
 
-    def __init__(self, links: NetworkTimeline, ranks: Ints, *, has_only_streams: bool) -> None:
+    def __init__(
+        self, links: NetworkTimeline, ranks: Ints, *, has_only_streams: bool, is_precise: bool = False
+    ) -> None:
         self._links = links
         self._network = network = links.network
         self._ranks = ranks
         self._hosts = np.array([network.topology.host_of(rank) for rank in ranks.tolist()])
         self._has_only_streams = has_only_streams
+        self._is_precise = is_precise
         self._sizes = FrameSizeCache()
         self._groups: dict[Sequence[int], GroupLayout] = {}
         self._windows: dict[Hashable, CongestionWindows] = {}
@@ -122,6 +126,17 @@ class CostCache:
         frames = np.array([self._sizes.measure(payload) for payload in payloads] * len(pairs))
         return BurstCostModel(self._group_layout(range(len(self._ranks))), [self._make_burst(src, dst, frames)])
 
+    def gossip_cost(self, graph: GossipGraph, payload: Payload) -> CollectiveCostModel:
+        """Return the cost model of sending a payload along each edge of a graph."""
+        sizes = self._sizes.measure(payload)
+        if (graph, sizes) not in self._current.costs:
+            src, dst = np.array([(src, dst) for dst, sources in enumerate(graph.sources) for src in sources]).T
+            burst = self._make_burst(src, dst, np.tile(sizes, (len(src), 1)))
+            if burst.windows is not None and burst.windows.always_fit(burst.nbits):
+                burst.windows = None
+            self._current.costs[graph, sizes] = GossipCostModel(self._group_layout(range(len(self._ranks))), [burst])
+        return self._current.costs[graph, sizes]
+
     def _group_layout(self, first: Sequence[int]) -> GroupLayout:
         if first not in self._groups:
             self._groups[first] = GroupLayout(first, len(self._ranks))
@@ -155,7 +170,9 @@ class CostCache:
     # --- rings ------------------------------------------------------------------------------------------------
 
     def _ring_cost(self, exchange: CollectiveSpec, groups: GroupLayout, value: Payload) -> CollectiveCostModel:
-        hops = RingHops(groups, *self._flows_and_windows(groups.members, np.roll(groups.members, -1, axis=0)))
+        hops = RingHops(
+            groups, *self._flows_and_windows(groups.members, np.roll(groups.members, -1, axis=0)), self._is_precise
+        )
         frames = self._first_frames(exchange.pattern, groups, value)
         if exchange.chunk is None:
             return PlainRingCost(self._network, exchange, hops, frames)

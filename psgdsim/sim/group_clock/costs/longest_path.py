@@ -60,3 +60,21 @@ class LongestPath:
             shorter = np.maximum(shorter[:-half], shorter[half:], out=spans[level, : len(shorter) - half])
         arrivals: Floats = np.maximum(spans.take(self._left), spans.take(self._right)) + self._rest
         return arrivals
+
+
+def uniform_ring_arrivals(starts: Floats, seconds: Floats) -> Floats:
+    """Return when each member's last message of an all-reduce arrives, if all hops are alike [s].
+
+    `seconds` is the time of a hop for each part, and has at most two values in a ring: short and long. A path from
+    member j that ends with part f meets the parts f to j, and makes all its moves with the longest of them. So its
+    hops are all short, or all long except one for each short part that it meets.
+    """
+    num = len(starts)
+    num_phases = 2 * (num - 1)
+    savings = np.tile(seconds.max(axis=0) - seconds, (3, 1))
+    saved = np.cumsum(savings, axis=0)
+    from_any = np.maximum.accumulate((np.tile(starts, (3, 1)) - saved)[::-1])
+    from_long = np.maximum.accumulate(np.where(savings[::-1] == 0, from_any, -np.inf))[::-1]
+    with_long = (from_long + saved - savings)[:num] + num_phases * seconds.max(axis=0)
+    by_last_part: Floats = np.maximum(with_long, starts.max(axis=0) + num_phases * seconds.min(axis=0))
+    return np.roll(by_last_part, num_phases - 1, axis=0)

@@ -15,7 +15,7 @@ from psgdsim.sim.group_clock.conditions import CollectiveConditions
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming, GroupLayout, LinkDemand
 from psgdsim.sim.group_clock.costs.disturbed import CoarseRing, QueuedMessages
 from psgdsim.sim.group_clock.costs.flows import FlowArrays
-from psgdsim.sim.group_clock.costs.longest_path import LongestPath, distinct_stay_times
+from psgdsim.sim.group_clock.costs.longest_path import LongestPath, distinct_stay_times, uniform_ring_arrivals
 from psgdsim.sim.group_clock.costs.windows import CongestionWindows
 from psgdsim.sim.network.chunked_ring import chunked_phases, critical_path, streams_critical_path
 from psgdsim.sim.network.max_min import Floats, Ints
@@ -35,18 +35,22 @@ IDLE_TOLERANCE: Final = 0.003
 
 
 class RingHops(NamedTuple):
-    """The connections of rings: from each member to its successor, in the order of `GroupLayout.members`."""
+    """The connections of rings: from each member to its successor, in the order of `GroupLayout.members`.
+
+    With `is_precise`, a ring's times are those of its messages up to rounding, even if each phase takes a pass.
+    """
 
     groups: GroupLayout
     flows: FlowArrays
     windows: CongestionWindows | None
+    is_precise: bool = False
 
 
 class _BaseRingCost(CollectiveCostModel):
     """A ring in each group, whose members begin with messages of the sizes `frames`."""
 
     def __init__(self, network: SimNetwork, exchange: CollectiveSpec, hops: RingHops, frames: Ints) -> None:
-        groups, flows, self._windows = hops
+        groups, flows, self._windows, self._is_precise = hops
         shape = groups.members.shape
         self._exchange = exchange
         self._model = network.model
@@ -173,7 +177,7 @@ class _RecurrenceRingCost(_BaseRingCost):
         kinds = distinct_stay_times(self._stay)
         unevenness = (np.ptp(self._nbits, axis=0) * self._bit_time).max()
         is_uneven = self._num_phases <= MANY_PHASES and unevenness > MAX_UNEVENNESS * self._stay.max()
-        if is_uneven or PHASES_PER_PATH * len(kinds) > self._num_phases:
+        if self._is_precise or is_uneven or PHASES_PER_PATH * len(kinds) > self._num_phases:
             return []
         return [LongestPath(self._visit, self._stay, self._num_phases, kind) for kind in kinds.tolist()]
 
@@ -187,6 +191,9 @@ class _RecurrenceRingCost(_BaseRingCost):
         arrivals = np.max(
             [path.arrivals(starts) + self._rest_of_part * path.slowest for path in self._longest_paths], axis=0
         )
+        return self._timing_from(starts, arrivals)
+
+    def _timing_from(self, starts: Floats, arrivals: Floats) -> CollectiveTiming:
         ends = np.maximum(arrivals, predecessor_values(arrivals))
         return CollectiveTiming(ends, np.minimum(self._busy_seconds, ends - starts))
 
@@ -209,6 +216,20 @@ class PlainRingCost(_RecurrenceRingCost):
         self.seconds = self._num_phases * self._stay.max(axis=0)
         self._coarse = CoarseRing(self.groups, hops.flows, self._nbits.mean(axis=0), self._num_phases)
 
+    def is_exact(self, _starts: Floats, /) -> bool:
+        """Return whether the model gives the same times as simulated messages."""
+        if self._windows is None:
+            return self._is_uncontended
+        return self._is_precise and self._is_uncontended and self._flows.are_disjoint
+
+    @cached_property
+    def _is_long_and_uniform(self) -> bool:
+        """Whether `uniform_ring_arrivals` applies, and saves time."""
+        if self._windows is not None and not self._windows.always_fit(self._nbits):
+            return False
+        is_long = self._exchange.pattern.is_all_reduce and self._num_phases > MANY_PHASES
+        return is_long and not np.ptp(self._delay) and not np.ptp(self._bit_time)
+
     def _phase_times(
         self, starts: Floats, windows: CongestionWindows | None, stops: Floats | None = None
     ) -> Iterator[tuple[Floats, Floats]]:
@@ -224,7 +245,12 @@ class PlainRingCost(_RecurrenceRingCost):
     def timing(self, starts: Floats) -> CollectiveTiming:
         """Return the collective's timing, given when each worker enters [s]."""
         starts = starts[self.groups.members]
-        if not self._longest_paths or self._may_fall_idle(starts):
+        if self._is_precise and self._is_long_and_uniform:
+            arrivals = uniform_ring_arrivals(starts, self._delay + self._nbits * self._bit_time)
+            timing = self._timing_from(starts, arrivals)
+            if self._windows is not None:
+                self._windows.last_used = arrivals
+        elif not self._longest_paths or self._may_fall_idle(starts):
             timing = self._phase_by_phase(starts, self._phase_times(starts, self._windows))
         elif self._windows is None:
             timing = self._closed_form(starts)

@@ -42,6 +42,10 @@ class CongestionWindows:
         self.last_used = np.maximum(self.last_used, starts + delay + lost + nbits * bit_time)
         return lost
 
+    def always_fit(self, nbits: Floats) -> bool:
+        """Return whether messages fit even into the window of an idle connection, and so lose no time."""
+        return bool(nbits.max() <= self._initial_window)
+
     def _last_route_use(self) -> Floats:
         if self._routes is None:
             return self.last_used

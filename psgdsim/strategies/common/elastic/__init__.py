@@ -26,7 +26,7 @@ from psgdsim.strategies.common.elastic.grouped import GroupedWorker
 from psgdsim.strategies.common.elastic.state import RESET as RESET
 from psgdsim.strategies.common.elastic.worker import ElasticOptions, ElasticWorker
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.symmetric import inherit_symmetry
+from psgdsim.strategies.symmetric import Symmetric, inherit_symmetry
 
 MinWorkers = Annotated[int, Field(ge=1)]
 
@@ -93,9 +93,8 @@ def elastic(
     steps = replace(strategy.steps, depends_on_time=True)
     needs = replace(strategy.needs, idle_keys={**strategy.needs.idle_keys, **_ineffective_keys(elasticity)})
     program = inherit_symmetry(strategy.worker, worker)
-    return replace(
-        strategy, worker=program, check=check, recovery=recovery, steps=steps, needs=needs, engines=Engines()
-    )
+    engines = Engines(vectorized=strategy.engines.vectorized and isinstance(program, Symmetric))
+    return replace(strategy, worker=program, check=check, recovery=recovery, steps=steps, needs=needs, engines=engines)
 
 
 def _ineffective_keys(elasticity: Elasticity) -> dict[str, str]:

@@ -6,6 +6,7 @@ from collections.abc import Coroutine, Iterator, Sequence
 from typing import Any, Final, Protocol
 from weakref import WeakValueDictionary
 
+from psgdsim.base.arrays.per_rank import pick
 from psgdsim.base.errors import PeerLost, ProgramError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Array, Params
@@ -152,7 +153,7 @@ class _ViewSampleOrder:
         return self._order.shard(self._members[block])
 
     def ids(self, step: int, block: int) -> Any:
-        return self._order.ids(step, self._members[block])
+        return self._order.ids(step, pick(self._members, block))
 
     def span(self, step: int, num: int, block: int) -> np.ndarray:
         return self._order.span(step, num, self._members[block])

@@ -1,0 +1,134 @@
+"""The values of a run in lock step, which follow a clock step by step.
+
+In lock step, no time changes a value. So the clock decides only which steps are evaluated and which one is the last.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+
+from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.base.errors import Interrupted
+from psgdsim.base.lazy import jax
+from psgdsim.core.stop_rules import TargetScore
+from psgdsim.core.trace import Outcome, RunJournal
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim import fast_paths
+from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.node.lock_step import LockStepChannel
+from psgdsim.sim.node.outcome import replica_drift
+from psgdsim.sim.ranks.coroutines import CoroutineRunner, SimJob, wait
+from psgdsim.sim.ranks.deferred_checks import DeferredChecks
+from psgdsim.sim.recovery.resuming import ResumeManager
+from psgdsim.sim.values import to_numpy
+from psgdsim.sim.values.devices import DeviceMesh
+from psgdsim.sim.values.evaluations import SimEvaluations
+from psgdsim.sim.values.handles import DigestCache, unwrap, wrap
+from psgdsim.sim.values.row_programs import smallest_chunk
+from psgdsim.sim.values.rows import select_row
+from psgdsim.sim.values.vectorized import VectorizedBackend
+from psgdsim.sim.vectorized.nodes import ValueNode, VectorizedNode, VectorizedServerNode
+
+
+class VectorizedTraining:
+    """The programs with values, and the run's evaluations and checkpoints.
+
+    Attributes:
+        env: schedules the programs; its time stays 0.
+        pushes: the messages to the server.
+        replies: the messages from the server.
+        next_step: fires when the programs may begin another step.
+        is_advancing: whether the programs are within a step.
+        nodes: the node of the workers, and that of the server if there is one.
+    """
+
+    has_values = True
+
+    def __init__(self, experiment: Experiment, journal: RunJournal | None) -> None:
+        self.experiment = experiment
+        self.env = VirtualClock()
+        self.pushes = LockStepChannel(self.env)
+        self.replies = LockStepChannel(self.env)
+        self.next_step = self.env.event()
+        self.jobs: dict[SimJob, None] = {}
+        self.is_advancing = False
+        self.ways_used = {fast_paths.VECTORIZED}
+        self.late_checks = DeferredChecks()
+        self._backend = VectorizedBackend(experiment.world_size, smallest_chunk(experiment.task))
+        self.resuming = ResumeManager(experiment, self._backend, journal)
+        self.evaluations = SimEvaluations(experiment, journal, self.resuming.saved_evals)
+        self.evaluations.evaluate_initial()
+        self._workers = VectorizedNode(self)
+        self.nodes: list[ValueNode] = [self._workers]
+        self.nodes += [VectorizedServerNode(self, rank, rank) for rank in self._workers.servers]
+        self._programs = [
+            CoroutineRunner(self.env, self._run_program(node), lambda ended: self.fail(ended.error))
+            for node in self.nodes
+        ]
+
+    async def _run_program(self, node: ValueNode) -> None:
+        await wait(self.next_step)
+        await self.experiment.strategy.program(node.log.rank, node.world_size)(node, self.experiment.task)
+
+    def fail(self, error: BaseException | None) -> None:
+        """Leave a program's error to the event-driven engine, which names the rank and the time."""
+        if error is not None:
+            raise EngineNotApplicable("a program has failed") from error
+
+    def advance(self, step: int) -> None:
+        """Run the programs through the step that the clock's first rank has ended."""
+        self.is_advancing = True
+        for node in self.nodes:
+            node.recorded = {}
+        self.next_step.succeed()
+        self.next_step = self.env.event()
+        while self.env.event_heap:
+            self.env.step()
+        if any(node.step != step for node in self.nodes):
+            raise EngineNotApplicable(f"the programs do not end step {step} together")
+        self.is_advancing = False
+
+    def evaluate(self, step: int, time: float) -> TargetScore:
+        """Evaluate the first worker's models; return `Schedule.score` if the score may end the run."""
+        if self.experiment.task.measures.needs_replicas:
+            self.evaluations.add_replicas(step, {rank: self._models(rank) for rank in range(self._workers.world_size)})
+        models = self._models(0)
+        if step > self.resuming.saved_evals[0]:  # a deferred evaluation must not keep all workers' models alive
+            models = wrap(unwrap(models))
+        return self.evaluations.add(time, step, models)
+
+    def _models(self, rank: int) -> Any:
+        node = self._workers if rank < self._workers.world_size else self.nodes[-1]
+        return jax.tree.map(lambda leaf: select_row(leaf, rank), list(node.models))
+
+    def stop(self, error: BaseException | None) -> None:
+        """End the programs, and compute what they have recorded; `error` has ended the clock, if anything."""
+        for program in self._programs:
+            program.cancel()
+        for job in list(self.jobs):
+            job.cancel()
+        if not isinstance(error, Interrupted):
+            self.resuming.check_caught_up()
+        if self.resuming.has_caught_up:
+            self.late_checks.finish()
+            self._backend.compute_scalars()
+
+    def complete(self, outcome: Outcome) -> None:
+        """Add the models, evaluations and counts of the stopped programs to the clock's outcome."""
+        ways = {path for path in fast_paths.FAST_PATHS if path.name in outcome.ways} - {fast_paths.NO_VALUES}
+        outcome.ways = fast_paths.ordered_names(ways | self.ways_used)
+        outcome.devices = DeviceMesh(self._workers.world_size).names
+        outcome.evals = self.evaluations.rows()
+        if not self.resuming.has_caught_up:
+            return
+        models = {report.rank: self._models(report.rank) for report in outcome.reports}
+        num_replaced = np.broadcast_to(self._workers.log.num_replaced, self._workers.world_size).tolist()
+        num_replaced += [server.log.num_replaced for server in self.nodes[1:]]
+        digests = DigestCache()
+        for report in outcome.reports:
+            report.digest = digests.digest(models[report.rank])
+            report.num_replaced = num_replaced[report.rank]
+        outcome.models = to_numpy(unwrap(models[0]))
+        outcome.drift = replica_drift(self.experiment, outcome.reports, models)

@@ -1,0 +1,52 @@
+"""`max_time` ends an elastic run that waits for a worker."""
+
+from __future__ import annotations
+
+import pytest
+
+import psgdsim
+from psgdsim.base.errors import PsgdsimError
+
+WAITING = {
+    "name": "waiting",
+    "world_size": 4,
+    "batch_size": 2,
+    "max_time": "60 s",
+    "model": {"kind": "softmax_regression"},
+    "data": {"kind": "synthetic_classification", "num_samples": 400, "num_features": 6, "num_classes": 3},
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "strategy": {"kind": "all_reduce", "on_peer_loss": "wait"},
+    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
+    "compute": {"kind": "constant", "time": "1 s"},
+    "faults": [{"kind": "crash", "rank": 0, "at": "5.5 s", "restart_after": "1000 h"}],
+    "checkpoint": {"every": "2 steps"},
+}
+CASES = {
+    "wait": {},
+    "min_workers": {"strategy": {"kind": "diloco", "period": 2, "on_peer_loss": "drop", "min_workers": 4}},
+    "timed_as": {"timed_as": {"parameters": 1000}},
+    "group clock": {"world_size": 40, "model": {"kind": "sized", "parameters": 1000}, "data": {"kind": "none"}},
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_run_ends_on_time_and_says_why(case, tmp_path):
+    said = []
+    summary = psgdsim.run(WAITING | CASES[case], out=tmp_path, announce=said.append).summary
+    assert (summary["time_s"], summary["steps"], summary["ended_by"]) == (60.0, 5, "max_time")
+    assert summary["efficiency"] < 5.1 / 60
+    assert any("waited for workers" in line for line in said)
+
+
+def test_the_result_is_the_last_step_and_can_be_extended(tmp_path):
+    run = psgdsim.run(WAITING, out=tmp_path / "paused")
+    calm = psgdsim.run(WAITING | {"faults": [], "max_steps": 5}, out=tmp_path / "calm")
+    for key in ("final", "params_sha256"):
+        assert run.summary[key] == calm.summary[key]
+    assert psgdsim.resume(run.folder, overrides=["max_time=2000 h", "max_steps=8"]).summary["steps"] == 8
+
+
+def test_a_pause_before_the_first_step_fails(tmp_path):
+    crash = WAITING["faults"][0] | {"at": "0.5 s"}
+    with pytest.raises(PsgdsimError, match="max_time has passed before the first"):
+        psgdsim.run(WAITING | {"faults": [crash]}, out=tmp_path)

@@ -1,0 +1,122 @@
+"""Vectorized values beside either clock: resuming, estimates, and an independent loop for gossip."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import jax
+import numpy as np
+import pytest
+from early_storage import store_early
+
+import psgdsim
+from psgdsim.scenario.experiment import build
+from psgdsim.scenario.load import from_dict
+from psgdsim.sim import forecast
+from psgdsim.sim.run import run_sim
+from psgdsim.sim.values.eager import KernelCallCache
+
+MANY = {
+    "name": "many",
+    "world_size": 34,
+    "batch_size": 4,
+    "max_steps": 14,
+    "model": {"kind": "softmax_regression"},
+    "data": {"kind": "synthetic_classification", "num_samples": 2000, "num_features": 6, "num_classes": 3},
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "strategy": {"kind": "all_reduce"},
+    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "50 us"},
+    "compute": {"kind": "exponential", "mean": "1 ms"},
+    "evaluate": {"every": "4 steps"},
+}
+SLOW = {"faults": [{"kind": "slow", "rank": 0, "at_step": 2, "for": "30 ms", "factor": 20}]}
+CHANGE = {"changes": [{"kind": "bandwidth_trace", "rows": [["7 ms", "host1.*", "1 Mbit/s"]]}]}
+STRATEGIES = {
+    "gossip": {"kind": "d_psgd"},
+    "gossip on events": {"kind": "sgp", "tau": 1},
+    "diloco": {"kind": "diloco", "period": 3},
+    "elastic": {"kind": "all_reduce", "on_peer_loss": "drop"},
+    "double buffer": {"kind": "all_reduce", "double_buffer": True},
+}
+
+
+def results(run):
+    return [(run.folder / name).read_text() for name in ("steps.csv", "evals.csv")], run.summary["params_sha256"]
+
+
+@pytest.mark.parametrize("name", STRATEGIES)
+def test_a_resumed_run_equals_the_whole_one(name, tmp_path, monkeypatch):
+    store_early(monkeypatch)
+    scenario = MANY | SLOW | {"strategy": STRATEGIES[name], "checkpoint": {"every": "10 steps"}}
+    whole = results(psgdsim.run(scenario, out=tmp_path))
+    for file in ("summary.json", "checkpoints/step-14.safetensors"):
+        (tmp_path / file).unlink()
+    said = []
+    resumed = psgdsim.resume(tmp_path, announce=said.append)
+    assert resumed.summary["engine"] == "vectorized"
+    assert not any("from the start" in line for line in said)
+    assert results(resumed) == whole
+    assert np.isfinite(psgdsim.resume(tmp_path, overrides="max_steps=16").steps["loss"]).sum() == 16 * 34
+
+
+@pytest.mark.parametrize("keys", [SLOW, CHANGE, {"network": {"tcp": "linux"}}, {"timed_as": {"parameters": 9999}}])
+def test_the_clock_changes_no_bit(keys):
+    plain, other = (run_sim(build(from_dict(MANY | {"max_steps": 3} | each))) for each in ({}, keys))
+    assert other.time != plain.time
+    assert other.reports[0].digest == plain.reports[0].digest
+
+
+def test_times_are_estimates_only_on_request(tmp_path, monkeypatch):
+    monkeypatch.setattr(forecast, "SLOW_RUN_SECONDS", 0.0)
+    said = []
+    exact = psgdsim.run(MANY | CHANGE, out=tmp_path / "exact", announce=said.append).summary
+    assert any("execution: estimated is quicker" in line for line in said)
+    assert not any("are estimates" in line for line in said)
+    rough = psgdsim.run(
+        MANY | CHANGE | {"execution": "estimated"}, out=tmp_path / "rough", announce=said.append
+    ).summary
+    assert any("are estimates" in line for line in said)
+    assert rough["time_s"] == pytest.approx(exact["time_s"], rel=0.02)
+    assert rough["params_sha256"] == exact["params_sha256"]
+
+
+def test_gossip_equals_a_plain_loop_in_pytorch():
+    torch = pytest.importorskip("torch")
+    experiment = build(from_dict(MANY | SLOW | {"strategy": {"kind": "d_psgd"}}))
+    task = experiment.task
+    inputs, targets = (
+        torch.tensor(np.array(array)) for array in (task.dataset.train_inputs, task.dataset.train_targets)
+    )
+    replicas = [torch.tensor(np.stack([leaf] * 34)) for leaf in jax.tree.leaves(experiment.initial_models())]
+    for step in range(1, 15):
+        ids = torch.tensor(np.stack([task.blocks(34).ids(step, rank) for rank in range(34)])).long()
+        bias, weight = (leaf.requires_grad_() for leaf in replicas)
+        logits = inputs[ids] @ weight + bias[:, None]
+        (34 * torch.nn.functional.cross_entropy(logits.flatten(0, 1), targets[ids].flatten().long())).backward()
+        replicas = [((x.roll(1, 0) + x + x.roll(-1, 0)) / 3 - 0.1 * x.grad).detach() for x in replicas]
+    outcome = run_sim(experiment)
+    assert outcome.ways == ["vectorized", "group clock"]
+    for got, expected in zip(jax.tree.leaves(outcome.models), replicas, strict=True):
+        np.testing.assert_allclose(got, expected[0], atol=1e-6)
+
+
+@pytest.mark.parametrize("code", ["cyclic_repetition", "fractional_repetition"])
+def test_a_gradient_code_computes_each_block_once_and_decodes_in_parts(code, monkeypatch):
+    monkeypatch.setattr("psgdsim.sim.values.eager.MAX_MISSES", 2)
+    monkeypatch.setattr("psgdsim.strategies.coded.packets.MAX_ADDENDS", 3)
+    small = MANY | {"world_size": 12, "max_steps": 2}
+    experiment = build(from_dict(small | {"strategy": {"kind": "gradient_coding", "stragglers": 2, "code": code}}))
+    expected = run_sim(build(from_dict(small))).models
+    kinds = []
+    compute = KernelCallCache._run
+    monkeypatch.setattr(
+        KernelCallCache, "_run", lambda own, *given: kinds.append(own._kernel.kind) or compute(own, *given)
+    )
+    jax.tree.map(partial(np.testing.assert_allclose, atol=1e-5), run_sim(experiment).models, expected)
+    assert kinds.count("gradient") == 12 * 2
+
+
+def test_ccdc_forecasts_its_cost():
+    scenario = MANY | {"world_size": 12, "max_steps": 100, "strategy": {"kind": "coded_shuffle", "redundancy": 2}}
+    notice = forecast.slow_run_notice(build(from_dict(scenario)), "")
+    assert "1,452 messages and 2,640 updates" in notice  # 220 groups of three, and an all-gather

@@ -1,0 +1,108 @@
+"""The default timeline has a budget of events, keeps the steps around faults, and can be explained at any size."""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import replace
+
+import pytest
+
+import psgdsim
+from psgdsim.core.timeline_budget import TIMELINE_EVENTS
+from psgdsim.report.explain.critical_path import CriticalPath
+from psgdsim.report.explain.explanation import explain
+from psgdsim.report.explain.records import read_run_trace
+from psgdsim.report.explain.timeline import read_timeline
+from psgdsim.scenario.experiment import build
+from psgdsim.scenario.load import from_dict
+from psgdsim.sim.run import run_sim
+
+RING = {
+    "name": "ring",
+    "world_size": 8,
+    "batch_size": 2,
+    "max_steps": 70,
+    "model": {"kind": "softmax_regression"},
+    "data": {"kind": "synthetic_classification", "num_samples": 3000, "num_features": 6, "num_classes": 3},
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "strategy": {"kind": "all_reduce"},
+    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "50 us"},
+    "compute": {"kind": "lognormal", "median": "10 ms", "sigma": 0.2},
+}
+SIZED = {"model": {"kind": "sized", "parameters": 10_000, "layers": 2, "width": 8}, "data": {"kind": "none"}}
+
+
+def shares(explanation):
+    return {bound.what: bound.part for bound in explanation.bounds}
+
+
+def test_a_run_that_was_saved_with_every_message_resumes_with_them(tmp_path):
+    scenario = RING | {"world_size": 17, "max_steps": 1, "checkpoint": {"every": "1 step"}}
+    psgdsim.run(scenario | {"trace": "full"}, out=tmp_path / "earlier")  # the default before release 0.22
+    psgdsim.run(scenario, out=tmp_path / "run")
+    shutil.copytree(tmp_path / "earlier" / "checkpoints", tmp_path / "run" / "checkpoints", dirs_exist_ok=True)
+    for steps in (2, 3):
+        resumed = psgdsim.resume(tmp_path / "run", overrides=f"max_steps={steps}")
+        assert "shortcuts" not in resumed.summary["ways"]
+    whole = psgdsim.run(scenario | {"max_steps": 3}, out=tmp_path / "whole")
+    assert resumed.summary["params_sha256"] == whole.summary["params_sha256"]
+
+
+@pytest.mark.parametrize("world_size", [8, 40], ids=["events", "group clock"])
+def test_the_steps_around_a_fault_are_kept(world_size):
+    slow = {"kind": "slow", "rank": 1, "at_step": 20, "for": "5 ms", "factor": 3}
+    experiment = build(from_dict(RING | {"world_size": world_size, "max_steps": 30, "faults": [slow]}))
+    outcome = run_sim(replace(experiment, timeline_events=500))
+    steps = {event.step for event in outcome.reports[2].events if event.kind == "compute"}
+    assert {1, 19, 20, 21} <= steps <= {*range(1, 6), 18, 19, 20, 21}
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [{"target_accuracy": 1.0}, {"strategy": {"kind": "parameter_server", "sync": "async"}, "max_steps": 600}],
+    ids=["target", "async"],
+)
+def test_a_cut_run_says_so_and_is_explained_like_a_full_one(keys, tmp_path):
+    said = []
+    cut = psgdsim.run(RING | keys, out=tmp_path / "cut", announce=said.append)
+    assert any("the timeline has the first" in line for line in said)
+    assert sum(map(len, read_timeline(cut.folder).events.values())) < 1.1 * TIMELINE_EVENTS
+    full = psgdsim.run(RING | keys | {"trace": "full"}, out=tmp_path / "full")
+    assert not read_timeline(full.folder).is_cut
+    assert cut.summary["params_sha256"] == full.summary["params_sha256"]
+    assert shares(psgdsim.explain(cut)) == pytest.approx(shares(psgdsim.explain(full)), abs=1e-4)
+    assert explain(read_run_trace(cut)).later_rounds > 0
+
+
+@pytest.mark.parametrize(
+    "strategy",
+    [
+        {"kind": "all_reduce"},
+        {"kind": "diloco", "period": 2, "on_peer_loss": "drop"},
+        {"kind": "all_reduce", "shard": {"group": 4}},
+    ],
+    ids=["ring", "votes", "shards"],
+)
+def test_a_sample_of_many_workers_has_the_whole_critical_path(strategy, monkeypatch):
+    def gradients_on_path():
+        scenario = RING | SIZED | {"world_size": 400, "max_steps": 2, "strategy": strategy}
+        outcome = run_sim(replace(build(from_dict(scenario)), timeline_events=10**6))
+        events = {report.rank: report.events for report in outcome.reports if report.events}
+        last = max(outcome.rows, key=lambda row: row["time"])
+        path = CriticalPath(events).ending_at(last["rank"], last["time"])
+        assert all(piece.event for piece in path)
+        return len(events), sum(piece.end - piece.start for piece in path if piece.event.kind == "compute")
+
+    num_shown, nanoseconds = gradients_on_path()
+    monkeypatch.setattr("psgdsim.sim.group_clock.timeline.MAX_SHOWN", 400)
+    assert num_shown < 150
+    assert gradients_on_path() == (400, pytest.approx(nanoseconds, rel=1e-6))
+
+
+@pytest.mark.parametrize("strategy", ["all_reduce", "d_psgd", "parameter_server", "fedavg"])
+def test_explain_finds_the_one_slow_worker_among_many(strategy, tmp_path):
+    slow = {"kind": "slow", "rank": 137, "at": "0 s", "factor": 50}
+    keys = {"world_size": 200, "max_steps": 3, "strategy": {"kind": strategy}, "faults": [slow]}
+    if strategy == "fedavg":
+        keys["strategy"] |= {"client_fraction": 1.0, "local_steps": 1}
+    assert "rank 137" in psgdsim.explain(psgdsim.run(RING | keys, out=tmp_path)).bounds[0].what
