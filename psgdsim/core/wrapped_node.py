@@ -21,6 +21,7 @@ class WrappedNode(Node):
     `iterate`, `recv_each`, `send_each` and `collective` consist of other operations. When forwarded, the four methods
     bypass the wrapper's versions of the inner operations. A wrapper that must see the inner operations takes the
     definition from `Node` instead, as in `collective = Node.collective`, and refuses the fast paths.
+    `neighbours` is never forwarded, because its result would bypass the wrapper for good.
     """
 
     def __init__(self, node: Node) -> None:

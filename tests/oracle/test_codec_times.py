@@ -148,10 +148,10 @@ def test_the_vectorized_engine_gives_the_same_times(tiny: dict[str, Any], change
     assert fast.reports[0].seconds["encode"] == pytest.approx(plain.reports[0].seconds["encode"]) != 0
 
 
-def test_fast_engines_with_servers_decline_only_a_codec_that_takes_time(tiny: dict[str, Any]) -> None:
-    for sync, can_run in (("bsp", fast_paths.VECTORIZED.applies), ("async", fast_paths.ARRIVALS_FIRST.applies)):
-        tiny |= {"compute": SLOW, "strategy": {"kind": "parameter_server", "sync": sync}}
-        assert [can_run(built(tiny, f"codec.kind={kind}")) for kind in ("identity", "sign")] == [True, False]
+def test_arrivals_first_declines_only_a_codec_that_takes_time(tiny: dict[str, Any]) -> None:
+    tiny |= {"compute": SLOW, "strategy": {"kind": "parameter_server", "sync": "async"}}
+    experiments = [built(tiny, f"codec.kind={kind}") for kind in ("identity", "sign")]
+    assert list(map(fast_paths.ARRIVALS_FIRST.applies, experiments)) == [True, False]
 
 
 def test_reruns_resumed_runs_and_retimed_runs_take_the_same_time(tiny: dict[str, Any], tmp_path: Path) -> None:

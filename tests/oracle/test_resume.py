@@ -121,15 +121,15 @@ def test_arrivals_first_resumes_bit_for_bit(trace: str, tmp_path: Path, monkeypa
         assert len({(folder / file).read_bytes() for folder in (tmp_path / "unsaved", short, twice)}) == 1, file
 
 
-def test_a_vectorized_run_is_extended_or_computed_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_vectorized_run_is_extended_also_by_a_time_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("psgdsim.sim.run.FEW_RANKS", 0)
     scenario, short = {**SCENARIO, **CHANGES["server"], "codec_rate": None}, tmp_path / "short"
     whole = psgdsim.run(scenario, out=tmp_path / "whole")
     psgdsim.run(scenario | {"max_steps": 5}, out=short)
     assert psgdsim.resume(short, overrides="max_steps=12").summary["params_sha256"] == whole.summary["params_sha256"]
     longer = psgdsim.resume(short, overrides=["max_steps=13", "max_time=100 s"])
-    assert (longer.summary["engine"], longer.summary["steps"]) == ("event-driven", 13)
-    assert "computed from the start" in (short / "log.txt").read_text(encoding="utf-8")
+    assert (longer.summary["engine"], longer.summary["steps"]) == ("vectorized", 13)
+    assert "computed from the start" not in (short / "log.txt").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize(("name", "engine"), [("ring", "vectorized"), ("asynchronous", "arrivals first")])

@@ -66,6 +66,11 @@ def test_the_clock_changes_no_bit(keys):
     assert other.reports[0].digest == plain.reports[0].digest
 
 
+def test_unequal_batches_are_left_to_the_event_driven_engine_without_a_warning():
+    outcome = run_sim(build(from_dict(MANY | {"batch_size": None, "global_batch_size": 70, "max_steps": 1})))
+    assert (outcome.error, outcome.engine) == (None, "event-driven")
+
+
 def test_times_are_estimates_only_on_request(tmp_path, monkeypatch):
     monkeypatch.setattr(forecast, "SLOW_RUN_SECONDS", 0.0)
     said = []

@@ -16,7 +16,7 @@ FROM_THE_RANKS = {"role", "servers"}
 MEMBERS = sorted({name for name in dir(Node) if not name.startswith("_")} - FROM_THE_RANKS)
 
 
-@pytest.mark.parametrize("name", MEMBERS)
+@pytest.mark.parametrize("name", [name for name in MEMBERS if name != "neighbours"])
 def test_each_member_is_that_of_the_wrapped_node(name):
     inner = create_autospec(Node, instance=True, rank=0, world_size=2, num_servers=0)
     member, expected = getattr(WrappedNode(inner), name), getattr(inner, name)

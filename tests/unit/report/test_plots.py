@@ -210,7 +210,9 @@ def test_truncated_timeline_is_labelled_and_fault_labels_do_not_overlap(tiny: di
         max_steps=30,
     )
     axes = report.plot_timeline(result)
-    assert axes.get_xlabel().startswith("time [min]\ngrey: activity not recorded; the timeline ends at 2 min of 5")
+    assert axes.get_xlabel().startswith(
+        "time [min]\ngrey: not recorded, except around faults; the timeline ends at 2 min"
+    )
     first, second = (text.get_window_extent() for text in axes.texts)
     assert not first.overlaps(second)
     assert report.plot_timeline(result, until=50).get_xlabel() == "time [ms]"
