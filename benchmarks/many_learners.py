@@ -5,7 +5,7 @@
 
 `methods` compares each strategy with a plain `vmap` loop in jax plus the same run of the model `sized`. `keys` changes
 one key of a ring, or adds one worker. The model has 2,410 parameters, and `trace` and `execution` have their defaults.
-Each run gets a new process, in which a run of two steps warms up first. Prints JSON: CPU seconds of the whole run with
+Each run gets a new process, in which a shorter run compiles the programs first. Prints JSON: CPU seconds of the whole run with
 its files, peak memory and disk in MB, and their ratios. A run that exceeds `--limit` is null.
 """
 
@@ -28,6 +28,7 @@ import psgdsim
 
 NUM_SAMPLES = 65_536
 BATCH_SIZE = 8
+WARM_UP_STEPS = 10
 RING = {
     "name": "many",
     "model": {"kind": "mlp", "hidden": [32]},
@@ -69,7 +70,9 @@ Cost = dict[str, float]
 def run_cost(scenario: dict[str, Any]) -> Cost:
     """Return the cost of a run in this process."""
     with tempfile.TemporaryDirectory() as folder:
-        psgdsim.run(scenario | {"max_steps": 2}, out=Path(folder, "warm"), quiet=True)
+        psgdsim.run(
+            scenario | {"max_steps": min(WARM_UP_STEPS, scenario["max_steps"])}, out=Path(folder, "warm"), quiet=True
+        )
         start = time.process_time()
         run = psgdsim.run(scenario, out=Path(folder, "run"), quiet=True)
         seconds = time.process_time() - start
