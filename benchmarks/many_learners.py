@@ -5,8 +5,8 @@
 
 `methods` compares each strategy with a plain `vmap` loop in jax plus the same run of the model `sized`. `keys` changes
 one key of a ring, or adds one worker. The model has 2,410 parameters, and `trace` and `execution` have their defaults.
-Each run gets a new process, in which a shorter run compiles the programs first. Prints JSON: CPU seconds of the whole run with
-its files, peak memory and disk in MB, and their ratios. A run that exceeds `--limit` is null.
+Each run gets a new process, in which a shorter run compiles the programs first. Prints JSON: CPU seconds of the whole
+run with its files, peak memory and disk in MB, and their ratios. A run that exceeds `--limit` is null.
 """
 
 from __future__ import annotations

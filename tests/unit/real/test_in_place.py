@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+
 import jax
 import numpy as np
 import pytest
@@ -57,12 +59,13 @@ def test_other_vectors_and_a_finished_sum_are_not_overwritten():
 
 
 def test_a_block_is_reused_once_it_is_free_and_released_after_an_idle_step():
+    gc.collect()  # if `allocate` finalized the garbage of other tests, their tracebacks could keep its frame alive
     blocks = BufferPool()
-    held = [blocks.allocate(1000)]  # a snapshot of this frame's locals would keep a variable's array alive
-    held[0][:] = 7
+    first = blocks.allocate(1000)
+    first[:] = 7
     second = blocks.allocate(1000)
-    assert not np.shares_memory(held[0], second)
-    held.clear()
+    assert not np.shares_memory(first, second)
+    del first
     blocks.release_idle()
     assert blocks.allocate(900)[0] == 7
     blocks.release_idle()
