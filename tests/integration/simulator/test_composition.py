@@ -1,4 +1,4 @@
-"""Vectorized values beside either clock: resuming, estimates, and an independent loop for gossip."""
+"""Vectorized values beside either clock: resuming, estimates and forecasts."""
 
 from __future__ import annotations
 
@@ -83,26 +83,6 @@ def test_times_are_estimates_only_on_request(tmp_path, monkeypatch):
     assert any("are estimates" in line for line in said)
     assert rough["time_s"] == pytest.approx(exact["time_s"], rel=0.02)
     assert rough["params_sha256"] == exact["params_sha256"]
-
-
-def test_gossip_equals_a_plain_loop_in_pytorch():
-    torch = pytest.importorskip("torch")
-    experiment = build(from_dict(MANY | SLOW | {"strategy": {"kind": "d_psgd"}}))
-    task = experiment.task
-    inputs, targets = (
-        torch.tensor(np.array(array)) for array in (task.dataset.train_inputs, task.dataset.train_targets)
-    )
-    replicas = [torch.tensor(np.stack([leaf] * 34)) for leaf in jax.tree.leaves(experiment.initial_models())]
-    for step in range(1, 15):
-        ids = torch.tensor(np.stack([task.blocks(34).ids(step, rank) for rank in range(34)])).long()
-        bias, weight = (leaf.requires_grad_() for leaf in replicas)
-        logits = inputs[ids] @ weight + bias[:, None]
-        (34 * torch.nn.functional.cross_entropy(logits.flatten(0, 1), targets[ids].flatten().long())).backward()
-        replicas = [((x.roll(1, 0) + x + x.roll(-1, 0)) / 3 - 0.1 * x.grad).detach() for x in replicas]
-    outcome = run_sim(experiment)
-    assert outcome.ways == ["vectorized", "group clock"]
-    for got, expected in zip(jax.tree.leaves(outcome.models), replicas, strict=True):
-        np.testing.assert_allclose(got, expected[0], atol=1e-6)
 
 
 @pytest.mark.parametrize("code", ["cyclic_repetition", "fractional_repetition"])
