@@ -641,6 +641,13 @@ class Outcome:
         """The rows of all steps that are known, except `earlier_rows`; a long run's rows are read from disk."""
         return chain_rows([*(report.rows for report in self.reports), self.lost_rows])
 
+    def note_unfinished_pause(self) -> None:
+        """Count and report the pause of an elastic run, if `max_time` has ended the run in it."""
+        if self.membership is not None and self.membership.out_of_time_at is not None:
+            self.time = self.membership.out_of_time_at
+            text = "max_time has passed while the run waited for workers, so it ends with the step before that pause"
+            self.warnings.append(Diagnostic("out-of-time", text))
+
 
 class ProgressCallback(Protocol):
     """A callback for the progress of a run."""

@@ -199,6 +199,12 @@ class LastStep(ControlMessage):
     step: int
 
 
+class EndInPause(ControlMessage):
+    """`max_time` has ended a pause: meet at the barrier of the last step, and then save that step."""
+
+    step: int
+
+
 class BarrierReached(ControlMessage):
     """A rank has reached a step barrier of the counting ranks.
 
@@ -314,11 +320,13 @@ class ProgramFinished(ControlMessage):
         time: when the program ended [s].
         lost: the peers that the worker has lost, each with the cause.
         num_engine_calls: the number of the worker's collectives that went through torch.distributed.
+        last_step: the step of the models that the worker has; 0 if it has none.
     """
 
     time: float
     lost: dict[int, str] = {}
     num_engine_calls: int = 0
+    last_step: int = 0
 
 
 class CollectResults(ControlMessage):

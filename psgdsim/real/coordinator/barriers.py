@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Mapping, Sequence
 
-from psgdsim.base.errors import StrategyError
+from psgdsim.base.errors import RankFailed, StrategyError
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import warn
@@ -56,6 +56,7 @@ class TrainingController:
         self.evaluations = EvaluationLog(self._schedule, row_file, earlier)
         self._arrivals: dict[int, messages.BarrierReached] = {}
         self._finish_times: dict[int, float] = {}
+        self._last_steps: dict[int, int] = {}
         self._verdict = ServerVerdict()
         self._num_engine_calls = 0
         # Events from before the start that only training can handle.
@@ -207,7 +208,19 @@ class TrainingController:
             self.time = max(
                 (time for rank, time in self._finish_times.items() if rank in self.counting_ranks), default=self.time
             )
+        if self.views is not None and self.views.quorum.history.out_of_time_at is not None:
+            self.time = self.views.quorum.history.out_of_time_at
+            await self._end_in_pause(self.views.keep_latest_members(self._last_steps))
         self._warn_if_backend_unused()
+
+    async def _end_in_pause(self, step: int) -> None:
+        """Let the members evaluate and save their last step, after `max_time` has ended their wait for others."""
+        self._membership.send_all(self._barrier_members, messages.EndInPause(step))
+        while any(member.rank not in self._arrivals for member in self._barrier_members):
+            await self._handle_event(await self._supervisor.next_event())
+        if not any(row["step"] == step for row in self.evaluations.rows_until(step)[-1:]):
+            await self._evaluate(step)
+        self._membership.send_all(self._barrier_members, messages.ResumeAfterBarrier(step, go_on=False, pause=0.0))
 
     def _warn_if_backend_unused(self) -> None:
         engine = self._membership.layout.settings.collectives
@@ -289,6 +302,7 @@ class TrainingController:
         rank, message = event.member.rank, event.message
         if isinstance(message, messages.ProgramFinished):
             self._finish_times[rank] = message.time
+            self._last_steps[rank] = message.last_step
             self._num_engine_calls += message.num_engine_calls
             self._warn_of_partitions(event.member, message.lost if self.views is None else {})
         elif isinstance(message, messages.QuorumQuery) and self.views is not None:
@@ -384,6 +398,8 @@ class TrainingController:
         """Have the first rank evaluate the models; return `Schedule.score`."""
         asked = None
         while True:
+            if not self._barrier_members:
+                raise RankFailed("the workers", f"after step {step}", "all were lost before the evaluation")
             if (first := self._membership.workers[self.counting_ranks[0]]) is not asked:  # again after its loss
                 self._membership.send_all([asked := first], messages.EvalRequest(step))
             event = await self._supervisor.next_event()

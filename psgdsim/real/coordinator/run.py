@@ -288,7 +288,10 @@ class Coordinator:
             error, restarts.is_due = Interrupted(self._signum), False
         if self._training.has_begun:
             self._rows.write_index()
-        return self._build_outcome(error)
+        outcome = self._build_outcome(error)
+        if error is None:
+            outcome.note_unfinished_pause()
+        return outcome
 
     async def _train(self, commands: LaunchCommands) -> None:
         membership, restarts = self._membership, self._restarts

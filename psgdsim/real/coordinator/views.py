@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
-from psgdsim.base.errors import RankFailed
+from psgdsim.base.errors import PsgdsimError, RankFailed
 from psgdsim.base.output.log import logger
 from psgdsim.core.views.protocol import CHANGING, COMMITTED, View
 from psgdsim.core.views.quorum import Quorum, QuorumAnswer
@@ -131,6 +131,20 @@ class ViewManager:
         """Dismiss the workers that wait to be admitted."""
         self.quorum.end()
         self.apply_decisions()
+
+    def keep_latest_members(self, last_steps: Mapping[int, int]) -> int:
+        """Keep only the members that have ended the latest step, given each one's last; return that step.
+
+        Raises:
+            PsgdsimError: no member has ended a step.
+        """
+        state = self.quorum.state
+        step = max((last_steps[rank] for rank in state.members), default=0)
+        if not step:
+            raise PsgdsimError("max_time has passed in a wait for workers, before any remaining one ended a step")
+        state.members = {rank for rank in state.members if last_steps[rank] == step}
+        self.quorum.history.members = tuple(sorted(state.members))
+        return step
 
     def apply_decisions(self) -> None:
         """Carry out the decisions that are due; during a pause, a decision may depend on the time alone.

@@ -154,6 +154,13 @@ class CheckpointSender:
                 snapshot["personal"] = personal
             self._sending = self._parcels.offer("rank", snapshot)
 
+    async def send_last_state(self, log: RankLog, step: int) -> None:
+        """Send the state of an elastic worker's last step, which did not seem to be the last when it ended."""
+        if self._schedule.is_saved and self._last_steps is not None:
+            saved = self._last_steps.file_content(1)["steps"][step]
+            send_rows(log, self._channel.post)
+            await self._parcels.offer("rank", {"step": step, **saved})
+
     async def finish(self) -> None:
         """Wait until the state in flight has been sent."""
         if self._sending is not None:

@@ -266,10 +266,7 @@ class RankSession:
         )
 
     async def _expect_message(self, kind: type[MessageT]) -> MessageT:
-        message = await self._inbox.get()
-        if not isinstance(message, kind):
-            raise ProtocolError(f"expected {kind.__name__} of the coordinator; got {type(message).__name__}")
-        return message
+        return _as_expected(await self._inbox.get(), kind)
 
     async def _run_in_thread(self, function: Callable[..., T], *arguments: object) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, function, *arguments)
@@ -380,14 +377,26 @@ class RankSession:
     async def _finish(self, node: RealNode) -> None:
         """Tell the coordinator that the program has ended, and send the results on request."""
         assert self._mesh is not None
-        await self._channel.send(messages.ProgramFinished(self._clock(), self._mesh.lost, node.num_engine_calls))
+        step = node.log.rows[-1]["step"] if node.models and node.log.rows else 0
+        await self._channel.send(messages.ProgramFinished(self._clock(), self._mesh.lost, node.num_engine_calls, step))
         self._stage = "reporting"
-        collect = await self._expect_message(messages.CollectResults)
+        message = await self._inbox.get()
+        if isinstance(message, messages.EndInPause):
+            await self._end_in_pause(node, message.step)
+            message = await self._inbox.get()
+        collect = _as_expected(message, messages.CollectResults)
         self.ticket = None  # the run is over
         await self._send_results(sends_models=collect.owner == node.rank)
         # A second request comes only if the owner of the models is lost before they have arrived.
         await self._expect_message(messages.CollectResults)
         await reports.send_models(self._parcels, node)
+
+    async def _end_in_pause(self, node: RealNode, step: int) -> None:
+        """Treat a step that has long ended as the run's last."""
+        assert self._checkpoints is not None
+        node.is_between_views = False
+        await self._wait_at_barrier(step)
+        await self._checkpoints.send_last_state(node.log, step)
 
     def _make_stop_decider(self, experiment: Experiment, rank: int) -> StopDecider:
         schedule = experiment.task.schedule
@@ -574,3 +583,9 @@ def _started_clock() -> TrainingClock:
     clock = TrainingClock()
     clock.start()
     return clock
+
+
+def _as_expected(message: messages.ControlMessage, kind: type[MessageT]) -> MessageT:
+    if not isinstance(message, kind):
+        raise ProtocolError(f"expected {kind.__name__} of the coordinator; got {type(message).__name__}")
+    return message

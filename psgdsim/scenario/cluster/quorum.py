@@ -27,6 +27,7 @@ def start_quorum(
     """
     everyone, step = set(range(scenario.world_size)), 0 if saved is None else saved.step
     state = QuorumState(len(everyone), elasticity, scenario.real.join_timeout, View(0, (), step), set(), committed=step)
+    state.max_time = scenario.max_time or math.inf
     if saved is not None:
         state.from_step = dict.fromkeys(everyone.difference(saved.ranks), step + 1)
     for fault in faults:

@@ -473,8 +473,8 @@ def long_pause_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     if max(pauses, default=0.0) <= limit / 10:
         return None
     return (
-        f"the run ended at {outcome.time:,.1f} s, long after max_time ({limit:,.1f} s), which ends neither the copy "
-        "of a state nor a real run's wait for workers; its efficiency includes all of that time"
+        f"the run ended at {outcome.time:,.1f} s, long after max_time ({limit:,.1f} s), which does not end the copy "
+        "of a state; its efficiency includes all of that time"
     )
 
 

@@ -46,6 +46,26 @@ def test_the_result_is_the_last_step_and_can_be_extended(tmp_path):
     assert psgdsim.resume(run.folder, overrides=["max_time=2000 h", "max_steps=8"]).summary["steps"] == 8
 
 
+@pytest.mark.parametrize("case", ["wait", "min_workers"])
+def test_a_real_run_ends_with_the_step_of_the_simulation(case, tmp_path):
+    scenario = (
+        WAITING
+        | CASES[case]
+        | {
+            "max_time": "4 s",
+            "compute": {"kind": "constant", "time": "10 ms"},
+            "faults": [{"kind": "crash", "rank": 0, "at_step": 6, "restart_after": "1000 h"}],
+            "real": {"emulate": "user"},
+        }
+    )
+    expected = psgdsim.run(scenario, out=tmp_path / "sim").summary
+    run = psgdsim.run(scenario, mode="real", out=tmp_path / "real")
+    for key in ("steps", "ended_by", "final", "params_sha256"):
+        assert run.summary[key] == expected[key]
+    assert "out-of-time" in run.summary["remark_codes"]
+    assert (run.folder / "checkpoints/step-5.safetensors").exists()
+
+
 def test_a_pause_before_the_first_step_fails(tmp_path):
     crash = WAITING["faults"][0] | {"at": "0.5 s"}
     with pytest.raises(PsgdsimError, match="max_time has passed before the first"):

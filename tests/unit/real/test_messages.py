@@ -37,6 +37,7 @@ MESSAGES = [
     messages.TimeUp(),
     messages.StepPassed(7),
     messages.LastStep(8),
+    messages.EndInPause(8),
     messages.StopTraining(),
     messages.SaveRequest(12),
     messages.ResumeAfterBarrier(3, True, 0.125),
