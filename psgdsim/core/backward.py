@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from psgdsim.base.arrays import trees
+from psgdsim.base.arrays.per_rank import PerRank
 from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, np
@@ -232,7 +233,7 @@ class BackwardKernels:
 
 
 def _num_rows(_params: Params, _ids: np.ndarray, whole: Any, *_: Any) -> Any:
-    return len(whole) if np.ndim(whole) else whole
+    return len(whole) if type(whole) is PerRank or np.ndim(whole) else whole
 
 
 def _share_of_rows(params: Params, ids: np.ndarray, whole: Any, *_: Any) -> Any:
