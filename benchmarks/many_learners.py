@@ -60,6 +60,11 @@ KEYS: dict[str, dict[str, Any]] = {
     "on_peer_loss": {"strategy": {"kind": "all_reduce", "on_peer_loss": "drop"}},
     "timed_as": {"timed_as": {"parameters": 100_000_000}},
     "codec": {"codec": {"kind": "cast"}},
+    "top_k": {"codec": {"kind": "top_k", "ratio": 0.1}},
+    "crash": {
+        "strategy": {"kind": "all_reduce", "on_peer_loss": "drop"},
+        "faults": [{"kind": "crash", "rank": 1, "at_step": 3}],
+    },
     "target_accuracy": {"target_accuracy": 1.0},
     "max_time": {"max_time": "1 h"},
     "checkpoint": {"checkpoint": {"every": "10 steps"}},

@@ -84,7 +84,7 @@ class FastPaths:
         return None
 
     def neighbours(self, _graph: Any, /) -> Any:
-        """Return the driver's own `Neighbourhood` in a `GossipGraph`; None for the one that sends messages."""
+        """Return the driver's own `GossipNeighbourhood` in a `GossipGraph`; None for the one that sends messages."""
         return None
 
     @property

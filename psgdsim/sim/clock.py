@@ -40,6 +40,11 @@ class VirtualClock(simpy.Environment):
             error: Any = event.value
             raise error
 
+    def run_until_idle(self) -> None:
+        """Process events until none is left."""
+        while self.event_heap:
+            self.step()
+
     def restart_at(self, time: float) -> None:
         """Drop all scheduled events, and set the clock to `time` [s], which may be in the past."""
         self.event_heap.clear()

@@ -15,9 +15,12 @@ from pydantic import BaseModel, TypeAdapter
 from pydantic.fields import FieldInfo
 
 from psgdsim.scenario.disturbances.changes import Jitter, PacketLoss
+from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.disturbances.faults import DisconnectEffect, Fault, KillEffect, ThrottleEffect
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.schema import Scenario
+from psgdsim.strategies.async_updates import AsyncUpdates
+from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.symmetric import Symmetric, has_built_in_programs
 
 
@@ -97,11 +100,6 @@ def has_steady_links(experiment: Experiment) -> bool:
     return not (has_cuts or experiment.changes)
 
 
-def has_fluid_messages(experiment: Experiment) -> bool:
-    """Return whether messages are flows, without queues or time on a CPU."""
-    return not experiment.scenario.network.has_queues
-
-
 def _has_no_delays(experiment: Experiment) -> bool:
     return not any(isinstance(change, Jitter | PacketLoss) for change in experiment.changes)
 
@@ -128,6 +126,29 @@ def is_symmetric(experiment: Experiment) -> bool:
     """Return whether all ranks are workers that make the same calls, in lock step."""
     strategy = experiment.strategy
     return isinstance(strategy.worker, Symmetric) and strategy.is_lock_step and not strategy.num_servers
+
+
+def _declared_engines(experiment: Experiment) -> Engines:
+    """Return the strategy's declaration, which does not cover postprocessors or Byzantine workers."""
+    has_liars = any(spec.kind == ByzantineFault.kind for spec in experiment.scenario.faults)
+    return Engines() if has_liars or experiment.strategy.updates.is_postprocessed else experiment.strategy.engines
+
+
+def async_updates(experiment: Experiment) -> AsyncUpdates | None:
+    """Return the rule of a server that applies each gradient on arrival and does nothing else, if there is one."""
+    return _declared_engines(experiment).arrivals_first
+
+
+def _has_uniform_workers(experiment: Experiment) -> bool:
+    """Return whether all workers do the same in one group, and none reads a single other worker's payload."""
+    strategy = experiment.strategy
+    if not (_declared_engines(experiment).vectorized and strategy.is_lock_step and strategy.num_servers <= 1):
+        return False
+    if strategy.recovery.elasticity is not None and not is_symmetric(experiment):
+        return False
+    algorithm = strategy.choose(experiment.world_size, experiment.task.codec).get("algorithm")
+    has_groups = max(strategy.recovery.group, strategy.updates.island, experiment.redundancy) > 1
+    return not has_groups and algorithm not in ("broadcast", "hierarchical")
 
 
 def _is_undisturbed(experiment: Experiment) -> bool:
@@ -187,7 +208,7 @@ def _has_repeating_rounds(experiment: Experiment) -> bool:
 
 KNOWN_SYMMETRY: Final = FastPathCondition(
     "a `Symmetric` program in lock step; or `Engines.vectorized`, in a built-in strategy or beside its values",
-    lambda run: is_symmetric(run) or (run.strategy.engines.vectorized and has_built_in_programs(run.strategy)),
+    lambda run: is_symmetric(run) or (_has_uniform_workers(run) and has_built_in_programs(run.strategy)),
     "strategy",
 )
 _NO_TIMED_AS: Final = FastPathCondition("no `timed_as`", lambda run: run.large is None)
@@ -219,13 +240,14 @@ VECTORIZED: Final = FastPath(
     "vectorized",
     "computes the values by one program for all workers, and takes the times from a run without values",
     (
-        FastPathCondition("`Engines.vectorized`", lambda run: run.strategy.engines.vectorized),
         FastPathCondition(
-            "two or more workers in lock step", lambda run: run.strategy.is_lock_step and run.world_size > 1
+            "`Engines.vectorized`, in lock step with at most one server, and without `broadcast`, `hierarchical`, "
+            "islands, redundancy or postprocessors",
+            _has_uniform_workers,
         ),
+        FastPathCondition("two or more workers", lambda run: run.world_size > 1),
         _MAY_ROUND,
         FastPathCondition("no rounds in the model's own PyTorch code", lambda run: run.task.model.own_round is None),
-        FastPathCondition("at most one server", lambda run: run.strategy.num_servers <= 1),
         FastPathCondition("no fault that loses or adds a worker", _keeps_all_workers),
         FastPathCondition("the clock needs no values"),
         _PAYS_OFF,
@@ -328,7 +350,7 @@ ARRIVALS_FIRST: Final = FastPath(
     "arrivals first",
     "finds when an asynchronous server gets each gradient, and then applies them in one compiled loop",
     (
-        FastPathCondition("`Engines.arrivals_first`", lambda run: run.strategy.engines.arrivals_first is not None),
+        FastPathCondition("`Engines.arrivals_first`", lambda run: async_updates(run) is not None),
         _NO_TIMED_AS,
         _MAY_ROUND,
         FastPathCondition(

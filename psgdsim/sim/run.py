@@ -213,7 +213,7 @@ def _run_event_driven(
     if experiment.resumed is not None and has_former_collectives(experiment.resumed.ranks[0]):
         outcome = _resume_former_collectives(experiment, progress, journal)
     else:
-        outcome = _new_simulation(experiment, progress, journal).run()
+        outcome = Simulation(experiment, progress, journal).run()
     outcome = _label_engine("event-driven" if experiment.task.model.facts.has_values else "time only", outcome)
     _warn_engine_failed(fallback.failure, fallback.abandoned_engine, outcome)
     return outcome
@@ -229,25 +229,18 @@ def _with_saved_timeline(experiment: Experiment, journal: RunJournal | None) -> 
     return replace(experiment, scenario=experiment.scenario.model_copy(update={"trace": experiment.trace}))
 
 
-def _new_simulation(
-    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None, *, has_shortcuts: bool = True
-) -> Simulation:
-    values = None if experiment.task.model.facts.has_values else ShapeBackend()
-    return Simulation(experiment, progress, journal, values=values, has_shortcuts=has_shortcuts)
-
-
 def _resume_former_collectives(
     experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
 ) -> Outcome:
     """Resume with and then without shortcuts, because a resumed run must make the saved run's calls."""
     for has_shortcuts in (True, False):
         try:
-            return _new_simulation(experiment, progress, journal, has_shortcuts=has_shortcuts).run()
+            return Simulation(experiment, progress, journal, has_shortcuts=has_shortcuts).run()
         except ResumeMismatchError:
             if journal is not None:
                 journal.discard_results()
     experiment = _drop_checkpoint(experiment, journal, "an older psgdsim has timed this run's collectives")
-    return _new_simulation(experiment, progress, journal).run()
+    return Simulation(experiment, progress, journal).run()
 
 
 def _prepare_resume(experiment: Experiment, journal: RunJournal | None) -> Experiment:

@@ -48,6 +48,8 @@ from psgdsim.sim.values.shapes import ShapeBackend
 
 def _choose_backend(experiment: Experiment) -> ValueBackend:
     task = experiment.task
+    if not task.model.facts.has_values:
+        return ShapeBackend()
     # An announced round already runs in the background.
     if not fast_paths.SIDE_BY_SIDE.applies(experiment) or task.model.own_round is not None:
         return EagerBackend()

@@ -20,9 +20,7 @@ from link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim import simulate_flows
-from psgdsim.sim.network import flows as flows_module
-from psgdsim.sim.network import fluid
-from psgdsim.sim.network.batches import AggregateFlow
+from psgdsim.sim.network import carriers, fluid
 from psgdsim.sim.network.fluid import FluidLinks
 from psgdsim.sim.network.link_stats import LinkSeries
 from psgdsim.sim.network.network import SimNetwork
@@ -258,17 +256,14 @@ class Watched(FluidLinks):
                 link: [rates[each] for each in self._flows if link in each.path.links] for link in flow.path.links
             }
             fastest = {link for link, there in others.items() if link in full and rate >= max(there) * (1 - 1e-9)}
-            routes = [flow.path.links]
-            if isinstance(flow, AggregateFlow):
-                routes = [path.links for path in flow.paths]
-            assert all(fastest & set(route) for route in routes), "a flow has no link that stops it"
+            assert fastest, "a flow has no link that stops it"
 
 
 @settings(max_examples=80)
 @given(seed=st.integers(0, 10**6), num=st.integers(1, 90), few=st.sampled_from([3, 16]))
 def test_every_flow_is_stopped_by_a_full_link_on_which_none_is_faster(seed, num, few):
     topology = hosts(5, seed)
-    with mock.patch.object(fluid, "FEW_FLOWS", few), mock.patch.object(flows_module, "FluidLinks", Watched):
+    with mock.patch.object(fluid, "FEW_FLOWS", few), mock.patch.object(carriers, "FluidLinks", Watched):
         assert len(simulate_flows(topology, traffic(topology, num, seed, 0.3))) == num
 
 

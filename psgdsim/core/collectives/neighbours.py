@@ -41,7 +41,7 @@ class GossipGraph:
         return receivers
 
 
-class Neighbourhood:
+class GossipNeighbourhood:
     """A rank's part of a graph.
 
     A program may use `own` and `sources` only as keys, and what it keeps for a source may depend only on the source's
@@ -53,9 +53,9 @@ class Neighbourhood:
         self._graph = graph
 
     @staticmethod
-    def of(node: Node, graph: GossipGraph) -> Neighbourhood:
+    def of(node: Node, graph: GossipGraph) -> GossipNeighbourhood:
         """Return the neighbourhood of a node."""
-        return node.neighbours(graph) or Neighbourhood(node, graph)
+        return node.neighbours(graph) or GossipNeighbourhood(node, graph)
 
     @property
     def own(self) -> Any:

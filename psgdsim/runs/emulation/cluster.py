@@ -202,7 +202,7 @@ class SimulatedCluster(Simulation):
 
     def bandwidths(self) -> list[float]:
         """Return the capacity of each link now [bit/s]."""
-        return [self.cluster.network.bandwidth(link) for link in range(len(self.cluster.topology.links))]
+        return list(self.cluster.network.bandwidths)
 
     def deliver(self, dst: int, message: Message) -> None:
         """Notify a rank of a message, and of the messages that overtook it."""

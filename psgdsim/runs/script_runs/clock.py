@@ -84,7 +84,6 @@ def _simulate_record(
     from psgdsim.scripts.timing import gloo, nccl
     from psgdsim.scripts.timing.program import ScriptReplay
     from psgdsim.scripts.timing.work import ScriptComputeTimes
-    from psgdsim.sim.fast_paths import has_fluid_messages
     from psgdsim.sim.run import run_sim
 
     chunk = script_section(scenario).chunk
@@ -93,7 +92,7 @@ def _simulate_record(
         scenario = _without_tcp_pauses(scenario)
     work = ScriptComputeTimes(record, _timing_device(scenario, record))
     experiment = _build_experiment(_with_known_compute(_timing_scenario(scenario, num_steps), work.usual_step_time))
-    is_fluid = has_fluid_messages(experiment)
+    is_fluid = not experiment.scenario.network.has_queues
     backend = gloo.gloo_library() if is_gloo else nccl.nccl_library(chunk, is_fluid=is_fluid)
     replay = ScriptReplay(record, num_steps, work, backend)
     experiment = replace(experiment, strategy=replay.strategy())

@@ -1,6 +1,5 @@
-"""The arrivals-first engine for asynchronous parameter servers: compute the arrival times, then the gradients.
+"""The arrivals-first engine for asynchronous parameter servers: a clock, and batched values that follow it.
 
-`run` gives the same result as the programs of `parameter_server` with sync `async`, but faster. `arrivals` computes all
-event times without any values. `gradients` computes the gradients in order of arrival. `network.server_links` models
-the links, and `reports` builds each rank's report. Read `run` first.
+`run` gives the same result as the programs of `parameter_server` with sync `async`, but faster. `arrivals` is the
+clock, and fills the ranks' logs. `gradients` computes the gradients in order of arrival. Read `run` first.
 """

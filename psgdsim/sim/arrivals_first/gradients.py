@@ -110,7 +110,7 @@ class AsyncUpdateRunner:
         is_fixed = self._fixed_leaves(trace)
         self.payload = trace.payload
         self._consts = tuple(trace.jaxpr.consts)
-        self._run = jax.jit(_update_loop(_single_update(trace, row), is_fixed), donate_argnums=1)
+        self._run = jax.jit(_update_loop(_single_update(trace), is_fixed), donate_argnums=1)
         self._worker_states = _replicate_state(row, is_fixed, num_workers)
         if saved is not None:
             self._restore(saved)
@@ -282,15 +282,14 @@ class AsyncUpdateRunner:
         return _UpdateResult(state, AsyncWorkerState(state.params, encoder, decoder, compensator), loss, mark), payload
 
 
-def _single_update(trace: _UpdateTrace, example: AsyncWorkerState) -> Callable[..., _UpdateResult]:
+def _single_update(trace: _UpdateTrace) -> Callable[..., _UpdateResult]:
     """Return a traced update as a function `(consts, state, leaves of a row, worker, ...)`."""
     from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
 
-    row_structure: TreeDef = jax.tree.structure(example)
     result_structure: TreeDef = jax.tree.structure(trace.result)
 
     def update(consts: Sequence[Array], state: TrainState, row: list[Array], *others: Array) -> _UpdateResult:
-        arguments = jax.tree.leaves((state, row_structure.unflatten(row), *others))
+        arguments = jax.tree.leaves((state, row, *others))
         function = jaxpr_as_fun(ClosedJaxpr(trace.jaxpr.jaxpr, consts))
         result: _UpdateResult = result_structure.unflatten(function(*arguments))
         return result
@@ -331,28 +330,16 @@ def _update_loop(update: Callable[..., _UpdateResult], is_fixed: Sequence[bool])
 
 def _replicate_state(row: AsyncWorkerState, is_fixed: Sequence[bool], num: int) -> list[Array]:
     """Return the leaves of a state, with a row for each of `num` workers unless the leaf is fixed."""
-    leaves = []
-    for leaf, is_shared in zip(jax.tree.leaves(row), is_fixed, strict=True):
-        if is_shared:
-            # Copy, because the carry is donated and both ends of a codec start with the same arrays.
-            leaves.append(jnp.array(leaf))
-        else:
-            leaves.append(jnp.repeat(jnp.asarray(leaf)[None], num, axis=0))
-    return leaves
+    # Copy, because the carry is donated and both ends of a codec start with the same arrays.
+    leaves = zip(map(jnp.array, jax.tree.leaves(row)), is_fixed, strict=True)
+    return [leaf if is_shared else jnp.repeat(leaf[None], num, axis=0) for leaf, is_shared in leaves]
 
 
 def _concat_batches(batches: Sequence[UpdateBatch]) -> UpdateBatch:
-    """Concatenate batches, dropping the padding."""
-    # The empty arrays give the result its dtypes, also if there are no batches.
-    workers = [np.zeros(0, np.int64)]
-    losses = [np.zeros(0, np.float32)]
-    marks = [np.zeros(0, np.int32)]
-    for batch in batches:
-        num = len(batch.workers)
-        workers.append(batch.workers)
-        losses.append(np.asarray(batch.losses)[:num])
-        marks.append(np.asarray(batch.marks)[:num])
-    return UpdateBatch(np.concatenate(workers), np.concatenate(losses), np.concatenate(marks))
+    """Concatenate any number of batches, dropping the padding."""
+    empty = [np.zeros(0, dtype) for dtype in (np.int64, np.float32, np.int32)]
+    trimmed = ([np.asarray(column)[: len(batch.workers)] for column in batch] for batch in batches)
+    return UpdateBatch._make(map(np.concatenate, zip(empty, *trimmed, strict=True)))
 
 
 def _pad_to_batch(numbers: Ints) -> Array:

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import signal
-from collections.abc import Callable, Iterator, Sequence
+import itertools
 from typing import Any, Final
 
 import numpy as np
 
-from psgdsim.base import rng
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
-from psgdsim.base.errors import Interrupted, Standstill
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax
 from psgdsim.base.system.signals import route_interrupts
@@ -21,15 +18,15 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import fast_paths
 from psgdsim.sim.arrivals_first.arrivals import ArrivalLoop, ProtocolFrameSizes
 from psgdsim.sim.arrivals_first.gradients import AsyncUpdateRunner
-from psgdsim.sim.arrivals_first.reports import ServerRows, WorkerRows
-from psgdsim.sim.arrivals_first.timeline import AsyncServerTimeline
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.gc_tuning import reduced_gc
-from psgdsim.sim.network.link_stats import LinkOccupancy, LinkStats
 from psgdsim.sim.network.server_links import ServerLinks
+from psgdsim.sim.node.live_results import SimLiveResults
+from psgdsim.sim.ranks.failure import FailureState
 from psgdsim.sim.ranks.frame_sizes import FrameSizeCache
 from psgdsim.sim.ranks.standstill import StandstillDetector
 from psgdsim.sim.recovery.resuming import ResumeManager
-from psgdsim.sim.recovery.row_archive import ARCHIVE_INTERVAL
+from psgdsim.sim.recovery.row_archive import ARCHIVE_INTERVAL, RowArchive
 from psgdsim.sim.values import DigestCache, to_numpy
 from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.handles import leaf_handle
@@ -37,7 +34,7 @@ from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.strategies.async_updates import AsyncUpdates
 
 MAX_PENDING_STEPS: Final = 2**16
-"""The maximum number of worker steps not yet turned into rows, if only each worker's last row is kept."""
+"""The maximum number of worker steps whose rows lack their loss."""
 
 
 def wrote_checkpoint(saved: RunState) -> bool:
@@ -46,13 +43,13 @@ def wrote_checkpoint(saved: RunState) -> bool:
 
 
 def run(experiment: Experiment, progress: ProgressCallback | None = None, journal: RunJournal | None = None) -> Outcome:
-    """Run an experiment to which `ways.ARRIVALS_FIRST` applies; `progress` is called after every step of the server.
+    """Run an experiment to which `fast_paths.ARRIVALS_FIRST` applies; `progress` follows every step of the server.
 
     Raises:
         EngineNotApplicable: the network, a kernel or an update turns out to need the event-driven engine.
     """
     links = ServerLinks.for_experiment(experiment, experiment.topology.build(experiment.num_ranks))
-    rule = experiment.strategy.engines.arrivals_first
+    rule = fast_paths.async_updates(experiment)
     if links is None or rule is None:
         raise EngineNotApplicable("messages may meet on other links than the server's")
     with reduced_gc(experiment.num_ranks):
@@ -60,13 +57,13 @@ def run(experiment: Experiment, progress: ProgressCallback | None = None, journa
         try:
             return engine.run()
         except BaseException as error:
-            if engine.interrupted is not None:
-                raise engine.interrupted from error  # an interrupted run must not start again
+            if engine.failure.error is not None:
+                raise engine.failure.error from error  # an interrupted run must not start again
             raise
 
 
 class _ArrivalsFirstRun:
-    """A run and its results so far (see `trace.PartialResults`)."""
+    """The clock and the values of a run, which meet after each step of the server."""
 
     def __init__(
         self,
@@ -77,7 +74,6 @@ class _ArrivalsFirstRun:
         journal: RunJournal | None,
     ) -> None:
         self._experiment = experiment
-        self._links = links
         self._progress = progress
         self._journal = journal
         num = experiment.world_size
@@ -88,26 +84,18 @@ class _ArrivalsFirstRun:
             experiment.task, rule, num, updates, None if journal is None else journal.row_file
         )
         self._first_step = 1 if saved is None else saved.step  # the model is that of the checkpoint until then
-        self._frames = self._measure_frames(rule)
-        overhead = experiment.scenario.network.message_overhead.nbytes
-        self._timeline = AsyncServerTimeline(experiment) if experiment.timeline_steps else None
-        occupancy = LinkOccupancy(len(links.topology.links))
-        self._link_stats = LinkStats(links, occupancy, len(links.topology.links))
-        self._arrivals = ArrivalLoop(
-            self._time_samplers(), self._frames, overhead, links, occupancy, self._link_stats.series, self._timeline
-        )
+        self._arrivals = ArrivalLoop(experiment, links, self._measure_frames(rule))
+        self._losses: dict[int, float] = {}  # by version, until the reply to that update has arrived
+        self._versions = itertools.count(1)
         # A resumed run makes all rows again from the losses in its checkpoint, so this file need not last.
-        file = None if journal is None else RowFile(journal.scratch_folder / "rows.bin")
-        self._server = ServerRows(num, self._arrivals, self._frames, file)
-        self._keeps_all = experiment.trace != "off"
-        batch_size = experiment.task.global_rows // num
-        self._workers = WorkerRows(self._arrivals, self._frames, batch_size, file, keeps_all=self._keeps_all)
+        self._archive = RowArchive(None if journal is None else RowFile(journal.scratch_folder / "rows.bin"))
+
         self._evaluations = SimEvaluations(experiment, journal, self._resumer.saved_evals)
         self._timer = EvaluationTimer(experiment.task.schedule)
         self._evaluations.evaluate_initial()
-        self._num_reported = 0  # server rows already reported
+        self._live_results = SimLiveResults(lambda: self._arrivals.logs, self._archive, self._evaluations, self._state)
         self._standstill = StandstillDetector(experiment)
-        self.interrupted: Interrupted | Standstill | None = None  # set by a signal, or if time stands still
+        self.failure = FailureState(VirtualClock())  # set by a signal, or if time stands still
 
     def _measure_frames(self, rule: AsyncUpdates) -> ProtocolFrameSizes:
         """Return the sizes of all messages."""
@@ -115,62 +103,38 @@ class _ArrivalsFirstRun:
         answer = jax.tree.map(leaf_handle, rule.answer(self._updates.params()))
         return ProtocolFrameSizes(*map(FrameSizeCache().measure, (rule.QUESTION, push, answer, rule.END)))
 
-    def _time_samplers(self) -> list[Callable[[float], float]]:
-        """Return each worker's sampler of gradient times; all workers have the same batch size."""
-        experiment = self._experiment
-        topology = self._links.topology
-        load = experiment.task.global_rows / experiment.world_size / experiment.compute_rows
-
-        def make_sampler(rank: int) -> Callable[[float], float]:
-            draw = experiment.compute.start(rank, rng.stream(experiment.scenario.seed, "compute", rank))
-            speed = topology.speed(rank)
-            return lambda now: float(draw(now, load) / speed)
-
-        return [make_sampler(rank) for rank in range(experiment.world_size)]
-
     def run(self) -> Outcome:
         """Run to the end or, after a signal, to the end of the server's current step."""
-        with route_interrupts(self._interrupt):
+        with route_interrupts(self.failure.interrupt):
             while self._step():
                 pass
-            if self.interrupted is None and not self._has_failed:
+            if self.failure.error is None and not self._has_failed:
                 self._arrivals.stop_workers()
         return self._build_outcome()
 
-    def _interrupt(self, signum: int) -> None:
-        """End the run and keep the partial results; a second signal ends the process."""
-        self.interrupted = self.interrupted or Interrupted(signum)
-        signal.signal(signum, signal.SIG_DFL)
-
     def _step(self) -> bool:
         """Run one step of the server; return whether to continue."""
-        arrivals = self._arrivals
-        arrivals.run_until(arrivals.num_updates + arrivals.num_workers)
-        workers, staleness = zip(*arrivals.applied, strict=True)
-        arrivals.applied.clear()
-        step = self._server.end_step(staleness)["step"]
-        if self._timeline is not None:
-            self._timeline.end_step(arrivals.num_workers)
-        self._updates.add(np.array(workers))
-        if self._progress is not None:
-            loss = self._updates.last_loss()
-            self._progress(arrivals.now, step, self._experiment.task.schedule.last_step, loss, self._sent_nbytes())
-        if self._journal is not None and self._journal.is_due:
-            self._journal.write(self)
-        if not self._keeps_all and len(arrivals.columns) > MAX_PENDING_STEPS:
-            self._workers.add_finished_steps(*self._updates.take_applied())
-        if self._journal is not None and step % ARCHIVE_INTERVAL == 0:
-            self._workers.add_finished_steps(*self._updates.take_applied())
-            self._workers.log.release(len(self._workers.log.tables))
-        return self._end_step(step)
+        step = self._arrivals.logs[-1].step
+        self._updates.add(np.array(self._arrivals.run_step()))
+        now = self._arrivals.network.now
 
-    def _end_step(self, step: int) -> bool:
+        if self._progress is not None:
+            last_step = self._experiment.task.schedule.last_step
+            self._progress(now, step, last_step, self._updates.last_loss(), self._state()["bytes"]["total"])
+        if self._journal is not None and self._journal.is_due:
+            self._complete_rows()
+            self._journal.write(self._live_results)
+        if len(self._arrivals.new_rows) > MAX_PENDING_STEPS or step % ARCHIVE_INTERVAL == 0:
+            self._complete_rows()
+            self._archive.collect(self._arrivals.logs, lambda log: len(log.rows))
+        return self._end_step(step, now)
+
+    def _end_step(self, step: int, now: float) -> bool:
         """Evaluate and save the model if that is due; return whether to continue."""
-        arrivals = self._arrivals
-        is_evaluation = self._timer.is_due(step, arrivals.now)
+        is_evaluation = self._timer.is_due(step, now)
         score = self._evaluate(step) if is_evaluation else None
-        self.interrupted = self.interrupted or self._standstill.check_step(arrivals.num_workers, step, arrivals.now)
-        is_end = self._experiment.task.schedule.is_end(step, arrivals.now, score)
+        self.failure.fail_run(self._standstill.check_step(self._experiment.world_size, step, now))
+        is_end = self._experiment.task.schedule.is_end(step, now, score)
         if is_end and not is_evaluation:
             self._evaluate(step)
         if self._resumer.is_due(step, is_end=is_end):
@@ -178,7 +142,7 @@ class _ArrivalsFirstRun:
             if not self._has_failed:
                 self._resumer.save(step, {0: {"updates": state}}, self._evaluations.ready_rows())
         # A resumed run has no model of its own to stop with before it has reached its checkpoint.
-        is_stopped = self.interrupted is not None and step >= self._first_step
+        is_stopped = self.failure.error is not None and step >= self._first_step
         return not (is_end or is_stopped or self._has_failed)
 
     @property
@@ -188,66 +152,47 @@ class _ArrivalsFirstRun:
 
     def _evaluate(self, step: int) -> TargetScore:
         """Evaluate the model; return `Schedule.score` if the score may end the run."""
-        return self._evaluations.add(self._arrivals.now, step, [self._updates.params()])
-
-    def _sent_nbytes(self) -> int:
-        """Return the total that all ranks have sent so far [byte]."""
-        return int(self._server.rows[-1]["bytes"]) + self._workers.sent_nbytes
+        return self._evaluations.add(self._arrivals.network.now, step, [self._updates.params()])
 
     # --- intermediate results ---------------------------------------------------------------------------------
 
-    def state(self) -> dict[str, Any]:
-        """Return the run's progress."""
-        bytes_sent = {"total": self._sent_nbytes()}
-        return {"steps": len(self._server.rows), "time_s": self._arrivals.now, "bytes": bytes_sent}
+    def _state(self) -> dict[str, Any]:
+        logs = self._arrivals.logs
+        nbytes = sum(log.sent_nbytes for log in logs)
+        return {"steps": logs[-1].step - 1, "time_s": self._arrivals.network.now, "bytes": {"total": nbytes}}
 
-    def evals(self) -> Sequence[dict[str, Any]]:
-        """Return the rows of all evaluations."""
-        return self._evaluations.ready_rows()
-
-    def num_rows(self) -> int:
-        """Return the number of step rows that have not been reported yet."""
-        if self._keeps_all:
-            self._workers.add_finished_steps(*self._updates.take_applied())
-        return self._workers.log.num_new_rows + len(self._server.rows) - self._num_reported
-
-    def rows(self, every: int) -> Iterator[dict[str, Any]]:
-        """Yield the step rows since the last call, of one step in `every`."""
-        start, self._num_reported = self._num_reported, len(self._server.rows)
-        yield from self._server.rows.iter_every(start, self._num_reported, every)
-        yield from self._workers.log.new_rows(every)
+    def _complete_rows(self) -> None:
+        """Compute the updates so far, and give the logs their losses and the counts of the codec's marks."""
+        workers, losses, marks = self._updates.take_applied()
+        self._losses |= {next(self._versions): loss for loss in losses.tolist()}
+        for row in self._arrivals.new_rows:
+            row["loss"] = self._losses.pop(row["version"])
+        self._arrivals.new_rows.clear()
+        for worker in workers[marks != 0].tolist():
+            self._arrivals.logs[worker].num_replaced += 1
 
     # --- the end ----------------------------------------------------------------------------------------------
 
     def _build_outcome(self) -> Outcome:
-        now = self._arrivals.now
-        digests = DigestCache()
-        self._workers.add_finished_steps(*self._updates.take_applied())
         models = to_numpy([self._updates.params()])
-        if self._experiment.task.encode.judge is not None:
-            self._check_late_gradients()
-        if self._has_failed and self.interrupted is None:
+        if self._experiment.task.encode.judge is not None:  # the gradients that came too late have met the codec too
+            self._updates.add(np.array(sorted(self._arrivals.unapplied), np.int64))
+        self._complete_rows()
+        if self._has_failed and self.failure.error is None:
             raise EngineNotApplicable("an update must not be used, and the error must name its rank and step")
-        reports = [*self._workers.reports(digests.digest(())), self._server.report(digests.digest(models))]
-        if self._timeline is not None:
-            for report, log in zip(reports, self._timeline.logs, strict=True):
-                report.events = log.events
-                report.dropped_events = log.dropped_events
+
+        digests = DigestCache()
+        reports = [self._archive.report(log, to_numpy, digests.digest(()), 0) for log in self._arrivals.logs]
+        reports[-1].digest = digests.digest(models)
+        network = self._arrivals.network
         return Outcome(
             time=self._experiment.end_time(reports),
             reports=reports,
             evals=self._evaluations.rows(),
             models=models,
-            error=self.interrupted,
-            timeline_end=None if self._timeline is None else self._timeline.budget.timeline_end,
+            error=self.failure.located_error(),
+            timeline_end=self._arrivals.budget.timeline_end,
             ways=[fast_paths.ARRIVALS_FIRST.name],
-            links=self._link_stats.reports(now),
-            link_bins=self._link_stats.bins(now),
+            links=network.link_stats.reports(network.now),
+            link_bins=network.link_stats.bins(network.now),
         )
-
-    def _check_late_gradients(self) -> None:
-        """Pass the gradients that were pushed too late through the codec; the model is no longer needed."""
-        num = self._arrivals.num_workers
-        self._updates.add(np.flatnonzero([self._arrivals.num_pushed_since(worker) for worker in range(num)]))
-        workers, _, marks = self._updates.take_applied()
-        self._workers.count_marks(workers, marks)

@@ -50,8 +50,7 @@ class AnalyticAllToAll(AnalyticCollective):
             self._links = []
 
     def _timing_and_sizes(self) -> tuple[RingTiming, Ints]:
-        timing, _ = self._star.timing(self._start_times(), self._nbits)
-        return timing, self._stage.sent
+        return self._star.timing(self._start_times(), self._nbits), self._stage.sent
 
     def _hand_over(self, unfinished: Sequence[CollectiveMember]) -> tuple[RingTiming, Ints]:
         now = self._env.now

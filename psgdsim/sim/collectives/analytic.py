@@ -21,6 +21,7 @@ import simpy
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Payload
+from psgdsim.base.units import ROUNDING
 from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.core.node import Message
 from psgdsim.sim.clock import ImmediateEvent
@@ -29,7 +30,7 @@ from psgdsim.sim.collectives.routes import GroupRouteCache
 from psgdsim.sim.network.fluid import TIME_TOLERANCE
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import MessageRemainder
-from psgdsim.sim.network.ring_model import RingTiming, uncontended_rate
+from psgdsim.sim.network.ring_model import RingTiming, transfer_between, uncontended_rate
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.frame_sizes import MessageSizes
 from psgdsim.sim.ranks.process import RankProcess
@@ -99,6 +100,7 @@ class AnalyticCollective(ABC):
         self._num_done = 0
         self._last_entry = 0.0
         self._end_time = math.inf
+        self._hidden: Floats | None = None
         self._results: Sequence[Any] = ()
 
     @property
@@ -186,10 +188,22 @@ class AnalyticCollective(ABC):
     def _log_transfer(self, member: CollectiveMember, timing: RingTiming, sent: Ints) -> None:
         log = member.node.log
         # The whole collective was logged as a wait, except where the rank has computed beside it.
-        log.charge_wait("transfer", min(float(timing.transfer[member.position]), log.waited - member.waited))
+        transfer = timing.transfer[member.position] - self._hidden_transfer(timing)[member.position]
+        log.charge_wait("transfer", min(max(float(transfer), 0.0), log.waited - member.waited))
         log.count_sent(*sent[member.position].tolist())
         if log.has_timeline or log.budget.has_faults:
             self._add_events(member, sent)
+
+    def _hidden_transfer(self, timing: RingTiming) -> Floats:
+        """Return each member's transfer time during its computations [s], up to the first member's end."""
+        if self._hidden is None:
+            starts = self._start_times()
+            busy = np.zeros_like(starts)
+            for position, member in self.members.items():
+                busy[position] = self._env.now - member.start - (member.node.log.waited - member.waited)
+            busy[busy < ROUNDING * self._env.now] = 0.0
+            self._hidden = transfer_between(starts, starts + busy, timing.gaps()) if busy.any() else busy
+        return self._hidden
 
     def _add_events(self, member: CollectiveMember, sent: Ints, /) -> None:
         """Record a member's part in the form that `TraceEvent` describes."""

@@ -63,7 +63,7 @@ class GroupRouteCache:
         network = self._network
         hosts = [network.topology.host_of(rank) for rank in ranks]
         paths = [network.path(src, dst) for src, dst in itertools.pairwise([*hosts, hosts[0]])]
-        are_up = all(network.bandwidth(link) for path in paths for link in path.links)
+        are_up = all(network.bandwidths[link] for path in paths for link in path.links)
         return RingRoutes(paths, network.bandwidths) if are_up and RingRoutes.are_disjoint(paths) else None
 
     def _find_star(self, ranks: Sequence[int]) -> StarAllToAll | None:

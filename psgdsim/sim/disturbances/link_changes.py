@@ -26,7 +26,7 @@ from psgdsim.scenario.disturbances.link_rows import links_matching
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.disturbance_log import DisturbanceLog
 from psgdsim.sim.network.network import SimNetwork
-from psgdsim.sim.network.virtual_links import RELAY, VirtualTopology
+from psgdsim.sim.network.virtual_links import RELAY, VirtualTopology, route_between
 from psgdsim.topologies.base import Topology
 
 MAX_BACKGROUND: Final = 64
@@ -226,13 +226,9 @@ class MessageDelays:
                 generator = rng.stream(self._seed, "delay", i, src, dst)
                 yield _delay_sampler(change, num, rtt, generator)
 
-    def _route_links(self, src: int, dst: int) -> tuple[int, ...]:
-        host_of = self._topology.host_of
-        if src == RELAY:
-            return self._topology.relay_route(host_of(dst), False)
-        if dst == RELAY:
-            return self._topology.relay_route(host_of(src), True)
-        return self._topology.route(host_of(src), host_of(dst))
+    def _route_links(self, *ranks: int) -> tuple[int, ...]:
+        hosts = (RELAY if rank == RELAY else self._topology.host_of(rank) for rank in ranks)
+        return route_between(self._topology, *hosts)
 
 
 def _delay_sampler(

@@ -13,6 +13,7 @@ import simpy
 from psgdsim.base.units import TIME
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.transport import SimTransport
+from psgdsim.sim.network.virtual_links import route_between
 
 
 class _ReconnectWaiter(NamedTuple):
@@ -93,7 +94,7 @@ class PartitionTracker:
         """Return the routes between two ranks, in both directions."""
         host = self._hosts[rank]
         other_host = self._hosts[other]
-        return [self._transport.route(host, other_host), self._transport.route(other_host, host)]
+        return [route_between(self._network.topology, *ends) for ends in ((host, other_host), (other_host, host))]
 
     def restart_timeouts(self) -> None:
         """Restart the timeouts, because a restarted rank cannot know how long the links have been down."""

@@ -56,7 +56,7 @@ class GroupClockCluster:
         num = experiment.world_size
         self.experiment = experiment
         self.on_estimate = on_estimate
-        self._is_precise = is_precise
+        self.is_precise = is_precise
         self.call_counts = CallCounts()
         self.shapes = shapes or ShapeBackend()
         self.env = VirtualClock()
@@ -83,7 +83,7 @@ class GroupClockCluster:
             self.links,
             ranks,
             has_only_streams=fast_paths.has_only_streams(self.experiment),
-            is_precise=self._is_precise,
+            is_precise=self.is_precise,
         )
 
     def begin_step(self, step: int, ranks: Ints, times: Floats) -> None:

@@ -2,35 +2,23 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.types import Payload
-from psgdsim.core.collectives.neighbours import GossipGraph, Neighbourhood
+from psgdsim.core.collectives.neighbours import GossipGraph, GossipNeighbourhood
 from psgdsim.core.node import Message, Node
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.costs.base import CollectiveTiming
+from psgdsim.sim.group_clock.costs.bursts import MessageBurst
+from psgdsim.sim.group_clock.costs.cache import CostCache
+from psgdsim.sim.group_clock.in_flight import InFlightCollective
+from psgdsim.sim.group_clock.spans import RankSpans
 from psgdsim.sim.group_clock.workers import WorkerClocks
 from psgdsim.sim.network.max_min import Floats
-
-
-class _Spans(NamedTuple):
-    """Spans of time [s], with a row for each worker."""
-
-    starts: Floats
-    ends: Floats
-
-    def covered(self, since: Floats, until: Floats) -> Floats:
-        """Return for how long each worker has at least one span between two times [s]."""
-        order = np.argsort(self.starts)
-        starts, ends = (np.take_along_axis(times, order, 1).T for times in self)
-        seconds = np.zeros_like(since)
-        for start, end in zip(starts, np.minimum(ends, until), strict=True):
-            seconds += np.maximum(end - np.maximum(start, since), 0.0)
-            since = np.maximum(since, end)
-        return seconds
 
 
 class _Wait(NamedTuple):
@@ -38,11 +26,11 @@ class _Wait(NamedTuple):
 
     since: Floats
     until: Floats
-    messages: _Spans
+    messages: RankSpans
     transfer: Floats
 
 
-class GroupNeighbourhood(Neighbourhood):
+class GroupNeighbourhood(GossipNeighbourhood):
     """The first worker's neighbourhood, whose one exchange per step advances the clocks of all workers."""
 
     _node: Any
@@ -55,31 +43,41 @@ class GroupNeighbourhood(Neighbourhood):
             raise EngineNotApplicable("strategy.graph")
         self._cluster = cluster
         self._workers = workers
-        self._senders = np.column_stack([workers.ranks, graph.sources])  # each worker, and then its sources
         self._last_wait: _Wait | None = None
 
     async def exchange(self, payload: Payload, tag: str) -> list[Message]:
         """Let all workers send and receive, and wait for a gradient beside that, as the next kernel would."""
         workers = self._workers
         starts = self._node.times
-        ends = await workers.run_collective(starts, lambda costs: costs.gossip_cost(self._graph, payload), tag)
-        cost = workers.costs.gossip_cost(self._graph, payload)
-        arrivals = (starts + cost.peer_seconds)[self._senders]
-        # An estimated exchange ends at another time than its undisturbed messages.
-        arrivals += (ends - arrivals.max(axis=1))[:, None]
-        messages = _Spans(starts[self._senders], np.maximum(arrivals, starts[self._senders]))
-        nbytes = int(cost.sent[0, 0]) // len(self.sources)
-        for src, start, end in zip(*(array.T[1:] for array in (self._senders, *messages)), strict=True):
-            self._cluster.timeline.add_messages(tag, (src, workers.ranks), start, end, nbytes)
+        find_cost = partial(CostCache.gossip_cost, graph=self._graph, payload=payload)
+        collective = InFlightCollective(self._cluster, workers.ranks, workers.costs, find_cost, starts)
+        ends = (await workers.carry(collective, starts)).ends
+        messages = self._record_messages(tag, find_cost(workers.costs).burst, starts, ends)
+
         idle_since = np.maximum(starts, workers.cpu_free_at)
-        transfer = self._transfer_seconds(messages, idle_since, ends)
-        self._node.times = await workers.finish_transfer(CollectiveTiming(np.maximum(ends, idle_since), transfer))
+        times = np.maximum(ends, idle_since)
+        transfer = self._transfer_seconds(messages, idle_since, times)
+        self._node.times = await workers.finish_transfer(CollectiveTiming(times, transfer))
         return [Message(src, tag, payload) for src in self.sources]
 
-    def _transfer_seconds(self, messages: _Spans, since: Floats, until: Floats) -> Floats:
+    def _record_messages(self, tag: str, burst: MessageBurst, starts: Floats, ends: Floats) -> RankSpans:
+        """Put an exchange on the timeline and on the links, given when the workers begin and end it [s]."""
+        pairs = src, dst = burst.flows.src, burst.flows.dst
+        sent_at = starts[src]
+        arrivals = sent_at + burst.flows.delay + burst.contended_seconds
+        # An estimated exchange ends at other times than its undisturbed messages.
+        last = np.zeros_like(ends)
+        np.maximum.at(last, np.concatenate(pairs), np.tile(arrivals, 2))
+        arrivals = np.maximum(arrivals + (ends - last)[dst], sent_at)
+
+        self._cluster.timeline.add_messages(tag, pairs, sent_at, arrivals, int(burst.sent[:, 0].sum()) // len(src))
+        self._cluster.usage.add_messages(burst, sent_at + burst.flows.delay, arrivals)
+        return RankSpans.of_messages(pairs, sent_at, arrivals)
+
+    def _transfer_seconds(self, messages: RankSpans, since: Floats, until: Floats) -> Floats:
         """Return each worker's idle time with a message in flight [s]; early messages count for the last step."""
         if (last := self._last_wait) is not None:
-            both = _Spans(*map(np.hstack, zip(last.messages, messages, strict=True)))
+            both = RankSpans._make(map(np.hstack, zip(last.messages, messages, strict=True)))
             self._cluster.counters.charge_last_wait(both.covered(last.since, last.until) - last.transfer)
         self._last_wait = _Wait(since, until, messages, messages.covered(since, until))
         return self._last_wait.transfer

@@ -10,8 +10,11 @@ from typing import Final
 import numpy as np
 
 from psgdsim.core.trace import LinkBin, LinkReport
+from psgdsim.sim.group_clock.costs.bursts import MessageBurst
 from psgdsim.sim.group_clock.load import LinkLoad
-from psgdsim.sim.network.link_stats import FIRST_WIDTH, MAX_ROWS, MIN_BINS, num_bins_for
+from psgdsim.sim.network.link_stats import FIRST_WIDTH, MAX_ROWS, MIN_BINS, BinnedUsage, num_bins_for
+from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.network.ring_model import span_progress
 
 MAX_SPANS: Final = 4096
 MAX_LOADS: Final = 32
@@ -36,18 +39,31 @@ class GroupLinkStats:
         if len(spans) > MAX_SPANS or len(self._spans) > MAX_LOADS:
             self._flush()
 
+    def add_messages(self, burst: MessageBurst, enters: Floats, arrivals: Floats) -> None:
+        """Count messages that are on their links at different times [s]."""
+        self._widen_bins(float(arrivals.max()))
+        first = max(0, math.ceil(min(enters.min(), arrivals.min()) / self._width) - 1)
+        counted = np.zeros_like(enters)
+        for index in range(first, max(1, math.ceil(arrivals.max() / self._width))):
+            progress = span_progress((index + 1) * self._width, enters, arrivals)
+            load = burst.flows.load(burst.nbits * (progress - counted), burst.flows.solo_bit_time)
+            self._bins[index] += [load.nbits, load.busy]
+            counted = progress
+        self._count_queues(burst.load, 1.0)
+
+    def _count_queues(self, load: LinkLoad, amount: float) -> None:
+        self._occupied += amount * load.occupied
+        self._peak_messages = np.maximum(self._peak_messages, load.peak_messages)
+
     def _flush(self) -> None:
         for load, spans in self._spans.items():
             starts, ends, amounts = np.array(spans).T
             self._widen_bins(float(ends.max()))
-            edges = self._width * np.arange(1, len(self._bins) + 1)[:, None]
-            progress = np.where(edges >= ends, 1.0, 0.0)
-            np.divide(edges - starts, ends - starts, out=progress, where=(starts < edges) & (edges < ends))
-            shares = np.diff((progress * amounts).sum(axis=1), prepend=0.0)
+            edges = self._width * np.arange(1, len(self._bins) + 1, dtype=np.float64)[:, None]
+            shares = np.diff((span_progress(edges, starts, ends) * amounts).sum(axis=1), prepend=0.0)
             touched = np.flatnonzero(shares)
             self._bins[touched] += shares[touched, None, None] * np.array([load.nbits, load.busy])
-            self._occupied += amounts.sum() * load.occupied
-            self._peak_messages = np.maximum(self._peak_messages, load.peak_messages)
+            self._count_queues(load, amounts.sum())
         self._spans.clear()
 
     def _widen_bins(self, time: float) -> None:
@@ -79,12 +95,5 @@ class GroupLinkStats:
         links = np.sort(busiest)
         names = [self._names[link] for link in links]
         num = max(1, math.ceil(end / self._width))
-        edges = [*(i * self._width for i in range(num)), end]
-        totals = np.maximum.accumulate(np.cumsum(self._bins[:num, :, links], axis=0))
-        nbytes = np.diff(np.rint(totals[:, 0] / 8), axis=0, prepend=0.0).tolist()
-        used = (np.diff(totals[:, 1], axis=0, prepend=0.0) / np.maximum(np.diff(edges), FIRST_WIDTH)[:, None]).tolist()
-        return [
-            LinkBin(edges[i], edges[i + 1], name, int(size), fraction)
-            for i in range(num)
-            for name, size, fraction in zip(names, nbytes[i], used[i], strict=True)
-        ]
+        readings = np.cumsum(self._bins[:num, :, links], axis=0).swapaxes(1, 2)
+        return BinnedUsage.from_readings(readings, self._width, end).rows(names)

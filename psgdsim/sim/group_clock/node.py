@@ -11,7 +11,7 @@ import numpy as np
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import Params, Payload, PyTree
-from psgdsim.core.collectives.neighbours import GossipGraph, Neighbourhood
+from psgdsim.core.collectives.neighbours import GossipGraph, GossipNeighbourhood
 from psgdsim.core.columns import recorded_columns
 from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.node import ANY, Job, Kernel, Message, snapshot
@@ -91,7 +91,7 @@ class GroupClockNode(LockStepNode):
         self.times = await workers.run_collective(self.times, lambda costs: costs.cost_model(exchange, value), tag)
         return workers.costs.result_shapes(exchange, value)
 
-    def neighbours(self, graph: GossipGraph, /) -> Neighbourhood:
+    def neighbours(self, graph: GossipGraph, /) -> GossipNeighbourhood:
         return GroupNeighbourhood(self, graph, self._cluster, self._members.workers)
 
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:

@@ -31,7 +31,7 @@ from psgdsim.sim.group_clock.restarts import GroupRestartManager
 from psgdsim.sim.group_clock.server import GroupServerNode
 from psgdsim.sim.group_clock.steps import GroupStepHandler
 from psgdsim.sim.group_clock.symmetry import check_symmetry
-from psgdsim.sim.node.outcome import OUT_OF_TIME_WARNING, note_unfinished_pause
+from psgdsim.sim.node.outcome import OUT_OF_TIME_WARNING
 from psgdsim.sim.ranks.coroutines import CoroutineRunner
 from psgdsim.sim.ranks.failure import FailureState
 from psgdsim.sim.recovery.resuming import empty_checkpoint
@@ -138,7 +138,7 @@ class GroupClockRun:
         node = GroupClockNode(self._cluster, self._members, steps, last.state, self._fail)
         task = self._experiment.clock_task
         task = task.derived(first_step=last.step + 1, schedule=replace(task.schedule, last_ended=lambda: steps.step))
-        programs = [self._start_program(each, task) for each in (node, *self._servers)]
+        programs = [self._start_program(owner, task) for owner in (node, *self._servers)]
         try:
             while self._failure.error is None and not all(program.is_done for program in programs):
                 if not env.event_heap:
@@ -228,7 +228,7 @@ class GroupClockRun:
             outcome.time = experiment.end_time(reports)
         elif outcome.error is None:
             outcome.warnings.append(OUT_OF_TIME_WARNING)
-        note_unfinished_pause(outcome)
+        outcome.note_unfinished_pause()
         return outcome
 
     # --- progress ---------------------------------------------------------------------------------------------

@@ -2,26 +2,27 @@
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, NoReturn
 
 import numpy as np
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
-from psgdsim.base.grouping import group_pairs
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.core import wire
 from psgdsim.core.node import Kernel, Message, Take, snapshot
 from psgdsim.core.trace import LinkBin, LinkReport, RankLog, RankReport
+from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.disturbances.cluster import SimCluster
 from psgdsim.sim.disturbances.link_changes import LinkConditions
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.kernel_shapes import result_shapes
-from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.network.server_links import ServerLinks
+from psgdsim.sim.network.server_network import ServerNetwork
 from psgdsim.sim.node.lock_step import LockStepChannel, LockStepNode, refuse_message
 from psgdsim.sim.ranks.frame_sizes import FrameSizeCache
 from psgdsim.sim.ranks.kernel_times import KernelTimes
@@ -33,6 +34,35 @@ from psgdsim.sim.values.handles import contents_if_ready
 
 def _decline_outage(*_: object) -> NoReturn:
     raise EngineNotApplicable("changes")
+
+
+class _GeneralNetwork:
+    """The counterpart of `ServerNetwork` for any topology and network model."""
+
+    def __init__(self, experiment: Experiment) -> None:
+        self._env = VirtualClock()
+        cluster = SimCluster(experiment, self._env, [], lambda *_: None, lambda: None)
+        cluster.conditions = LinkConditions(cluster.network, _decline_outage, _decline_outage)
+        cluster.start()
+        self._network = cluster.network
+        self.link_stats = cluster.link_stats
+        self._hosts = [cluster.topology.host_of(rank) for rank in range(experiment.num_ranks)]
+
+    def carry_all(self, starts: Floats, nbytes: int, *, is_push: bool) -> Floats:
+        arrivals: dict[int, float] = {}
+
+        def send(worker: int) -> None:
+            src, dst = (worker, -1) if is_push else (-1, worker)
+            delivery = self._network.send(self._hosts[src], self._hosts[dst], nbytes)
+            delivery.callbacks.append(lambda _: arrivals.update({worker: self._env.now}))
+
+        for worker, start in enumerate(starts.tolist()):
+            self._env.call_at(start, partial(send, worker))
+        while len(arrivals) < len(starts):
+            if (time := self._env.peek()) > self.link_stats.series.edge:
+                self.link_stats.series.advance(time)
+            self._env.step()
+        return np.array([arrivals[worker] for worker in range(len(starts))])
 
 
 class GroupServerNode(LockStepNode):
@@ -50,20 +80,18 @@ class GroupServerNode(LockStepNode):
         self._pushes = LockStepChannel(cluster.env)
         self._verdicts = LockStepChannel(cluster.env)
         self._cluster = cluster
-        self._env = VirtualClock()
-        self._log = RankLog(self.rank, lambda: self._env.now, max_events=0, keeps_rows=False)
+        self._now = 0.0
+        self._log = RankLog(self.rank, lambda: self._now, max_events=0, keeps_rows=False)
         self._kernel_times = KernelTimes.for_rank(experiment, cluster.topology, self.rank)
         self._sizes = FrameSizeCache()
-        self._links = SimCluster(experiment, self._env, [], lambda *_: None, lambda: None)
-        self._links.conditions = LinkConditions(self._links.network, _decline_outage, _decline_outage)
-        self._links.start()
-        self._hosts = np.array([self._links.topology.host_of(rank) for rank in range(experiment.num_ranks)])
+        links = ServerLinks.for_experiment(experiment, cluster.topology)
+        self._network = _GeneralNetwork(experiment) if links is None else ServerNetwork(links)
         self._uplinks = np.arange(self.world_size), np.full(self.world_size, self.rank)
         self.last_tables: list[StepTable] = []
 
     @property
     def now(self) -> float:
-        return self._env.now
+        return self._now
 
     @property
     def sent_nbytes(self) -> int:
@@ -85,7 +113,7 @@ class GroupServerNode(LockStepNode):
         sizes = self._sizes.measure(payload)
         self._cluster.counters.sent += sizes
         self._pushes.put(tag, snapshot(payload))
-        return self._carry(tag, self._uplinks, sizes[0], starts)
+        return self._carry(tag, sizes[0], starts, is_push=True)
 
     async def recv_each(self, srcs: Sequence[int], take: Take, *, tag: str) -> Sequence[Any]:
         self._expect_all_workers(srcs, tag)
@@ -98,41 +126,29 @@ class GroupServerNode(LockStepNode):
         nbytes, tensor_nbytes = self._sizes.measure(payload)
         self._log.count_sent(len(dsts) * nbytes, len(dsts) * tensor_nbytes)
         start = self.now
-        ends = self._carry(tag, self._uplinks[::-1], nbytes, np.full(len(dsts), start))
+        ends = self._carry(tag, nbytes, np.full(len(dsts), start), is_push=False)
         self.replies.put(tag, (snapshot(payload), start, ends))
 
-    def _carry(self, tag: str, pairs: tuple[Ints, Ints], nbytes: int, starts: Floats) -> Floats:
-        """Simulate a message for each pair of a sender and a receiver, and return the arrivals [s]."""
+    def _carry(self, tag: str, nbytes: int, starts: Floats, *, is_push: bool) -> Floats:
+        """Simulate a message from or to each worker, and return the arrivals [s]."""
         wire.check_tag(tag)
         if starts.min() < self.now:
             raise EngineNotApplicable("topology (some workers push while others still wait for the model)")
-        srcs, dsts = (self._hosts[ranks].tolist() for ranks in pairs)
-        arrivals: dict[int, float] = {}
-
-        def send(batch: list[int]) -> None:
-            def arrive(places: list[int]) -> None:
-                for place in places:
-                    arrivals[batch[place]] = self.now
-                    self._log.leave("transfer")
-
-            for _ in batch:
-                self._log.enter("transfer")
-            hosts = [srcs[i] for i in batch], [dsts[i] for i in batch]
-            self._links.network.send_many(*hosts, [nbytes] * len(batch), arrive)
-
-        for start, batch in group_pairs(zip(starts.tolist(), itertools.count())).items():
-            self._env.call_at(start, partial(send, batch))
-        self._run_while(lambda: len(arrivals) < len(srcs))
-        ends = np.array([arrivals[i] for i in range(len(srcs))])
-        self._cluster.timeline.add_messages(tag, pairs, starts, ends, nbytes)
+        ends = self._network.carry_all(starts, nbytes, is_push=is_push)
+        self._log_transfers(starts, ends)
+        self._cluster.timeline.add_messages(
+            tag, self._uplinks if is_push else self._uplinks[::-1], starts, ends, nbytes
+        )
         return ends
 
-    def _run_while(self, condition: Callable[[], bool]) -> None:
-        series = self._links.link_stats.series
-        while condition():
-            if (time := self._env.peek()) > series.edge:
-                series.advance(time)
-            self._env.step()
+    def _log_transfers(self, starts: Floats, ends: Floats) -> None:
+        """Advance the server's time through the spans in which any message is in flight [s]."""
+        starts, ends = np.sort([starts, ends])
+        has_gap = starts[1:] > ends[:-1]
+        for start, end in zip(starts[np.r_[True, has_gap]], ends[np.r_[has_gap, True]], strict=True):
+            self._now = float(start)
+            with self._log.during("transfer"):
+                self._now = float(end)
 
     # --- steps ------------------------------------------------------------------------------------------------
 
@@ -160,4 +176,4 @@ class GroupServerNode(LockStepNode):
 
     def link_results(self) -> tuple[list[LinkReport], list[LinkBin]]:
         """Return the totals and the time series of the links."""
-        return self._links.link_stats.reports(self.now), self._links.link_stats.bins(self.now)
+        return self._network.link_stats.reports(self.now), self._network.link_stats.bins(self.now)

@@ -19,7 +19,6 @@ from psgdsim.core.columns import ACTIVITIES, Activity
 from psgdsim.core.node import Kernel
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming
-from psgdsim.sim.group_clock.costs.bursts import GossipCostModel
 from psgdsim.sim.group_clock.costs.cache import CostCache
 from psgdsim.sim.group_clock.exactness import ExactnessChecker
 from psgdsim.sim.group_clock.fabric import CollectiveFabric
@@ -172,7 +171,7 @@ class WorkerClocks:
             if timing.ends[first] > until[first] or (timing.ends > until).any():
                 pending.append(timing)
             elif (timing.ends > self.cpu_free_at).any():
-                in_flight.append(np.clip(timing.ends - self.cpu_free_at, 0.0, timing.transfer))
+                in_flight.append(timing.idle_transfer(self.cpu_free_at, is_precise=self._cluster.is_precise))
         self._transfers = pending
         if in_flight:
             self._seconds[_TRANSFER] += np.clip(until - self.cpu_free_at, 0.0, sum(in_flight))
@@ -192,22 +191,26 @@ class WorkerClocks:
         """Run a collective that the workers enter at `starts`, and return each worker's end time [s]."""
         cluster = self._cluster
         collective = InFlightCollective(cluster, self.ranks, self.costs, find_cost, starts)
+        end = float(collective.solo_timing.ends.max())
+        entry = _OpenCollective(collective, starts, cluster.env.now, end, collective.cost.sent)
+        self._open_collectives.append(entry)
+
+        timing = await self.carry(collective, starts)
+        entry.end = cluster.env.now
+        self._transfers.append(timing)
+        cluster.timeline.add_collective(tag, self.ranks, collective.cost, starts, timing.ends)
+        return timing.ends
+
+    async def carry(self, collective: InFlightCollective, starts: Floats) -> CollectiveTiming:
+        """Wait for a collective, and count its bytes; the caller records its times."""
         cost = collective.cost
         self._exactness.check(cost, starts, collective.solo_timing.ends)
-        entry = _OpenCollective(
-            collective, starts, cluster.env.now, float(collective.solo_timing.ends.max()), cost.sent
-        )
-        self._open_collectives.append(entry)
         self._step_collectives.append(cost)
         timing = collective.contended_timing(await self.fabric.carry(cost, starts, collective.solo_timing.ends))
         if collective.is_estimate:
-            cluster.on_estimate(None)
+            self._cluster.on_estimate(None)
             await self.wait_until(timing.ends)
-        entry.end = cluster.env.now
-        self._transfers.append(timing)
-        if not isinstance(cost, GossipCostModel):
-            cluster.timeline.add_collective(tag, self.ranks, cost, starts, timing.ends)
-        return timing.ends
+        return timing
 
     async def finish_transfer(self, timing: CollectiveTiming) -> Floats:
         """Wait for messages that belong to no collective, and return each worker's end time [s]."""

@@ -9,8 +9,8 @@ Matrices have a row per sender and a column per receiver, or a single column if 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TypeVar
 
 import numpy as np
@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 from psgdsim.sim.network.fluid import TIME_TOLERANCE
 from psgdsim.sim.network.max_min import Floats, Ints, fair_levels
 from psgdsim.sim.network.processor_sharing import UNLIMITED_RATE
-from psgdsim.sim.network.ring_model import RingTiming
+from psgdsim.sim.network.ring_model import AnalyticTraffic, Gaps, RingTiming, span_progress, transfer_between
 from psgdsim.topologies.base import Topology
 
 _Number = TypeVar("_Number", bound=np.generic)
@@ -70,11 +70,11 @@ class StarAllToAll:
         """Return whether all tails surely end before the next message of any rank can enter."""
         return bool(np.ptp(nbits, axis=1).max() / self._rate.min() <= self.delay.min())
 
-    def timing(self, starts: Floats, nbits: Floats) -> tuple[RingTiming, Floats]:
-        """Return the timing, and when each message arrives [s]; rank i sends `nbits[i, j]` bits to rank j."""
+    def timing(self, starts: Floats, nbits: Floats) -> RingTiming:
+        """Return the timing; rank i sends `nbits[i, j]` bits to rank j."""
         enters = starts + self.delay
         arrivals = self._arrival_times(enters, nbits)
-        return self._build_timing(starts, enters, arrivals, nbits), _as_square(arrivals)
+        return self._build_timing(starts, enters, arrivals, nbits)
 
     def timing_until(self, starts: Floats, nbits: Floats, now: float) -> tuple[RingTiming, Floats]:
         """Return the timing up to a time [s], and the rest of each message [bit]; a tail counts at its head's rate."""
@@ -89,27 +89,38 @@ class StarAllToAll:
 
     def _build_timing(self, starts: Floats, enters: Floats, arrivals: Floats, nbits: Floats) -> RingTiming:
         ends, gaps = self._ends_and_gaps(starts, arrivals)
-        traffic = _AllToAllTraffic(
-            star=self,
-            enters=enters,
-            ends=_diagonal(arrivals),
-            amounts=(nbits, arrivals - enters[:, None]),
-            peak_by_rank=self._peak_messages(enters, arrivals),
-        )
-        return RingTiming(ends, ends - starts - gaps, traffic)
+        peaks = np.zeros(self.num_links, np.int64)
+        peaks[self.links] = self._peak_messages(enters, arrivals)
+        counters_until = partial(self._counters_until, enters, arrivals, nbits)
+        traffic = AnalyticTraffic(float(enters.min()), counters_until(np.inf), counters_until, peaks)
+        return RingTiming(ends, transfer_between(starts, ends, gaps()), traffic, gaps)
 
-    def _ends_and_gaps(self, starts: Floats, arrivals: Floats) -> tuple[Floats, Floats]:
-        """Return each rank's end time, and the time spent waiting with no incoming or outgoing message [s]."""
+    def _counters_until(self, enters: Floats, arrivals: Floats, nbits: Floats, time: float) -> Floats:
+        """Return the link counters up to a time [s], if each sender's rate is constant."""
+        progress = span_progress(time, enters, _diagonal(arrivals))
+
+        def on_links(matrix: Floats) -> Floats:
+            on_uplinks = progress * (len(matrix) * matrix.mean(axis=1) - _diagonal(matrix))
+            on_downlinks = np.einsum("i,ij", progress, matrix) - progress * _diagonal(matrix)
+            return np.array([on_uplinks, on_downlinks])
+
+        carried = on_links(nbits)
+        busy = np.where(self.bandwidth < UNLIMITED_RATE, carried / self.bandwidth, 0.0)
+        counters = np.zeros((self.num_links, 3))
+        counters[self.links] = np.stack([carried, busy, on_links(arrivals - enters[:, None])], axis=-1)
+        return counters
+
+    def _ends_and_gaps(self, starts: Floats, arrivals: Floats) -> tuple[Floats, Callable[[], Gaps]]:
+        """Return each rank's end time [s], and its gaps."""
         order = np.argsort(starts)
         # Row k has each receiver's last arrival from the first k + 1 senders. It is then idle until the next starts.
         busy_until = np.maximum.accumulate(arrivals[order])
-        idle = np.maximum(starts[order][1:, None] - busy_until[:-1], 0.0)
-        # Only the idle time after a rank's own start counts, so the sums run from the last sender backwards.
-        idle_later = np.cumsum(np.vstack([np.zeros_like(idle[0]), idle[::-1]]), axis=0)[::-1]
-        position = np.argsort(order)
-        ends = _as_square(busy_until)[-1]
-        gaps = _as_square(idle_later)[position, np.arange(self._num_ranks)]
-        return ends, gaps
+        rows = np.flatnonzero(busy_until[:-1].min(axis=1) < starts[order][1:])
+
+        def gaps() -> Gaps:
+            return ((np.maximum(busy_until[row], starts), starts[order[row + 1]]) for row in rows)
+
+        return _as_square(busy_until)[-1], gaps
 
     def _arrival_times(self, enters: Floats, nbits: Floats) -> Floats:
         """Return each message's arrival [s]; the diagonal has the last arrival that each sender waits for."""
@@ -208,48 +219,3 @@ def _as_square(matrix: NDArray[_Number]) -> NDArray[_Number]:
 def _diagonal(matrix: NDArray[_Number]) -> NDArray[_Number]:
     """Return the entries whose sender and receiver are the same rank."""
     return _as_square(matrix).diagonal()
-
-
-@dataclass
-class _AllToAllTraffic:
-    """The traffic of an all-to-all; see `ring_model.AnalyticTraffic`. Each sender's rate is constant.
-
-    `amounts` are the matrices of each message's size [bit] and time on the links [s].
-    """
-
-    star: StarAllToAll
-    enters: Floats
-    ends: Floats
-    amounts: tuple[Floats, Floats]
-    peak_by_rank: Ints
-
-    def __post_init__(self) -> None:
-        self.start = float(self.enters.min())
-        self._end = float(self.ends.max())
-        self._sent = [len(matrix) * matrix.mean(axis=1) - _diagonal(matrix) for matrix in self.amounts]
-        self.total = self._link_counters(np.ones(len(self.ends)))
-        self.peak_messages = np.zeros(self.star.num_links, np.int64)
-        self.peak_messages[self.star.links] = self.peak_by_rank
-
-    def counters_until(self, time: float) -> Floats:
-        if time >= self._end:
-            return self.total
-        elapsed = np.clip(time, self.enters, self.ends) - self.enters
-        duration = self.ends - self.enters
-        # A sender whose messages take no time has sent either all or nothing.
-        progress = np.where(time >= self.ends, 1.0, 0.0)
-        np.divide(elapsed, duration, out=progress, where=duration > 0)
-        return self._link_counters(progress)
-
-    def _link_counters(self, progress: Floats) -> Floats:
-        """Return the link counters once each sender has sent the fraction `progress` of its messages."""
-        on_links = []
-        for matrix, sent in zip(self.amounts, self._sent, strict=True):
-            on_uplinks = progress * sent
-            on_downlinks = np.einsum("i,ij", progress, matrix) - progress * _diagonal(matrix)
-            on_links.append(np.array([on_uplinks, on_downlinks]))
-        nbits, seconds = on_links
-        busy = np.where(self.star.bandwidth < UNLIMITED_RATE, nbits / self.star.bandwidth, 0.0)
-        counters = np.zeros((self.star.num_links, 3))
-        counters[self.star.links] = np.stack([nbits, busy, seconds], axis=-1)
-        return counters

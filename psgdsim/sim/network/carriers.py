@@ -33,14 +33,14 @@ class MessageCarrier(ABC):
         bandwidth: the bandwidth of each link [bit/s]; the owner updates an entry and then calls `set_bandwidth`.
         latency: the latency of each link [s], updated by the owner.
         on_arrival: called with each message that has arrived.
-        occupancy: an optional tracker of the number of messages on each link.
+        occupancy: tracks the number of messages on each link.
     """
 
     env: simpy.Environment
     bandwidth: Sequence[float]
     latency: Sequence[float]
     on_arrival: OnArrival
-    occupancy: LinkOccupancy | None = None
+    occupancy: LinkOccupancy
 
     @abstractmethod
     def start(self, message: Flow) -> None:
@@ -97,8 +97,7 @@ class FluidCarrier(FlowCarrier):
         if message.nbits == 0 or not message.path.links:
             self.on_arrival(message)
             return
-        if self.occupancy is not None:
-            self.occupancy.enter(message.path.route, self.env.now)
+        self.occupancy.enter(message.path.route, self.env.now)
         finish = self._links.add(message, self.env.now)
         self._reschedule(finish)
 
@@ -107,8 +106,7 @@ class FluidCarrier(FlowCarrier):
         message.is_cancelled = True
         if message in self._links:
             self._links.end(message, self.env.now, is_complete=False)
-            if self.occupancy is not None:
-                self.occupancy.leave(message.path.route, self.env.now)
+            self.occupancy.leave(message.path.route, self.env.now)
             self._reschedule(math.inf)
 
     def set_bandwidth(self, link: int, bandwidth: float) -> None:
@@ -155,8 +153,7 @@ class FluidCarrier(FlowCarrier):
         now = self.env.now
         for flow in self._links.due_flows(max(now, self._finish_horizon)):
             self._links.end(flow, now)
-            if self.occupancy is not None:
-                self.occupancy.leave(flow.path.route, now)
+            self.occupancy.leave(flow.path.route, now)
             self.on_arrival(flow)
         if self._links.is_dirty:
             self._reschedule(math.inf)

@@ -12,7 +12,6 @@ the ring runs through the phases in several consecutive laps, and so takes at le
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Iterable, Iterator
 
 import numpy as np
@@ -20,7 +19,7 @@ import numpy as np
 from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.ring_model import RingModel, RingRoutes, RingTiming, RingTraffic, predecessor_values
+from psgdsim.sim.network.ring_model import RingModel, RingRoutes, predecessor_values
 
 
 def critical_path(delays: Floats, chunks: Floats, parts: Floats, num_phases: int, num_laps: float) -> Floats:
@@ -69,28 +68,10 @@ class ChunkedRing(RingModel):
     def __init__(self, routes: RingRoutes, nbits: Floats, chunk: float, num_laps: float = 1.0) -> None:
         super().__init__(routes, nbits)
         self._chunk = chunk * routes.seconds_per_bit  # the time that each rank takes to send a chunk [s]
-        self._min_duration = -np.inf
         if num_laps > 1:
             parts = nbits.max() * routes.seconds_per_bit
             self._min_duration = float(critical_path(routes.delay, self._chunk, parts, self.num_phases, num_laps))
 
-    def timing(self, starts: Floats) -> RingTiming:
-        """Compute the timing of the all-reduce; see `RingModel.timing`."""
-        gaps = np.zeros_like(starts)
-        times = np.empty((2 * len(self._spans), len(starts)))
-        phases = self.phases(starts)
-        for num_phases, first, last in zip(self._spans, times[::2], times[1::2], strict=True):
-            for i, (begin, end) in enumerate(itertools.islice(phases, num_phases)):
-                if i == 0:
-                    first[:] = begin + self.routes.delay
-                gaps += np.maximum(predecessor_values(begin) - end, 0.0)
-            last[:] = end
-        # A rank is done once its own last part and that of its predecessor have arrived.
-        ends = np.maximum(end, predecessor_values(end))
-        ends = np.maximum(ends, starts.max() + self._min_duration)
-        return RingTiming(ends, ends - starts - gaps, RingTraffic(self, float(starts.min()), times))
-
     def phases(self, starts: Floats) -> Iterator[tuple[Floats, Floats]]:
         """As `RingModel.phases`."""
-        lengths = (row[1:] for row in itertools.islice(self._phase_durations(), self.num_phases))
-        return chunked_phases(starts, self.routes.delay, self._chunk, lengths)
+        return chunked_phases(starts, self.routes.delay, self._chunk, self._phase_durations())

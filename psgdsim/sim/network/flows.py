@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections import deque
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -15,8 +15,10 @@ from psgdsim.core.network_model import TcpModel, tcp_model
 from psgdsim.scenario.reading.diagnostics import convert_errors, scenario_error
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.yaml.document import YamlDocument
+from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.network.carriers import FluidCarrier
 from psgdsim.sim.network.flow_table import Flow
-from psgdsim.sim.network.fluid import FluidLinks
+from psgdsim.sim.network.link_stats import LinkOccupancy
 from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.network.paths import PathFactory
 from psgdsim.sim.network.slow_start import SlowStart
@@ -55,36 +57,17 @@ def simulate_flows(
         array([1.6, 1.1])
     """
     network = _build_topology(topology, num_hosts)
-    todo = list(flows)
-    arrivals = _entry_times(network, todo, _parse_tcp(tcp))
-    return _finish_times(FluidLinks([link.bandwidth for link in network.links]), arrivals, len(todo))
-
-
-def _finish_times(links: FluidLinks, arrivals: list[tuple[float, Flow]], num: int) -> Floats:
-    """Return each flow's finish time, given the entry times; a flow's `owner` is its index in the result."""
-    ends = np.full(num, math.inf)
-    arrivals.sort(key=lambda arrival: arrival[0])
-    waiting = deque(arrivals)
-    while True:
-        next_entry = waiting[0][0] if waiting else math.inf
-        now = min(next_entry, links.next_finish())
-        if now == math.inf:
-            return ends
-        for flow in links.due_flows(now):
-            links.end(flow, now)
-            ends[flow.owner] = now
-        while waiting and waiting[0][0] <= now:
-            _, flow = waiting.popleft()
-            _admit_flow(links, flow, ends, now)
-        if links.is_dirty:
-            links.update_rates(now)
-
-
-def _admit_flow(links: FluidLinks, flow: Flow, ends: Floats, now: float) -> None:
-    if flow.nbits == 0 or not flow.path.links:
-        ends[flow.owner] = now
-    else:
-        links.add(flow, now)
+    entries = _entry_times(network, flows, _parse_tcp(tcp))
+    ends = np.full(len(entries), math.inf)
+    bandwidths = [link.bandwidth for link in network.links]
+    env = VirtualClock()
+    carrier = FluidCarrier(
+        env, bandwidths, (), lambda flow: ends.put(flow.owner, env.now), LinkOccupancy(len(bandwidths))
+    )
+    for time, flow in entries:
+        env.call_at(time, partial(carrier.start, flow))
+    env.run_until_idle()
+    return ends
 
 
 def _entry_times(network: Topology, flows: Iterable[FlowSpec], tcp: TcpModel | None) -> list[tuple[float, Flow]]:
@@ -108,7 +91,7 @@ def _entry_times(network: Topology, flows: Iterable[FlowSpec], tcp: TcpModel | N
         wait = 0.0
         if slow_start is not None:
             wait = slow_start.extra_delay(path, nbits, start)
-        arrivals.append((start + path.delay + wait, Flow(path, nbits, owner=i)))
+        arrivals.append((start + path.delay + wait, Flow(path._replace(delay=0.0), nbits, owner=i)))
     return arrivals
 
 

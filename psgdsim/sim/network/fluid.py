@@ -15,7 +15,6 @@ from typing import Final
 
 import numpy as np
 
-from psgdsim.sim.network.batches import AggregateFlow
 from psgdsim.sim.network.flow_table import BottleneckQueue, Flow, FlowTable
 from psgdsim.sim.network.max_min import TIE_TOLERANCE, Floats, fair_levels_scalar
 
@@ -42,7 +41,6 @@ class FluidLinks:
         self._table = FlowTable()
         self._queues: dict[BottleneckQueue, None] = {}
         self._queue_backoff = 0  # the number of rate updates before a queue is tried again
-        self._num_aggregates = 0
         self._carried = [0.0] * num  # by flows that have ended: a sum of all their partial readings would not be exact
         self._granted = [0.0] * num  # gross bits since the link's last bandwidth change
         self._busy = [0.0] * num  # busy time before that change
@@ -63,30 +61,24 @@ class FluidLinks:
         Returns the flow's finish time if nothing changes [s], or infinity if that is not known yet.
         """
         self._num_added += 1
-        self._insert_flow(flow, flow.nbits / flow.path.goodput, now, self._num_added)
         path = flow.path
         flows_on = self._flows_on
-        if isinstance(flow, AggregateFlow):
-            self._num_aggregates += 1
-            self._num_added += len(flow.paths) - 1  # reserve an order number for each member
+        self._table.add(flow, flow.nbits / path.goodput, now)
+        self._flows[flow] = None
+        flow.order = self._num_added
+        for link in path.links:
+            flows_on[link][flow] = None
+
         is_alone = max([len(flows_on[link]) for link in path.links]) == 1
         if is_alone:
             levels = [self._bandwidth[link] / weight for link, weight in zip(path.links, path.weights, strict=True)]
             level = min(path.ceiling, *levels)
-            if not isinstance(flow, AggregateFlow) or flow.is_fair_rate(level, self._bandwidth):
-                self._table.set_rate(flow, level / path.penalty, now)
-                return self._table.finish_time(flow)
+            self._table.set_rate(flow, level / path.penalty, now)
+            return self._table.finish_time(flow)
         self._newcomers[flow] = None
         for link in path.links:
             self._dirty[link] = None
         return math.inf
-
-    def _insert_flow(self, flow: Flow, left: float, now: float, order: int) -> None:
-        self._table.add(flow, left, now)
-        self._flows[flow] = None
-        flow.order = order
-        for link in flow.path.links:
-            self._flows_on[link][flow] = None
 
     def end(self, flow: Flow, now: float, *, is_complete: bool = True) -> None:
         """Remove a flow that has arrived or was cancelled."""
@@ -97,8 +89,6 @@ class FluidLinks:
         _add_on_route(self._carried, flow, flow.accounted)
         del self._flows[flow]
         self._newcomers.pop(flow, None)
-        if isinstance(flow, AggregateFlow):
-            self._num_aggregates -= 1
         if flow.queue is not None:
             flow.queue.leave(flow)
             if not len(flow.queue):
@@ -192,8 +182,6 @@ class FluidLinks:
 
     def update_rates(self, now: float) -> None:
         """Recompute the rates on the links that have changed since the last call."""
-        if self._num_aggregates:
-            self._split_aggregates(now)
         changed = self._dirty
         self._dirty = {}
         newcomers = self._newcomers
@@ -232,21 +220,6 @@ class FluidLinks:
             if len(flows) > FEW_FLOWS:
                 return None
         return list(flows)
-
-    def _split_aggregates(self, now: float) -> None:
-        """Split into individual flows each aggregate that shares a link or whose members' rates differ."""
-        aggregates = dict.fromkeys(
-            flow for link in self._dirty for flow in self._flows_on[link] if isinstance(flow, AggregateFlow)
-        )
-        for aggregate in aggregates:
-            left = self._table.bits_left(aggregate, now)
-            self.end(aggregate, now, is_complete=False)
-            for index, member in enumerate(aggregate.members()):
-                member.accounted = aggregate.accounted  # `end` has counted these bits for every member
-                _add_on_route(self._carried, member, -member.accounted)  # its own end adds them again
-                self._insert_flow(member, left, now, aggregate.order + index)
-                self._newcomers[member] = None
-            self._dirty.update(dict.fromkeys(aggregate.path.links))
 
     # --- queues -----------------------------------------------------------------------------------------------
 

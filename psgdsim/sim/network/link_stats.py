@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 import numpy as np
@@ -42,6 +42,26 @@ class BinnedUsage(NamedTuple):
     nbytes: Floats
     utilisation: Floats
 
+    @staticmethod
+    def from_readings(readings: Floats, width: float, end: float) -> BinnedUsage:
+        """Return bins of a width up to `end` [s], given each link's bits and busy seconds until the end of each."""
+        edges = np.append(width * np.arange(len(readings)), end)
+        # Rounding can make a counter dip, which would give a bin negative traffic.
+        readings = np.maximum.accumulate(np.insert(readings, 0, 0.0, axis=0))
+        nbytes = np.diff(np.rint(readings[..., 0] / 8.0), axis=0)
+        length = np.diff(edges)[:, None]
+        busy = np.diff(readings[..., 1], axis=0)
+        return BinnedUsage(edges, nbytes, np.divide(busy, length, out=np.zeros_like(busy), where=length > 0))
+
+    def rows(self, names: Sequence[str]) -> list[LinkBin]:
+        """Return the time series of the first links, ordered by bin."""
+        edges, nbytes, used = (array.tolist() for array in self)
+        return [
+            LinkBin(start, end, name, int(size), fraction)
+            for start, end, sizes, fractions in zip(edges, edges[1:], nbytes, used, strict=False)
+            for name, size, fraction in zip(names, sizes, fractions, strict=False)
+        ]
+
 
 class LinkSeries:
     """Link counters sampled at the edges of equal-width bins; the width doubles when the run outgrows the bins.
@@ -53,7 +73,7 @@ class LinkSeries:
     def __init__(self, read: Callable[[float], Floats], num_bins: int) -> None:
         if num_bins < 2 or num_bins % 2:
             raise ValueError(f"num_bins: expected an even number of at least 2; got {num_bins}")
-        self._source = read
+        self._read = read
         self._num_bins = num_bins
         self._width = FIRST_WIDTH
         self.edge = FIRST_WIDTH
@@ -68,9 +88,6 @@ class LinkSeries:
         self._readings += [self._read(i * self._width) for i in range(len(self._readings) + 1, num_over + 1)]
         self.edge = (num_over + 1) * self._width
 
-    def _read(self, time: float) -> Floats:
-        return np.array(self._source(time))
-
     def amend(self, since: float, missing: Callable[[float], Floats]) -> None:
         """Add traffic that is accounted for late to the readings taken after `since` [s]."""
         for i in range(int(since / self._width), len(self._readings)):
@@ -78,17 +95,7 @@ class LinkSeries:
 
     def bins(self, now: float) -> BinnedUsage:
         """Return the bins up to `now`, which must not be after `edge`."""
-        starts = [i * self._width for i in range(len(self._readings) + 1)]
-        edges = np.array([*starts, now])
-        last = self._read(now)
-        readings = np.array([np.zeros_like(last), *self._readings, last])
-        # Rounding can make a counter dip, which would give a bin negative traffic.
-        readings = np.maximum.accumulate(readings)
-        nbytes = np.diff(np.rint(readings[..., 0] / 8.0), axis=0)
-        length = np.diff(edges)[:, None]
-        busy = np.diff(readings[..., 1], axis=0)
-        utilisation = np.divide(busy, length, out=np.zeros_like(busy), where=length > 0)
-        return BinnedUsage(edges, nbytes, utilisation)
+        return BinnedUsage.from_readings(np.array([*self._readings, self._read(now)]), self._width, now)
 
 
 class LinkOccupancy:
@@ -131,14 +138,6 @@ class LinkOccupancy:
         return [(0.0, peak) for peak in self._max]
 
 
-class _UniformTraffic(NamedTuple):
-    """Link counters that grow uniformly from `start` to `end` [s], by `traffic` in total."""
-
-    traffic: Floats
-    start: float
-    end: float
-
-
 class _CounterSource(Protocol):
     topology: Topology
     model: NetworkModel
@@ -157,8 +156,7 @@ class LinkStats:
         self._occupancy = occupancy
         self._names = [link.name for link in network.topology.links[:num_links]]
         self.series = LinkSeries(self._total_counters, num_bins_for(num_links))
-        self._booked: AnalyticTraffic | None = None
-        self._uniform: _UniformTraffic | None = None
+        self._booked: dict[str, AnalyticTraffic] = {}  # the latest of each kind
         self._earlier_totals = np.zeros((len(network.topology.links), 3))  # totals of earlier bookings
         self._peak_messages = np.zeros(len(network.topology.links), np.int64)  # booked messages at once
         self._training_reports: list[LinkReport] = []
@@ -168,17 +166,12 @@ class LinkStats:
 
         The traffic may start in the past and end in the future.
         """
-        if self._booked is not None:
-            self._earlier_totals += self._booked.total
-        self._booked = traffic
+        self._book("collective", traffic)
         self._peak_messages = np.maximum(self._peak_messages, traffic.peak_messages)
         self.series.amend(traffic.start, lambda time: traffic.counters_until(time)[:, :2])
 
     def _total_counters(self, now: float) -> Floats:
-        counters = self._network.counters(now)
-        if self._booked is None and self._uniform is None:
-            return counters
-        return counters + self._booked_counters(now)[:, :2]
+        return self._network.counters(now) + self._booked_counters(now)[:, :2]
 
     def totals(self, now: float) -> Floats:
         """Return each link's bits, busy seconds and message-seconds up to `now`."""
@@ -188,20 +181,16 @@ class LinkStats:
 
     def book_uniform(self, traffic: Floats, start: float, end: float) -> None:
         """Count a difference of `totals` evenly from `start` to `end` [s]; all earlier such spans must have ended."""
-        if self._uniform is not None:
-            self._earlier_totals += self._uniform.traffic
-        self._uniform = _UniformTraffic(traffic, start, end)
+        self._book("skip", AnalyticTraffic(start, traffic, lambda now: traffic * np.interp(now, [start, end], [0, 1])))
+
+    def _book(self, kind: str, traffic: AnalyticTraffic) -> None:
+        if kind in self._booked:
+            self._earlier_totals += self._booked[kind].total
+        self._booked[kind] = traffic
 
     def _booked_counters(self, now: float) -> Floats:
         """Return the booked traffic of each link up to `now`: bits, busy seconds, and seconds with a message."""
-        amounts = self._earlier_totals
-        if self._booked is not None:
-            amounts = amounts + self._booked.counters_until(now)
-        if self._uniform is None:
-            return amounts
-        traffic, start, end = self._uniform
-        progress = min(1.0, max(0.0, (now - start) / (end - start)))
-        return amounts + traffic * progress
+        return sum((traffic.counters_until(now) for traffic in self._booked.values()), self._earlier_totals)
 
     def end_training(self, now: float) -> None:
         """Count only bytes from `now` on, so that the time in which stragglers catch up dilutes no mean."""
@@ -234,9 +223,4 @@ class LinkStats:
 
     def bins(self, now: float) -> list[LinkBin]:
         """Return the time series of each link up to `now`, ordered by bin."""
-        edges, nbytes, used = (array.tolist() for array in self.series.bins(now))
-        return [
-            LinkBin(start, end, name, int(size), fraction)
-            for start, end, sizes, fractions in zip(edges, edges[1:], nbytes, used, strict=False)
-            for name, size, fraction in zip(self._names, sizes, fractions, strict=False)
-        ]
+        return self.series.bins(now).rows(self._names)

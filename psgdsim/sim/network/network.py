@@ -9,7 +9,6 @@ import simpy
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.clock import VirtualClock
-from psgdsim.sim.network.batches import AggregateFlow, BatchDelivery, MessageBatch, OnArrivals
 from psgdsim.sim.network.bursts import BurstScheduler
 from psgdsim.sim.network.carriers import FluidCarrier, IdealCarrier, MessageCarrier
 from psgdsim.sim.network.claims import LinkClaims
@@ -24,9 +23,6 @@ from psgdsim.topologies.base import Topology
 
 MAX_CACHED_PATHS: Final = 2**16
 """The maximum number of cached paths."""
-
-MIN_AGGREGATE_SIZE: Final = 4
-"""The minimum number of equally sized messages that are sent as one aggregate flow."""
 
 _CARRIERS: dict[str, type[MessageCarrier]] = {"fluid": FluidCarrier, "fifo": StoreAndForward, "ideal": IdealCarrier}
 
@@ -50,7 +46,8 @@ class SimNetwork:
     """A network that carries messages between host indices. Sizes are in bytes and exclude the model's overhead.
 
     `occupancy` tracks the number of messages on each link. `server_links` replaces the general model if messages
-    contend only on a server's links. `num_changes` grows whenever a link changes.
+    contend only on a server's links. `bandwidths` [bit/s] and `latencies` [s] are the links' current values, and
+    `num_changes` grows whenever one changes.
     """
 
     def __init__(
@@ -67,23 +64,23 @@ class SimNetwork:
         self.claims = LinkClaims(len(topology.links))
         self.num_changes = 0
         self._env = env
-        self._bandwidth = [link.bandwidth for link in topology.links]
-        self._latency = [link.latency for link in topology.links]
-        self._paths = PathFactory(self._bandwidth, self._latency, self.model.tcp_model)
-        self.slow_start = SlowStart.for_tcp(self.model.tcp_model, self._bandwidth)
+        self.bandwidths = [link.bandwidth for link in topology.links]
+        self.latencies = [link.latency for link in topology.links]
+        self._paths = PathFactory(self.bandwidths, self.latencies, self.model.tcp_model)
+        self.slow_start = SlowStart.for_tcp(self.model.tcp_model, self.bandwidths)
         self._path_cache: dict[tuple[int, int], FlowPath] = {}  # by (src, dst) host
         self._has_hops = self.model.model == "fifo"
+        occupancy = occupancy or LinkOccupancy(len(topology.links))
         self._carrier: MessageCarrier
         if server_links is not None:
             assert isinstance(env, VirtualClock)
             self._carrier = ServerCarrier(env, server_links, self._on_flow_arrival, occupancy)
         else:
             kind = _CARRIERS[self.model.model]
-            self._carrier = kind(env, self._bandwidth, self._latency, self._on_flow_arrival, occupancy)
+            self._carrier = kind(env, self.bandwidths, self.latencies, self._on_flow_arrival, occupancy)
         self._header_bits = 8.0 * self.model.message_overhead.nbytes
         self._cpu_overhead = float(self.model.message_overhead.cpu)
-        self._bursts = None if self.model.burst is None else BurstScheduler(self.model.burst, self._bandwidth)
-        self._has_aggregates = isinstance(self._carrier, FluidCarrier) and not self._cpu_overhead
+        self._bursts = None if self.model.burst is None else BurstScheduler(self.model.burst, self.bandwidths)
         self._cpu_free_at: dict[int, float] = {}  # by host: when its CPU has handled all queued messages [s]
 
     # --- messages ---------------------------------------------------------------------------------------------
@@ -98,40 +95,6 @@ class SimNetwork:
         path = self.path(src, dst) if routes is None else self._find_path(src, dst, routes)
         self._start_flow(delivery, path, nbytes, src)
         return delivery
-
-    def send_many(
-        self, srcs: Sequence[int], dsts: Sequence[int], nbytes: Sequence[float], on_arrival: OnArrivals
-    ) -> None:
-        """Send one message per entry of `srcs`, all starting now.
-
-        This is equivalent to calling `send` for each, but faster if the messages have equal sizes and share no link
-        with others. At each instant at which messages arrive, `on_arrival` is called with the ascending indices in
-        `srcs`. The call is repeated if it causes further arrivals at the same instant.
-        """
-        if not len(srcs) == len(dsts) == len(nbytes):
-            raise ValueError(
-                f"expected as many receivers and sizes as senders, {len(srcs)}; got {len(dsts)} and {len(nbytes)}"
-            )
-        if len(srcs) == 1:  # a single message needs no batch, and `send` is cheaper
-            self.send(srcs[0], dsts[0], nbytes[0]).callbacks.append(lambda _: on_arrival([0]))
-            return
-        batch = MessageBatch(self._env, on_arrival)
-        paths = list(map(self.path, srcs, dsts))
-        if self._can_aggregate(paths, nbytes):
-            self._carrier.start(AggregateFlow(paths, 8.0 * nbytes[0] + self._header_bits, batch))
-            return
-        for i, path in enumerate(paths):
-            self._start_flow(BatchDelivery(batch, (i,), (dsts[i],)), path, nbytes[i], srcs[i])
-
-    def _can_aggregate(self, paths: Sequence[FlowPath], nbytes: Sequence[float]) -> bool:
-        """Return whether messages have equal sizes, enter at the same time, and are limited only by links."""
-        return (
-            self._has_aggregates
-            and len(paths) >= MIN_AGGREGATE_SIZE
-            and nbytes[0] + self._header_bits > 0
-            and all(size == nbytes[0] for size in nbytes)
-            and all(path.is_plain and path.links and path.delay == paths[0].delay for path in paths)
-        )
 
     def nbits(self, nbytes: Ints) -> Floats:
         """Return the size on the links, including headers, of frames of `nbytes` bytes [bit]."""
@@ -172,7 +135,7 @@ class SimNetwork:
         """
         topology = routes or self.topology
         branches = [topology.route(src, dst) for dst in dsts]
-        latencies = [sum(self._latency[link] for link in branch) for branch in branches]
+        latencies = [sum(self.latencies[link] for link in branch) for branch in branches]
         path = self._paths.path(topology.tree(src, dsts), latency=max(latencies, default=0.0))
         delivery = DeliveryEvent(self._env, dsts)
         self._start_flow(delivery, self._with_hops(path, branches), nbytes, src)
@@ -197,20 +160,17 @@ class SimNetwork:
             self.claims.remove_message(delivery.flow.path.links)
             self._carrier.cancel(delivery.flow)
 
-    def _create_flow(self, delivery: DeliveryEvent | BatchDelivery, path: FlowPath, nbits: float) -> Flow:
-        if type(delivery) is DeliveryEvent:  # only the group clock sends batches, and it claims no links
-            self.claims.add_message(path.links, self._env.now + path.delay)
+    def _create_flow(self, delivery: DeliveryEvent, path: FlowPath, nbits: float) -> Flow:
+        self.claims.add_message(path.links, self._env.now + path.delay)
         delivery.flow = Flow(path, nbits, delivery)
         return delivery.flow
 
-    def _start_flow(
-        self, delivery: DeliveryEvent | BatchDelivery, path: FlowPath, nbytes: float, src: int | None
-    ) -> None:
+    def _start_flow(self, delivery: DeliveryEvent, path: FlowPath, nbytes: float, src: int | None) -> None:
         nbits = 8.0 * nbytes + self._header_bits
         if self.slow_start is not None:
             path = path._replace(delay=path.delay + self.slow_start.extra_delay(path, nbits, self._env.now))
         until = self._reserve_cpu(src) if self._cpu_overhead and src is not None else None
-        if self._bursts is not None and path.route and type(delivery) is DeliveryEvent:
+        if self._bursts is not None and path.route:
             delivery.has_burst_left = nbits > self._bursts.nbits
             if delivery.has_burst_left:
                 nbits -= self._bursts.nbits
@@ -241,13 +201,12 @@ class SimNetwork:
         return until
 
     def _on_flow_arrival(self, message: Flow) -> None:
-        delivery: DeliveryEvent | BatchDelivery = message.owner
+        delivery: DeliveryEvent = message.owner
         delivery.flow = None  # break the reference cycle, so that neither waits for the garbage collector
-        if type(delivery) is DeliveryEvent:
-            self.claims.remove_message(message.path.links)
-            if delivery.has_burst_left:
-                self._send_last_burst(delivery, message.path)
-                return
+        self.claims.remove_message(message.path.links)
+        if delivery.has_burst_left:
+            self._send_last_burst(delivery, message.path)
+            return
         if not (self._cpu_overhead and delivery.receivers):
             delivery.succeed()
             return
@@ -269,25 +228,11 @@ class SimNetwork:
         self.claims.on_change(link)
         self.num_changes += 1
         if bandwidth is not None:
-            self._bandwidth[link] = bandwidth
+            self.bandwidths[link] = bandwidth
             self._carrier.set_bandwidth(link, bandwidth)
         if latency is not None:
-            self._latency[link] = latency
+            self.latencies[link] = latency
         self._path_cache.clear()  # a path's delay and penalty were computed from the old values
-
-    @property
-    def bandwidths(self) -> Sequence[float]:
-        """The current capacity of each link [bit/s]."""
-        return self._bandwidth
-
-    @property
-    def latencies(self) -> Sequence[float]:
-        """The current latency of each link [s]."""
-        return self._latency
-
-    def bandwidth(self, link: int) -> float:
-        """Return a link's current capacity [bit/s]."""
-        return self._bandwidth[link]
 
     def counters(self, now: float) -> Floats:
         """Return each link's carried bits and equivalent busy time at full bandwidth [s], up to `now`.

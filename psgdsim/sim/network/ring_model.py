@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from functools import cached_property
-from typing import Final, NamedTuple, Protocol
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -31,18 +31,20 @@ MAX_SPANS: Final = 256
 """The maximum number of time spans recorded per rank; with more phases, several form one span of uniform traffic."""
 
 
+Gaps = Iterable[tuple[Floats, Floats]]
+"""The begin and end [s] of spans in which each rank waits with no message in flight; a reversed span is empty."""
+
+
 class RingRoutes:
     """The paths from each rank of a ring to its successor; no two paths share a link.
 
     A message of rank i enters after `delay[i]`, and each bit then takes `seconds_per_bit[i]` [s].
-    `have_equal_rates` is true if all ranks have the same rate.
     """
 
     def __init__(self, paths: Sequence[FlowPath], bandwidth: Sequence[float]) -> None:
         self.paths = paths
         self.delay = np.array([path.delay for path in paths])
         self.seconds_per_bit = np.array([1.0 / (path.goodput * uncontended_rate(path, bandwidth)) for path in paths])
-        self.have_equal_rates = bool((self.seconds_per_bit == self.seconds_per_bit[0]).all())
         self._num_links = len(bandwidth)
         self._link: Ints = np.array([link for path in paths for link in path.links], np.int64)
         self._rank: Ints = np.repeat(np.arange(len(paths)), [len(path.links) for path in paths])
@@ -90,69 +92,32 @@ def uncontended_rate(path: FlowPath, bandwidth: Sequence[float]) -> float:
     return min(path.ceiling, *levels, math.inf) / path.penalty
 
 
-class AnalyticTraffic(Protocol):
-    """The traffic of a collective whose messages are not simulated."""
-
-    @property
-    def start(self) -> float:
-        """The time at which the traffic begins [s]."""
-
-    @property
-    def total(self) -> Floats:
-        """The link counters at the end of the traffic; see `RingRoutes.link_counters`."""
-
-    @property
-    def peak_messages(self) -> Ints | int:
-        """The peak number of simultaneous messages on each link that the collective uses."""
-
-    def counters_until(self, time: float) -> Floats:
-        """Return the link counters up to `time` [s]."""
+def span_progress(time: float | Floats, starts: Floats, ends: Floats) -> Floats:
+    """Return the share of each span that has passed at a time; for a span without length, that is all or nothing."""
+    progress = np.where(time >= ends, 1.0, 0.0)
+    return np.divide(time - starts, ends - starts, out=progress, where=(starts < time) & (time < ends))
 
 
-@dataclass(frozen=True)
-class RingTraffic:
-    """The traffic of a ring's ranks over time.
+class AnalyticTraffic(NamedTuple):
+    """The traffic of a collective whose messages are not simulated.
 
-    `times` holds K ascending sample times for each of the N ranks [s], with shape (K, N). The traffic begins at
-    `start`.
+    Attributes:
+        start: when the traffic begins [s].
+        total: the link counters at the end; see `RingRoutes.link_counters`.
+        counters_until: returns the link counters up to a time [s].
+        peak_messages: the peak number of simultaneous messages on each link that the collective uses.
     """
 
-    ring: RingModel
     start: float
-    times: Floats
-    peak_messages: int = 1
+    total: Floats
+    counters_until: Callable[[float], Floats]
+    peak_messages: Ints | int = 1
 
-    @property
-    def total(self) -> Floats:
-        """The link counters at the end."""
-        return self.ring.total
-
-    def counters_until(self, time: float) -> Floats:
-        """Return the link counters up to `time` [s]; see `RingRoutes.link_counters`."""
-        # Interpolate each rank's bits between its sample times before and after `time`.
-        num_past = self._num_past(time)
-        before = np.maximum(num_past - 1, 0)
-        after = np.minimum(num_past, len(self.times) - 1)
-        ranks = np.arange(self.times.shape[1])
-        start = self.times[before, ranks]
-        end = self.times[after, ranks]
-        progress = np.divide(time - start, end - start, out=np.zeros_like(start), where=end > start)
-        sent_before = self.ring.bits_sent_by(before)
-        sent_after = self.ring.bits_sent_by(after)
-        return self.ring.routes.link_counters(sent_before + progress * (sent_after - sent_before))
-
-    def _num_past(self, time: float) -> Ints:
-        """Return the number of each rank's sample times that are not after `time` [s]."""
-        # The rows before `begin` are past for all ranks, and those from `end` on for none.
-        first, last = self._time_bounds
-        begin = last.searchsorted(time, "right")
-        end = first.searchsorted(time, "right")
-        return begin + np.count_nonzero(self.times[begin:end] <= time, axis=0)  # type: ignore[no-any-return]
-
-    @cached_property
-    def _time_bounds(self) -> tuple[Floats, Floats]:
-        """The minimum and maximum of each sample time over all ranks [s]."""
-        return self.times.min(axis=1), self.times.max(axis=1)
+    def cut_at(self, end: float, total: Floats) -> AnalyticTraffic:
+        """Return the part before a time [s], given the link counters at that time."""
+        return AnalyticTraffic(
+            self.start, total, lambda time: total if time >= end else np.minimum(self.counters_until(time), total)
+        )
 
 
 @dataclass(frozen=True)
@@ -162,19 +127,7 @@ class RingTiming:
     ends: Floats
     transfer: Floats
     traffic: AnalyticTraffic
-
-
-class _TruncatedTraffic(NamedTuple):
-    """The part of a collective's traffic before the time `end` [s]; see `AnalyticTraffic`."""
-
-    whole: AnalyticTraffic
-    start: float
-    end: float
-    total: Floats
-    peak_messages: int = 1
-
-    def counters_until(self, time: float) -> Floats:
-        return self.total if time >= self.end else np.minimum(self.whole.counters_until(time), self.total)
+    gaps: Callable[[], Gaps]
 
 
 class RingState(NamedTuple):
@@ -202,6 +155,22 @@ def predecessor_values(values: Floats) -> Floats:
     return np.concatenate([values[-1:], values[:-1]])
 
 
+def phase_sizes(nbits: Floats, num_phases: int) -> Iterator[Floats]:
+    """Return each rank's message in each phase, given its first one; each phase shifts the parts by one rank."""
+    twice = np.concatenate([nbits] * 2)
+    return (twice[-phase % len(nbits) :][: len(nbits)] for phase in range(num_phases))
+
+
+def phase_gaps(phases: Iterable[tuple[Floats, Floats]]) -> Gaps:
+    """Return the gaps of a ring, given when each rank's message of each phase begins and arrives."""
+    return ((arrivals, predecessor_values(begins)) for begins, arrivals in phases)
+
+
+def transfer_between(starts: Floats, times: Floats, gaps: Gaps) -> Floats:
+    """Return for how long each rank has had a message in flight, from its start to a time before its end [s]."""
+    return times - starts - sum(np.maximum(np.minimum(ends, times) - begins, 0.0) for begins, ends in gaps)
+
+
 class RingModel:
     """A ring of `num_phases` phases, by default an all-reduce; `nbits` is the size of each rank's first message."""
 
@@ -221,22 +190,17 @@ class RingModel:
         # sizes, their total is a difference of two prefix sums.
         self._sums = np.cumsum(np.tile(nbits, 3))
         self._ranks = np.arange(2 * self._num_ranks, 3 * self._num_ranks)
-        self.total = routes.link_counters(self.bits_sent_by(np.full(self._num_ranks, -1)))
 
-        self._delay = _prepend_last(routes.delay)
-        seconds_per_bit = _prepend_last(routes.seconds_per_bit)
-        sizes = np.tile(nbits, 2)
-        self._seconds_per_bit: Floats | None = seconds_per_bit
-        if routes.have_equal_rates:
-            # The sizes become times here, which saves a multiplication in every phase.
-            sizes = sizes * seconds_per_bit[0]
-            self._seconds_per_bit = None
-        # Each phase shifts the chunks by one rank, so the phases are views of one array.
-        self._windows = np.lib.stride_tricks.sliding_window_view(sizes, len(seconds_per_bit))[::-1]
+        self._nbits = nbits
+        self._min_duration = -math.inf
 
-    def bits_sent_by(self, moments: Ints) -> Floats:
-        """Return the bits that each rank has sent by a sample time; `moments` has the time's index per rank."""
-        return self._bits_sent_in(self._phases[moments])
+    def _counters_until(self, samples: Floats, time: float) -> Floats:
+        """Return the link counters up to a time [s], interpolated between each rank's column of sample times."""
+        num_past = np.count_nonzero(samples <= time, axis=0)
+        around = np.clip([num_past - 1, num_past], 0, len(samples) - 1)
+        progress = span_progress(time, *np.take_along_axis(samples, around, 0))
+        before, after = self._bits_sent_in(self._phases[around])
+        return self.routes.link_counters(before + progress * (after - before))
 
     def _bits_sent_in(self, num_phases: int | Ints) -> Floats:
         sent: Floats = self._sums[self._ranks] - self._sums[self._ranks - num_phases]
@@ -244,30 +208,26 @@ class RingModel:
 
     def timing(self, starts: Floats) -> RingTiming:
         """Compute the timing of the all-reduce from each rank's start time [s]."""
-        gaps = np.zeros(self._num_ranks)
-        lengths = self._phase_durations()
-        times = np.empty((2 * len(self._spans), self._num_ranks + 1))
-        start = _prepend_last(starts)
-        # These are views: writing `after` updates `start`, and so `before`, which has each rank's predecessor.
-        before = start[:-1]
-        after = start[1:]
-        for num_phases, begin, end in zip(self._spans, times[::2], times[1::2], strict=True):
-            send_end = end[1:]
-            receive_end = end[:-1]
-            for length in itertools.islice(lengths, num_phases):
-                np.add(start, self._delay, out=begin)
-                np.add(begin, length, out=end)
-                gaps += np.maximum(before - send_end, 0.0)
-                np.maximum(send_end, receive_end, out=after)
-                start[0] = start[-1]
-                begin = end  # noqa: PLW2901 - only the first phase of a span has its own sample time
-        ends = after.copy()
-        return RingTiming(ends, ends - starts - gaps, RingTraffic(self, float(starts.min()), times[:, 1:]))
+        gaps = np.zeros_like(starts)
+        times = np.empty((2 * len(self._spans), len(starts)))
+        phases = self.phases(starts)
+        for num_phases, first, last in zip(self._spans, times[::2], times[1::2], strict=True):
+            for i, (begin, end) in enumerate(itertools.islice(phases, num_phases)):
+                if i == 0:
+                    first[:] = begin + self.routes.delay
+                gaps += np.maximum(predecessor_values(begin) - end, 0.0)
+            last[:] = end
+
+        # A rank is done once its own last part and that of its predecessor have arrived.
+        ends = np.maximum(np.maximum(end, predecessor_values(end)), starts.max() + self._min_duration)
+        total = self.routes.link_counters(self._bits_sent_in(self.num_phases))
+        traffic = AnalyticTraffic(float(starts.min()), total, partial(self._counters_until, times))
+        return RingTiming(ends, ends - starts - gaps, traffic, lambda: phase_gaps(self.phases(starts)))
 
     def phases(self, starts: Floats) -> Iterator[tuple[Floats, Floats]]:
         """Yield, for each phase, the times at which each rank starts sending a chunk and that chunk arrives [s]."""
-        for length in itertools.islice(self._phase_durations(), self.num_phases):
-            ends = starts + self.routes.delay + length[1:]
+        for length in self._phase_durations():
+            ends = starts + self.routes.delay + length
             yield starts, ends
             starts = np.maximum(ends, predecessor_values(ends))
 
@@ -277,7 +237,6 @@ class RingModel:
         num_arrived = np.zeros(self._num_ranks, np.int64)
         entry = np.full(self._num_ranks, now)  # of the first message that has not arrived
         arrival = np.full(self._num_ranks, np.inf)
-        gaps = np.zeros(self._num_ranks)
         for phase, (begin, end) in enumerate(self.phases(starts)):
             has_begun = begin <= now
             if not has_begun.any():
@@ -287,29 +246,21 @@ class RingModel:
             is_next = has_begun & (num_arrived == phase)
             entry[is_next] = (begin + self.routes.delay)[is_next]
             arrival[is_next] = end[is_next]
-            gaps += np.maximum(np.minimum(predecessor_values(begin), now) - end, 0.0)
 
         arrived = self._bits_sent_in(num_arrived)
         nbits = self._bits_sent_in(num_arrived + 1) - arrived
         progress = np.divide(now - entry, arrival - entry, out=np.zeros(self._num_ranks), where=entry < now)
         carried = arrived + progress * nbits
         complete = self.timing(starts)
-        traffic = _TruncatedTraffic(complete.traffic, complete.traffic.start, now, self.routes.link_counters(carried))
-        timing = RingTiming(complete.ends, np.maximum(now - starts - gaps, 0.0), traffic)
+        traffic = complete.traffic.cut_at(now, self.routes.link_counters(carried))
+        transfer = transfer_between(starts, np.maximum(starts, now), complete.gaps())
+        timing = replace(complete, transfer=transfer, traffic=traffic)
         unsent = self._bits_sent_in(self.num_phases) - carried
         return RingState(timing, num_begun, num_arrived, np.maximum(entry - now, 0.0), (1 - progress) * nbits, unsent)
 
     def _phase_durations(self) -> Iterator[Floats]:
-        """Return each phase's transmission times [s]: first for the last rank's message, then for all ranks."""
-        rows = itertools.chain.from_iterable(itertools.repeat(self._windows))
-        if self._seconds_per_bit is None:
-            return rows
-        return map(self._seconds_per_bit.__mul__, rows)
-
-
-def _prepend_last(vector: Floats) -> Floats:
-    """Prepend a vector's last element, because the last rank is the predecessor of the first."""
-    return np.concatenate([vector[-1:], vector])
+        """Return the transmission time of each rank's message in each phase [s]."""
+        return (nbits * self.routes.seconds_per_bit for nbits in phase_sizes(self._nbits, self.num_phases))
 
 
 def _sum_in_ring_order(vectors: Sequence[Array] | Array) -> Array:

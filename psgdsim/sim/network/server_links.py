@@ -120,10 +120,7 @@ def _share_only_common(common: list[int], private_links: list[list[int]], routes
 
 
 class ServerLinks:
-    """Both directions between a server and its workers, with the link counters.
-
-    `now` is the time up to which all events have been processed [s].
-    """
+    """Both directions between a server and its workers, with the link counters."""
 
     def __init__(self, topology: Topology, model: NetworkModel, up: ServerRoutes, down: ServerRoutes) -> None:
         self.topology = topology
@@ -131,16 +128,13 @@ class ServerLinks:
         self.up = up
         self.down = down
         self._bandwidth = np.array([link.bandwidth for link in topology.links])
-        self._by_route = {
-            route: (direction.link, i) for direction in (up, down) for i, route in enumerate(direction.routes)
-        }
 
     @staticmethod
     def for_experiment(experiment: Experiment, topology: Topology) -> ServerLinks | None:
-        """Return the server links of an asynchronous server experiment, or None if messages may contend elsewhere."""
+        """Return the links of the only server; None if they change, or if messages may contend elsewhere."""
         model = experiment.scenario.network
         num_workers = experiment.world_size
-        if experiment.strategy.engines.arrivals_first is None or experiment.faults or experiment.changes:
+        if experiment.changes:
             return None
         if model.model != "fluid" or model.tcp_model is not None or model.has_queues:
             return None
@@ -151,10 +145,6 @@ class ServerLinks:
         if up is None or down is None or not up.links.isdisjoint(down.links):
             return None
         return ServerLinks(topology, model, up, down)
-
-    def link_and_worker(self, route: tuple[int, ...]) -> tuple[SharedLink, int]:
-        """Return the bottleneck of a route, and the worker that uses the route."""
-        return self._by_route[route]
 
     def counters(self, now: float) -> Floats:
         """Return each link's carried bits and equivalent busy time at full bandwidth [s], up to `now`."""
@@ -167,26 +157,26 @@ class ServerLinks:
 
 
 class ServerCarrier(FlowCarrier):
-    """The equivalent of `FluidCarrier`, with exactly the floating-point arithmetic of `arrivals_first`.
+    """The equivalent of `FluidCarrier`, with exactly the floating-point arithmetic of `ServerNetwork`.
 
     The order in which workers arrive can depend on the last bit of a time, and the rest of the run depends on that
     order.
     """
 
-    def __init__(
-        self, env: VirtualClock, links: ServerLinks, on_arrival: OnArrival, occupancy: LinkOccupancy | None = None
-    ) -> None:
+    def __init__(self, env: VirtualClock, links: ServerLinks, on_arrival: OnArrival, occupancy: LinkOccupancy) -> None:
         super().__init__(env, (), (), on_arrival, occupancy)
         self._clock = env
         self._links = links
+        self._link_and_worker = {
+            route: (way.link, worker) for way in (links.up, links.down) for worker, route in enumerate(way.routes)
+        }
         self._in_flight: dict[SharedLink, dict[int, Flow]] = {links.up.link: {}, links.down.link: {}}
         self._wake_times = dict.fromkeys(self._in_flight, math.inf)  # the time of each link's next wake-up
 
     def _admit(self, message: Flow) -> None:
-        link, worker = self._links.link_and_worker(message.path.route)
+        link, worker = self._link_and_worker[message.path.route]
         self._deliver_finished(link)  # a message that finishes at this instant leaves before the new one enters
-        if self.occupancy is not None:
-            self.occupancy.enter(message.path.route, self.env.now)
+        self.occupancy.enter(message.path.route, self.env.now)
         self._in_flight[link][worker] = message
         link.enter(worker, message.nbits, self.env.now)
         self._schedule_wake(link)
@@ -208,8 +198,7 @@ class ServerCarrier(FlowCarrier):
         """Deliver the messages that have finished by now."""
         while link.next_finish <= self.env.now:
             message = self._in_flight[link].pop(link.finish())
-            if self.occupancy is not None:
-                self.occupancy.leave(message.path.route, self.env.now)
+            self.occupancy.leave(message.path.route, self.env.now)
             self.on_arrival(message)
 
     def cancel(self, message: Flow) -> None:

@@ -41,8 +41,7 @@ class _LinkQueue:
     def enqueue(self, copy: _MessageAtHop) -> None:
         """Append a message to the queue."""
         self._waiting.append(copy)
-        if self._occupancy is not None:
-            self._occupancy.enter(self._links, self._env.now)
+        self._occupancy.enter(self._links, self._env.now)
         if len(self._waiting) == 1:
             self._transmit_next()
 
@@ -71,8 +70,7 @@ class _LinkQueue:
         self._timer = None
         self._count_carried(self._bits_left)
         copy = self._waiting.popleft()
-        if self._occupancy is not None:
-            self._occupancy.leave(self._links, self._env.now)
+        self._occupancy.leave(self._links, self._env.now)
         self._transmit_next()
         self._carrier.forward(copy)
 
@@ -118,8 +116,7 @@ class _LinkQueue:
         if is_first:
             self._count_carried(self._bits_since_change(self._env.now))
         self._waiting = remaining
-        if self._occupancy is not None:
-            self._occupancy.leave(num * self._links, self._env.now)
+        self._occupancy.leave(num * self._links, self._env.now)
         if is_first:
             self._timer = None
             self._transmit_next()

@@ -177,14 +177,6 @@ class SimTransport:
         else:
             start()
 
-    def route(self, src: int, dst: int) -> tuple[int, ...]:
-        """Return the links between two hosts, or a host and the relay."""
-        if src == RELAY:
-            return self._topology.relay_route(dst, False)
-        if dst == RELAY:
-            return self._topology.relay_route(src, True)
-        return self._topology.route(src, dst)
-
     # --- in flight --------------------------------------------------------------------------------------------
 
     def _register(self, transfer: InFlightMessage) -> None:

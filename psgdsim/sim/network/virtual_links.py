@@ -70,6 +70,13 @@ def all_routes(topology: Topology) -> Iterator[tuple[RouteEnds, tuple[int, ...]]
             yield (RELAY, src), topology.relay_route(src, False)
 
 
+def route_between(topology: Topology, src: int, dst: int) -> tuple[int, ...]:
+    """Return the links between two hosts, or a host and the relay."""
+    if RELAY in (src, dst):
+        return topology.relay_route(max(src, dst), dst == RELAY)
+    return topology.route(src, dst)
+
+
 VirtualLinkRule = Callable[[int, int], tuple[int, ...]]
 """A function from `(src, dst)` host indices to the virtual links between the two hosts."""
 

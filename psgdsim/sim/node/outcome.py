@@ -23,9 +23,6 @@ from psgdsim.sim.values.parallel import ParallelBackend
 OUT_OF_TIME_WARNING: Final = Diagnostic(
     "out-of-time", "max_time has passed while the run waited for workers, so its result is the last checkpoint"
 )
-ENDED_IN_PAUSE_WARNING: Final = Diagnostic(
-    "out-of-time", "max_time has passed while the run waited for workers, so it ends with the step before that pause"
-)
 
 
 class _OutcomeContext(SimContext, Protocol):
@@ -69,15 +66,8 @@ def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
     outcome.error = run.failure.located_error()
     if outcome.error is not None or run.restarts.is_out_of_time:
         outcome.time = float(run.env.now)
-    note_unfinished_pause(outcome)
+    outcome.note_unfinished_pause()
     return outcome
-
-
-def note_unfinished_pause(outcome: Outcome) -> None:
-    """Count and report the pause of an elastic run, if `max_time` has ended the run in it."""
-    if outcome.membership is not None and outcome.membership.out_of_time_at is not None:
-        outcome.time = outcome.membership.out_of_time_at
-        outcome.warnings.append(ENDED_IN_PAUSE_WARNING)
 
 
 def replica_drift(
@@ -116,12 +106,6 @@ def _fast_path_names(run: _OutcomeContext) -> list[str]:
 
 def _rank_reports(run: _OutcomeContext, *, can_compute: bool) -> list[RankReport]:
     read = to_numpy if can_compute else contents_if_ready
-    digests = DigestCache()
-    archive = run.resuming.archive
-    reports = []
-    for node in run.nodes:
-        archive.drop_replayed(node.log, max(0, len(node.log.rows) - 1))
-        report = node.log.report(read, digests.digest(node.models) if can_compute else "", len(node.mailbox.unread))
-        report.rows = archive.prepend_to(report.rows, node.rank, node.log.num_released)
-        reports.append(report)
-    return reports
+    digest = DigestCache().digest if can_compute else lambda _: ""
+    report = run.resuming.archive.report
+    return [report(node.log, read, digest(node.models), len(node.mailbox.unread)) for node in run.nodes]

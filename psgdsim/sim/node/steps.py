@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from psgdsim.base.types import Params
 from psgdsim.core.stop_rules import TargetScore
-from psgdsim.core.trace import ProgressCallback, RunJournal
+from psgdsim.core.trace import ProgressCallback, RankLog, RunJournal
 from psgdsim.sim.node.live_results import SimLiveResults
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.process import RankProcess
@@ -44,7 +44,7 @@ class StepEndHandler:
         self._journal = journal
         self._verdict = verdict
         self._needs_replicas = run.has_values and run.experiment.task.measures.needs_replicas
-        self._live_results = SimLiveResults(run.nodes, run.resuming.archive, run.evaluations, self._progress_state)
+        self._live_results = SimLiveResults(self._logs, run.resuming.archive, run.evaluations, self._progress_state)
 
     async def end(self, node: RankProcess) -> bool:
         """Return whether a node continues after ending a step."""
@@ -56,7 +56,7 @@ class StepEndHandler:
         if node is run.members.reporter:
             self._report_progress(node)
             run.personal.end_step(run.nodes)
-            run.resuming.archive.collect(run.nodes, self._num_final_rows)
+            run.resuming.archive.collect(self._logs(), self._num_final_rows)
         continues = await self._should_continue(node)
         if node is run.members.leader:
             run.resuming.end_step(node.step, run.evaluations.ready_rows, is_end=not continues)
@@ -66,14 +66,17 @@ class StepEndHandler:
                 run.cluster.link_stats.end_training(run.env.now)
         return continues
 
-    def _num_final_rows(self, node: RankProcess) -> int:
-        """Return how many of the rows in a node's log can no longer change."""
+    def _logs(self) -> list[RankLog]:
+        return [node.log for node in self._run.nodes]
+
+    def _num_final_rows(self, log: RankLog) -> int:
+        """Return how many of the rows in a log can no longer change."""
         run = self._run
-        num = run.restarts.num_final_rows(node)
+        num = run.restarts.num_final_rows(log)
         if run.experiment.large is not None:  # the small model adds its values only when a counting rank ends a step
             last_two = run.members.leader.log.rows[-2:]
             replayed_until = last_two[0]["time"] if len(last_two) == 2 else 0.0
-            num = min(num, bisect_left(node.log.rows, replayed_until, key=itemgetter("time")))
+            num = min(num, bisect_left(log.rows, replayed_until, key=itemgetter("time")))
         return num
 
     async def _should_continue(self, node: RankProcess) -> bool:

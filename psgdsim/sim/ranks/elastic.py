@@ -36,7 +36,6 @@ def initial_quorum(experiment: Experiment) -> Quorum:
     waits_for_machines = experiment.may_restart or any(fault.lacks_workers_at_start for fault in experiment.faults)
     if waits_for_machines and has_default_timeout:
         quorum.state.timeout = math.inf  # as in the wait for a restart
-    quorum.state.max_time = experiment.task.schedule.max_time or math.inf
     return quorum
 
 

@@ -128,5 +128,5 @@ class RankProcess(Node):
         self.restored = state
 
     def loss(self, remark: str = "") -> RankFailed:
-        """Return the error of a run that cannot continue without this rank; `suffix` follows `fate`."""
+        """Return the error of a run that cannot continue without this rank; `remark` follows `fate`."""
         return RankFailed(f"rank {self.rank}", f"step {self.log.step}", self.fate + remark)

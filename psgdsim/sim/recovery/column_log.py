@@ -37,13 +37,8 @@ class ColumnLog:
 
     def release_old(self) -> None:
         """Move the older tables to the archive if there are many; no restart may drop them later."""
-        num = len(self.tables) - row_archive.NUM_RECENT_ROWS
-        if num >= row_series.BLOCK_ROWS:
-            self.release(num)
-
-    def release(self, num_tables: int) -> None:
-        """Move the first tables to the archive, as far as their values are computed."""
-        if self._archive.file is None:
+        num_tables = len(self.tables) - row_archive.NUM_RECENT_ROWS
+        if num_tables < row_series.BLOCK_ROWS or self._archive.file is None:
             return
         tables = list(itertools.takewhile(_is_settled, self.tables[:num_tables]))
         for rank, rows in enumerate(self._split(tables)):

@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol
 
 from psgdsim.base.errors import PeerLost, RankFailed
 from psgdsim.base.types import PyTree
-from psgdsim.core.trace import READ_EVENT
+from psgdsim.core.trace import READ_EVENT, RankLog
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.elastic import ElasticMembership
 from psgdsim.sim.ranks.process import RankProcess
@@ -66,11 +66,11 @@ class RestartManager:
     def _can_restart(self) -> bool:
         return self.is_pending or self._policy.can_restart(self._env.now)
 
-    def num_final_rows(self, node: RankProcess) -> int:
-        """Return how many of the rows in a node's log no restart will drop or continue from."""
+    def num_final_rows(self, log: RankLog) -> int:
+        """Return how many of the rows in a log no restart will drop or continue from."""
         run = self._run
-        rows = node.log.rows
-        is_rewound = run.experiment.strategy.is_lock_step or node.rank in run.experiment.counting_ranks
+        rows = log.rows
+        is_rewound = run.experiment.strategy.is_lock_step or log.rank in run.experiment.counting_ranks
         if not (self._can_restart and is_rewound):
             return len(rows)
         return next((index for index in reversed(range(len(rows))) if rows[index]["step"] <= run.saving.last.step), 0)

@@ -13,8 +13,7 @@ from typing import Any, Final
 from psgdsim.base.io.row_file import Row, RowFile
 from psgdsim.base.io.row_series import RowSeries, chain_rows
 from psgdsim.core.run_checkpoints import LOGS_KEY, RunState
-from psgdsim.core.trace import RankLog, plain_rows
-from psgdsim.sim.ranks.process import RankProcess
+from psgdsim.core.trace import RankLog, RankReport, plain_rows
 from psgdsim.sim.values import Value
 from psgdsim.sim.values.handles import contents_if_ready
 
@@ -37,19 +36,19 @@ class RowArchive:
         self.file = file
         logs = {} if saved is None else saved.ranks[0].get(LOGS_KEY, {})
         self._series = {rank: RowSeries.from_state(self.file, log) for rank, log in logs.items()}
-        self._thresholds: dict[RankProcess, int] = {}
+        self._thresholds: dict[int, int] = {}
 
-    def collect(self, nodes: Iterable[RankProcess], num_final: Callable[[RankProcess], int]) -> None:
-        """Move the rows of nodes that have many; `num_final` says how many rows in a log can no longer change."""
+    def collect(self, logs: Iterable[RankLog], num_final: Callable[[RankLog], int]) -> None:
+        """Move the rows of logs that have many; `num_final` says how many rows in a log can no longer change."""
         if self.file is None:
             return
-        for node in nodes:
-            if len(node.log.rows) >= self._thresholds.get(node, ARCHIVE_INTERVAL + NUM_RECENT_ROWS):
-                num = min(num_final(node), len(node.log.rows) - NUM_RECENT_ROWS)
-                self._move_to_file(node.log, num - self.drop_replayed(node.log, num))
-                self._thresholds[node] = len(node.log.rows) + ARCHIVE_INTERVAL
+        for log in logs:
+            if len(log.rows) >= self._thresholds.get(log.rank, ARCHIVE_INTERVAL + NUM_RECENT_ROWS):
+                num = min(num_final(log), len(log.rows) - NUM_RECENT_ROWS)
+                self._move_to_file(log, num - self._drop_replayed(log, num))
+                self._thresholds[log.rank] = len(log.rows) + ARCHIVE_INTERVAL
 
-    def drop_replayed(self, log: RankLog, at_most: int) -> int:
+    def _drop_replayed(self, log: RankLog, at_most: int) -> int:
         """Drop the rows that were archived before the run was resumed; return the number dropped."""
         num = min(at_most, self.num_rows(log.rank) - log.num_released)
         log.release_rows(num)
@@ -85,3 +84,10 @@ class RowArchive:
             return rows
         series.truncate(num)  # the run may have been stopped during its replay
         return chain_rows([series, rows])
+
+    def report(self, log: RankLog, read: Callable[[Any], Any], digest: str, unread: int) -> RankReport:
+        """Return `RankLog.report` with all rows of a rank that has stopped."""
+        self._drop_replayed(log, max(0, len(log.rows) - 1))
+        report = log.report(read, digest, unread)
+        report.rows = self.prepend_to(report.rows, log.rank, log.num_released)
+        return report

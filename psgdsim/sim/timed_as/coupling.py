@@ -60,11 +60,6 @@ class ModelCoupling(ABC):
         self.next_step = self.env.event()
         self.collectives: dict[tuple[object, str], FollowerCollective] = {}
 
-    def run_until_idle(self) -> None:
-        """Run the followers' coroutines until all are waiting."""
-        while self.env.event_heap:
-            self.env.step()
-
     @abstractmethod
     def run(self, program: Program, node: SimNode, first_step: int) -> Coroutine[Any, Any, None]:
         """Run or restart a rank's program with both models."""

@@ -33,7 +33,7 @@ class LockStepCoupling(ModelCoupling):
         begin = self.next_step
         self.next_step = self.env.event()
         begin.succeed()
-        self.run_until_idle()
+        self.env.run_until_idle()
 
     def finish(self) -> None:
         """End the followers, which wait for a further step."""

@@ -94,7 +94,7 @@ class ReplayCoupling(ModelCoupling):
             follower, time, action = self.log.popleft()
             follower.time = time
             action()
-            self.run_until_idle()
+            self.env.run_until_idle()
 
     def finish(self) -> None:
         """Replay the rest of the log, which has the losses of the workers' last steps."""
@@ -232,7 +232,7 @@ class _ReplayFollower(FollowerNode):
         job = self.start(coroutine)
         try:
             await self._await_outcome(call)
-            self._pairs.run_until_idle()
+            self._pairs.env.run_until_idle()
             if not job.is_done:
                 self.raise_divergence("the end of an exchange", "a wait for ranks that have not begun it")
         finally:

@@ -31,7 +31,6 @@ from psgdsim.sim.values.handles import (
     leaf_array,
     replace_leaves,
     snapshot_leaf,
-    type_code,
 )
 from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.sim.values.tracing import TracedKernel
@@ -44,12 +43,10 @@ CALLS_AHEAD: Final = 64
 class FutureValue(Value):
     """A result of a call that another thread makes."""
 
-    __slots__ = ("__weakref__", "code", "dtype", "future", "result", "shape")
+    __slots__ = ("future", "result")
 
     def __init__(self, like: jax.ShapeDtypeStruct, future: Future[None]) -> None:
-        self.shape = tuple(like.shape)
-        self.dtype = like.dtype
-        self.code = type_code(self.shape, self.dtype)
+        super().__init__(like.shape, like.dtype)
         self.future = future
         self.result: Array = None
 

@@ -26,7 +26,7 @@ _InputShapes = tuple[tuple[int, ...], ...]
 class ChainedValue(Value):
     """A result of a deferred call; `chain` becomes None once the result is computed."""
 
-    __slots__ = ("__weakref__", "_array", "_index", "chain", "code", "dtype", "shape")
+    __slots__ = ("_array", "_index", "chain")
 
     def __init__(self, chain: CallChain, shape: tuple[int, ...], dtype: DType, code: int) -> None:
         self.chain: CallChain | None = chain

@@ -33,12 +33,14 @@ def type_code(shape: tuple[int, ...], dtype: DType) -> int:
 class Value:
     """A tensor held by a program; shape and dtype are known, but the contents require `Node.read`."""
 
-    __slots__ = ()
+    __slots__ = ("__weakref__", "code", "dtype", "shape")
 
     array: Array
-    shape: tuple[int, ...]
-    dtype: DType
-    code: int
+
+    def __init__(self, shape: Sequence[int], dtype: DType) -> None:
+        self.shape = tuple(shape)
+        self.dtype = dtype
+        self.code = type_code(self.shape, dtype)
 
     @property
     def is_ready(self) -> bool:
@@ -99,13 +101,11 @@ def explain_handle_error(error: BaseException) -> BaseException:
 class Computed(Value):
     """A tensor that has already been computed."""
 
-    __slots__ = ("__weakref__", "array", "code", "dtype", "shape")
+    __slots__ = ("array",)
 
     def __init__(self, array: Array) -> None:
         self.array = array
-        self.shape = tuple(array.shape)
-        self.dtype = array.dtype
-        self.code = type_code(self.shape, self.dtype)
+        super().__init__(array.shape, array.dtype)
 
 
 def leaf_handle(leaf: Leaf) -> Leaf:

@@ -11,7 +11,7 @@ from psgdsim.base.types import Array
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values import processes
 from psgdsim.sim.values.devices import take_rows
-from psgdsim.sim.values.handles import Leaf, Value, type_code
+from psgdsim.sim.values.handles import Leaf, Value
 from psgdsim.sim.values.tracing import TracedKernel
 
 
@@ -32,7 +32,7 @@ class StackedValue(Value):
     The tensors are a leaf of the result of `call`, which becomes None once the tensors are computed.
     """
 
-    __slots__ = ("__weakref__", "_numbers", "_run", "_stack", "call", "code", "dtype", "leaf", "shape")
+    __slots__ = ("_numbers", "_run", "_stack", "call", "leaf")
 
     def __init__(
         self,
@@ -41,9 +41,7 @@ class StackedValue(Value):
         call: VectorizedCall | None,
         leaf: int,
     ) -> None:
-        self.shape = tuple(aval.shape)
-        self.dtype = aval.dtype
-        self.code = type_code(self.shape, self.dtype)
+        super().__init__(aval.shape, aval.dtype)
         self.call = call
         self.leaf = leaf
         self._run = run
@@ -83,14 +81,12 @@ class StackedValue(Value):
 class RowValue(Value):
     """One rank's tensor within a `StackedValue`."""
 
-    __slots__ = ("__weakref__", "_index", "_rows", "code", "dtype", "shape")
+    __slots__ = ("_index", "_rows")
 
     def __init__(self, rows: StackedValue, index: int) -> None:
         self._rows = rows
         self._index = index
-        self.shape = rows.shape
-        self.dtype = rows.dtype
-        self.code = rows.code
+        super().__init__(rows.shape, rows.dtype)
 
     @property
     def is_ready(self) -> bool:

@@ -7,19 +7,17 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values.eager import call_per_element
-from psgdsim.sim.values.handles import Arguments, DType, Value, type_code
+from psgdsim.sim.values.handles import Arguments, DType, Value
 from psgdsim.sim.values.tracing import TraceCache, TracedKernel
 
 
 class BlankValue(Value):
     """A tensor that has no contents until `set_array` is called."""
 
-    __slots__ = ("__weakref__", "_array", "code", "dtype", "shape")
+    __slots__ = ("_array",)
 
     def __init__(self, shape: tuple[int, ...], dtype: DType) -> None:
-        self.shape = shape
-        self.dtype = dtype
-        self.code = type_code(shape, dtype)
+        super().__init__(shape, dtype)
         self._array: Array = None
 
     @property

@@ -12,12 +12,12 @@ from psgdsim.base.arrays.trees import sum_dtype
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.core.collectives.neighbours import GossipGraph, Neighbourhood
+from psgdsim.core.collectives.neighbours import GossipGraph, GossipNeighbourhood
 from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Kernel, Message, Node, snapshot
 from psgdsim.sim.collectives.results import STACKED_KERNELS
 
-# ruff: noqa: D102, ARG002 - `Neighbourhood` documents the methods
+# ruff: noqa: D102, ARG002 - `GossipNeighbourhood` documents the methods
 
 NUM_UNROLLED: Final = 8
 """The number of neighbours that are added in one pass over a model."""
@@ -39,7 +39,7 @@ def _mix_row(own_weight: Array, own: PyTree, weights: Array, sources: Array, sta
 _MIX: Final = Kernel("mix", lazy_jit(_mix_row))
 
 
-class VectorizedNeighbourhood(Neighbourhood):
+class VectorizedNeighbourhood(GossipNeighbourhood):
     """The neighbourhoods of all workers. One source stands for all: row j of its values belongs to sender j."""
 
     def __init__(self, node: Node, graph: GossipGraph) -> None:

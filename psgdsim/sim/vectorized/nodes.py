@@ -15,7 +15,7 @@ from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params, Payload, PyTree
-from psgdsim.core.collectives.neighbours import GossipGraph, Neighbourhood
+from psgdsim.core.collectives.neighbours import GossipGraph, GossipNeighbourhood
 from psgdsim.core.columns import recorded_columns
 from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.node import ANY, Job, Kernel, Message, Take, snapshot
@@ -136,7 +136,7 @@ class VectorizedNode(ValueNode):
             refuse_message(tag)
         return await self.compute(STACKED_KERNELS[exchange.pattern], value)
 
-    def neighbours(self, graph: GossipGraph, /) -> Neighbourhood:
+    def neighbours(self, graph: GossipGraph, /) -> GossipNeighbourhood:
         return VectorizedNeighbourhood(self, graph)
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:

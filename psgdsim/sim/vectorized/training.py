@@ -84,8 +84,7 @@ class VectorizedTraining:
             node.recorded = {}
         self.next_step.succeed()
         self.next_step = self.env.event()
-        while self.env.event_heap:
-            self.env.step()
+        self.env.run_until_idle()
         if any(node.step != step for node in self.nodes):
             raise EngineNotApplicable(f"the programs do not end step {step} together")
         self.is_advancing = False

@@ -100,11 +100,6 @@ class Reducer:
             return self
         return replace(self, algorithm=self.algorithm if is_sharded else "ring", chunk=chunk * (channels or 1))
 
-    @property
-    def is_vectorizable(self) -> bool:
-        """Whether all workers join the same collectives, and none looks at a single other worker's payload."""
-        return self.algorithm not in ("broadcast", "hierarchical")
-
     def resolve_auto(self, world_size: int, codec: Codec) -> Reducer:
         """Return the settings with `auto` resolved: `ring` if payloads can be summed, else `broadcast`."""
         if self.algorithm != "auto":

@@ -14,7 +14,6 @@ from psgdsim.core.node import Node
 from psgdsim.core.postprocessors import Postprocessor, UpdateContext
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
-from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.common.attacks import Attack, AttackerGroup
 from psgdsim.strategies.common.postprocessing import with_changed_task, with_postprocessor
 
@@ -58,7 +57,7 @@ def _with_attackers(strategy: Strategy, group: AttackerGroup) -> Strategy:
         program: Any = strategy.program(node.rank, node.world_size)
         await program(node, task, (*attackers, group))
 
-    return replace(strategy, server=server, engines=Engines())
+    return replace(strategy, server=server)
 
 
 def _make_relabeller(attack: Attack) -> Callable[[Task], Task]:

@@ -11,7 +11,6 @@ from psgdsim.core.node import Node
 from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
-from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.common.averaging import can_sum_payloads
 
 
@@ -67,4 +66,4 @@ def with_changed_task(strategy: Strategy, change: Callable[[Task], Task], ranks:
         program = strategy.program(node.rank, node.world_size)
         await program(node, change(task) if ranks is None or node.rank in ranks else task)
 
-    return replace(strategy, worker=worker, engines=Engines())
+    return replace(strategy, worker=worker)

@@ -12,7 +12,7 @@ from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Rank, Share
 from psgdsim.base.types import Params
 from psgdsim.codecs.base import Codec
-from psgdsim.core.collectives.neighbours import GossipGraph, Neighbourhood
+from psgdsim.core.collectives.neighbours import GossipGraph, GossipNeighbourhood
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
@@ -113,7 +113,7 @@ class _PublicCopies(Stateful):
 
     def __init__(self, node: Node, task: Task, graph: GossipGraph) -> None:
         self._node, self._task = node, task
-        self._neighbours = Neighbourhood.of(node, graph)
+        self._neighbours = GossipNeighbourhood.of(node, graph)
 
     async def start(self, params: Params) -> None:
         self._copies = dict.fromkeys([self._neighbours.own, *self._neighbours.sources], params)

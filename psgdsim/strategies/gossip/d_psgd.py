@@ -18,7 +18,7 @@ from psgdsim.base.parts.settings import Rank, Share
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
-from psgdsim.core.collectives.neighbours import GossipGraph, Neighbourhood
+from psgdsim.core.collectives.neighbours import GossipGraph, GossipNeighbourhood
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
@@ -150,7 +150,7 @@ class _NeighbourMixer(Stateful):
     def __init__(self, node: Node, task: Task, graph: GossipGraph) -> None:
         self._node = node
         self._task = task
-        self._neighbours = Neighbourhood.of(node, graph)
+        self._neighbours = GossipNeighbourhood.of(node, graph)
 
     async def start(self, params: Params) -> None:
         self._encoder = await self._node.compute(self._task.init_codec, params)
@@ -307,7 +307,7 @@ class _PushSum(Stateful):
         self._task = task
         self._tau = tau
         self._kept_shares = cycle[0].own_weights
-        self._cycle = [Neighbourhood.of(node, graph) for graph in cycle]
+        self._cycle = [GossipNeighbourhood.of(node, graph) for graph in cycle]
         self._sends: deque[Job] = deque()
         self.in_flight: deque[tuple[Any, int]] = deque(maxlen=tau)
 
@@ -339,7 +339,7 @@ class _PushSum(Stateful):
             await self._step_peers(late).receive(f"share {late}")
         await self._node.gather(*(job.wait() for job in self._sends))
 
-    def _step_peers(self, step: int) -> Neighbourhood:
+    def _step_peers(self, step: int) -> GossipNeighbourhood:
         return self._cycle[(step - 1) % len(self._cycle)]
 
     async def _receive(self, step: int, like: PyTree) -> dict[int, tuple[Any, Any]]:

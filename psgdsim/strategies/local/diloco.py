@@ -93,7 +93,7 @@ def diloco(
         check=check,
         models=Models(averages_state=True),
         recovery=Recovery(group=replicas),
-        engines=Engines(vectorized=reducer.is_vectorizable and replicas == 1),
+        engines=Engines(vectorized=True),
     )
     return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk, replicas), on_peer_loss, min_workers)
 

@@ -18,7 +18,7 @@ from psgdsim.core.collectives import RingInChunks
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
-from psgdsim.strategies.capabilities import Engines, Shard
+from psgdsim.strategies.capabilities import Shard
 from psgdsim.strategies.common.coders import MeanCoder, SummingCoder, background_runner, coded_mean
 from psgdsim.strategies.common.subgroup import SubgroupNode
 from psgdsim.strategies.symmetric import inherit_symmetry
@@ -59,7 +59,6 @@ def with_islands(strategy: Strategy, shard: Shard | None, chunk: float | None = 
         models=replace(strategy.models, shard=sharding.shard),
         updates=replace(strategy.updates, island=group),
         needs=replace(strategy.needs, plain_ring=True),
-        engines=Engines(),
     )
 
 

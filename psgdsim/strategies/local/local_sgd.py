@@ -197,7 +197,7 @@ def local_sgd(
     strategy = reducer.make_strategy(
         rounds.program(mean_outer_step),
         steps=Steps(period=period),
-        engines=Engines(vectorized=reducer.is_vectorizable),
+        engines=Engines(vectorized=True),
         models=Models(averages_state=True),
     )
     return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)

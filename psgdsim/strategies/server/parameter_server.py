@@ -238,7 +238,7 @@ def parameter_server(
             is_attackable=sync in MODES_BY_SETTING["aggregation"],
         ),
         engines=Engines(
-            vectorized=not is_server_driven and servers == 1 and aggregation is None,
+            vectorized=aggregation is None,
             arrivals_first=AsyncUpdates(delay_compensation) if sync == "async" and downlink is None else None,
         ),
     )

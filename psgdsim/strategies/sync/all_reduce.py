@@ -147,7 +147,7 @@ def all_reduce(
         ),
         updates=Updates(is_in_pieces=bucket_size is not None),
         needs=Needs(plain_ring=shard is not None, idle_keys=idle_keys),
-        engines=Engines(vectorized=reducer.is_vectorizable and redundancy == 1 and not extra_bytes),
+        engines=Engines(vectorized=not extra_bytes),
         models=Models(evaluates_average=True, averages_state=not double_buffer, shard=shard),
         recovery=Recovery(
             invariant=lambda states: describe_mismatch("optimizer states", (saved.opt_state for saved, _ in states))

@@ -23,7 +23,8 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim import fast_paths
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.composition import run_vectorized
-from psgdsim.sim.group_clock.costs.longest_path import uniform_ring_arrivals
+from psgdsim.sim.group_clock.costs.longest_path import uniform_ring_arrivals, uniform_ring_gaps
+from psgdsim.sim.network.ring_model import transfer_between
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
@@ -136,12 +137,14 @@ def assert_alike(one: Any, other: Any) -> None:
             assert value == found or math.isclose(value, found, rel_tol=1e-9, abs_tol=1.0 if value == int(value) else 0)
 
 
-def count_transfers_as_waits(*outcomes: Outcome) -> None:
-    """The group clock divides the idle time of overlapping or long rings only roughly."""
-    for report in (report for outcome in outcomes for report in outcome.reports):
-        report.seconds["wait"] += report.seconds.pop("transfer")
-        for row in report.rows:
-            row |= {"wait_s": row["wait_s"] + row["transfer_s"], "transfer_s": 0.0}
+def align_transfers(one: Outcome, other: Outcome) -> None:
+    """The gaps of a long ring ignore that its parts differ by one value."""
+    for row, same in zip(one.rows, other.rows, strict=True):
+        assert same["transfer_s"] == pytest.approx(row["transfer_s"], rel=2e-3)
+        same.update(wait_s=same["wait_s"] + same["transfer_s"] - row["transfer_s"], transfer_s=row["transfer_s"])
+    for report, same in zip(one.reports, other.reports, strict=True):
+        assert same.seconds == pytest.approx(report.seconds, rel=2e-3)
+        same.seconds = report.seconds
 
 
 @pytest.mark.parametrize("num", [2, 3, 7, 16])
@@ -155,14 +158,41 @@ def test_the_closed_form_of_a_uniform_ring_equals_its_phases(num: int) -> None:
     np.testing.assert_allclose(uniform_ring_arrivals(starts, seconds), arrivals, rtol=1e-12)
 
 
+@pytest.mark.parametrize("num", [2, 3, 7, 16])
+def test_the_gaps_of_a_uniform_ring_equal_those_of_its_phases(num: int) -> None:
+    generator = np.random.default_rng(0)
+    starts = times = generator.exponential(num, (num, 500)).round(1)
+    until = starts + generator.exponential(num, starts.shape)
+    expected = until - starts
+    for _ in range(2 * (num - 1)):
+        expected -= np.maximum(np.minimum(np.roll(times, 1, axis=0), until) - times - 1, 0)
+        times = np.maximum(times, np.roll(times, 1, axis=0)) + 1
+    np.testing.assert_allclose(transfer_between(starts, until, uniform_ring_gaps(starts, np.ones(1))), expected)
+
+
+@pytest.mark.parametrize("algorithm", ["ring", "direct", "tree"])
+@pytest.mark.parametrize("overlap", [{}, {"bucket_size": "100 B"}, {"double_buffer": True}], ids=str)
+def test_transfers_beside_computations_count_as_with_single_messages(algorithm: str, overlap: dict[str, Any]) -> None:
+    keys = {
+        "world_size": 18,
+        "max_steps": 3,
+        "strategy": {"kind": "all_reduce", "algorithm": algorithm, **overlap},
+        "compute": {"kind": "exponential", "mean": "20 ms"},
+    }
+    expected = Simulation(experiment_of(**keys, trace="full")).run()
+    for outcome in run_both_ways(experiment_of(**keys)):
+        found, exact = (sum(report.seconds["transfer"] for report in run.reports) for run in (outcome, expected))
+        assert found == pytest.approx(exact, rel=1e-9), outcome.ways
+
+
 @pytest.mark.parametrize("case", CASES)
 def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     experiment = experiment_of(**CASES[case])
     assert fast_paths.VECTORIZED.applies(experiment)
     one, other = run_both_ways(experiment)
     assert ("group clock" not in other.ways) == (case in ON_EVENTS)
-    if case in ("buckets", "double_buffer", "ring_long"):
-        count_transfers_as_waits(one, other)
+    if case == "ring_long":
+        align_transfers(one, other)
     if case == "double_buffer":  # the group clock counts all bytes of a collective in the step that begins it
         for row in [*one.rows, *other.rows]:
             row["bytes"] = 0
@@ -174,6 +204,8 @@ def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     if experiment.strategy.num_servers or "group clock" not in other.ways:  # it spreads a collective evenly
         assert_alike(one.links, other.links)
         assert_alike(one.link_bins, other.link_bins)
+    elif "gossip" in case:
+        assert_alike([cell[:4] for cell in one.link_bins], [cell[:4] for cell in other.link_bins])
     assert [row.get("consensus_distance") for row in other.evals] == pytest.approx(
         [row.get("consensus_distance") for row in one.evals], rel=1e-3
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeVar, cast
 
 import numpy as np
@@ -63,10 +63,20 @@ class GroupLayout:
 
 
 class CollectiveTiming(NamedTuple):
-    """Each worker's end time in a collective, and the time spent sending or receiving [s]."""
+    """Each worker's end time in a collective, and the time spent sending or receiving [s].
+
+    `transfer` is quick, but may be rough. `transfer_after` gives the exact part after each worker's time.
+    """
 
     ends: Floats
     transfer: Floats
+    transfer_after: Callable[[Floats], Floats] | None = None
+
+    def idle_transfer(self, idle_since: Floats, *, is_precise: bool) -> Floats:
+        """Return the transfer time of workers that do nothing else from `idle_since` on [s]."""
+        if is_precise and self.transfer_after is not None:
+            return self.transfer_after(idle_since)
+        return np.clip(self.ends - idle_since, 0.0, self.transfer)
 
 
 class LinkDemand(NamedTuple):

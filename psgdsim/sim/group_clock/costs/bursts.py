@@ -7,7 +7,7 @@ same time as a queue that serves the messages in order of entry.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final
 
 import numpy as np
@@ -181,7 +181,8 @@ class BurstCostModel(CollectiveCostModel):
         for burst in self._bursts:
             ends = self._end_times(burst, ends, burst.arrivals(ends, burst.windows))
         if self.is_dense:
-            return CollectiveTiming(ends, ends - starts - self._idle_seconds(starts))
+            transfer_after = partial(self._dense_transfer, starts, ends)
+            return CollectiveTiming(ends, transfer_after(starts), transfer_after)
         return CollectiveTiming(ends, np.minimum(ends - starts, self.groups.broadcast(self.seconds)))
 
     def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
@@ -191,16 +192,18 @@ class BurstCostModel(CollectiveCostModel):
             starts = conditions.ready_times(self._end_times(burst, starts, arrivals))
         return starts
 
-    def _idle_seconds(self, starts: Floats) -> Floats:
-        """Return how long each worker waits with no message in flight, between the entries of later ones [s]."""
-        entries = starts[self.groups.members]
-        order = np.argsort(-entries, axis=0)
-        latest_first = np.take_along_axis(entries, order, axis=0)
-        apart = -np.diff(latest_first, axis=0, prepend=latest_first[:1])
-        idle = np.maximum(apart - self.seconds / len(self._bursts), 0.0)
-        gaps = np.empty_like(entries)
-        np.put_along_axis(gaps, order, np.cumsum(idle, axis=0), axis=0)
-        return self.groups.by_worker(gaps)
+    def _dense_transfer(self, starts: Floats, ends: Floats, since: Floats) -> Floats:
+        """Return each worker's transfer time after `since` [s]; nothing is in flight between distant entries."""
+        since = np.clip(since, starts, ends)
+        transfer = ends - since
+        for members, seconds in zip(self.groups.members.T, self.seconds / len(self._bursts), strict=True):
+            entries = np.sort(starts[members])
+            gaps = np.maximum(np.diff(entries, prepend=entries[0]) - seconds, 0.0)
+            later = np.minimum(np.searchsorted(entries, since[members]), len(entries) - 1)
+            transfer[members] -= (
+                gaps.sum() - gaps.cumsum()[later] + np.clip(entries[later] - since[members], 0, gaps[later])
+            )
+        return transfer
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
         """Return `sent`, counting only messages begun before the sender's time in `stops` [s]."""
@@ -212,13 +215,13 @@ class BurstCostModel(CollectiveCostModel):
 
 
 class GossipCostModel(BurstCostModel):
-    """One message along each edge of a graph; `group_clock.gossip` counts the time in flight."""
+    """One message along each edge of a graph."""
 
     def is_exact(self, _starts: Floats, /) -> bool:
         """Return whether no message can delay another sender's, even if the two are of different steps."""
-        [burst] = self._bursts
-        return burst.is_even and not burst.flows.cpu
+        return self.burst.is_even and not self.burst.flows.cpu
 
-    def timing(self, starts: Floats) -> CollectiveTiming:
-        """Return when each worker has sent and received all messages [s]."""
-        return super().timing(starts)._replace(transfer=np.zeros_like(starts))
+    @property
+    def burst(self) -> MessageBurst:
+        """The messages."""
+        return self._bursts[0]

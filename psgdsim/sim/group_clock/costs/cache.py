@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
+from typing import cast
 
 import numpy as np
 
@@ -126,7 +127,7 @@ class CostCache:
         frames = np.array([self._sizes.measure(payload) for payload in payloads] * len(pairs))
         return BurstCostModel(self._group_layout(range(len(self._ranks))), [self._make_burst(src, dst, frames)])
 
-    def gossip_cost(self, graph: GossipGraph, payload: Payload) -> CollectiveCostModel:
+    def gossip_cost(self, graph: GossipGraph, payload: Payload) -> GossipCostModel:
         """Return the cost model of sending a payload along each edge of a graph."""
         sizes = self._sizes.measure(payload)
         if (graph, sizes) not in self._current.costs:
@@ -135,7 +136,7 @@ class CostCache:
             if burst.windows is not None and burst.windows.always_fit(burst.nbits):
                 burst.windows = None
             self._current.costs[graph, sizes] = GossipCostModel(self._group_layout(range(len(self._ranks))), [burst])
-        return self._current.costs[graph, sizes]
+        return cast(GossipCostModel, self._current.costs[graph, sizes])
 
     def _group_layout(self, first: Sequence[int]) -> GroupLayout:
         if first not in self._groups:

@@ -12,9 +12,12 @@ window. A network has few kinds of hops, and each kind is tried as the slowest.
 
 from __future__ import annotations
 
+from typing import Any
+
 import numpy as np
 
-from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.network.ring_model import Gaps
 
 
 def distinct_stay_times(stay: Floats) -> Floats:
@@ -78,3 +81,24 @@ def uniform_ring_arrivals(starts: Floats, seconds: Floats) -> Floats:
     with_long = (from_long + saved - savings)[:num] + num_phases * seconds.max(axis=0)
     by_last_part: Floats = np.maximum(with_long, starts.max(axis=0) + num_phases * seconds.min(axis=0))
     return np.roll(by_last_part, num_phases - 1, axis=0)
+
+
+def uniform_ring_gaps(starts: Floats, hop: Floats) -> Gaps:
+    """Yield the gaps of rings whose hops all take `hop` seconds.
+
+    Phase p of a member begins p hops after the latest entry among itself and its p predecessors. So the member waits
+    once for each predecessor that is later than all nearer ones.
+    """
+
+    def behind(values: Any, distances: Ints) -> Any:
+        return np.take_along_axis(values, (np.arange(len(starts))[:, None] - distances) % len(starts), 0)
+
+    is_early = starts + hop < starts.max(axis=0)
+    to_later = is_early.astype(np.int64)
+    while (is_short := is_early & (behind(starts, to_later) <= starts)).any():
+        to_later += is_short * behind(to_later, to_later)
+
+    nearer = np.zeros_like(to_later)
+    while ((farther := nearer + behind(to_later, nearer)) > nearer).any():
+        yield behind(starts, nearer) + farther * hop, behind(starts, farther) + (farther - 1) * hop
+        nearer = farther

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator
-from functools import cached_property
+from collections.abc import Callable, Iterator
+from functools import cached_property, partial
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -15,12 +15,17 @@ from psgdsim.sim.group_clock.conditions import CollectiveConditions
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming, GroupLayout, LinkDemand
 from psgdsim.sim.group_clock.costs.disturbed import CoarseRing, QueuedMessages
 from psgdsim.sim.group_clock.costs.flows import FlowArrays
-from psgdsim.sim.group_clock.costs.longest_path import LongestPath, distinct_stay_times, uniform_ring_arrivals
+from psgdsim.sim.group_clock.costs.longest_path import (
+    LongestPath,
+    distinct_stay_times,
+    uniform_ring_arrivals,
+    uniform_ring_gaps,
+)
 from psgdsim.sim.group_clock.costs.windows import CongestionWindows
 from psgdsim.sim.network.chunked_ring import chunked_phases, critical_path, streams_critical_path
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.network import SimNetwork
-from psgdsim.sim.network.ring_model import predecessor_values
+from psgdsim.sim.network.ring_model import Gaps, phase_gaps, phase_sizes, predecessor_values, transfer_between
 from psgdsim.sim.network.slow_start import IDLE_TIMEOUT
 
 PHASES_PER_PATH: Final = 8
@@ -163,14 +168,6 @@ class _RecurrenceRingCost(_BaseRingCost):
     _stay: Floats
     _rest_of_part = 0.0  # the share of a stay that a path spends once more
 
-    def _phase_nbits(self) -> Iterator[Floats]:
-        """Yield each member's message in each phase [bit]."""
-        num = self.groups.size
-        twice = np.concatenate([self._nbits] * 2)
-        for phase in range(self._num_phases):
-            first = -phase % num
-            yield twice[first : first + num]
-
     @cached_property
     def _longest_paths(self) -> list[LongestPath]:
         """The closed form; empty where the recurrence is cheaper, or noticeably more exact."""
@@ -191,9 +188,6 @@ class _RecurrenceRingCost(_BaseRingCost):
         arrivals = np.max(
             [path.arrivals(starts) + self._rest_of_part * path.slowest for path in self._longest_paths], axis=0
         )
-        return self._timing_from(starts, arrivals)
-
-    def _timing_from(self, starts: Floats, arrivals: Floats) -> CollectiveTiming:
         ends = np.maximum(arrivals, predecessor_values(arrivals))
         return CollectiveTiming(ends, np.minimum(self._busy_seconds, ends - starts))
 
@@ -203,6 +197,17 @@ class _RecurrenceRingCost(_BaseRingCost):
             gaps += np.maximum(predecessor_values(begins) - arrivals, 0.0)
         ends = np.maximum(arrivals, predecessor_values(arrivals))
         return CollectiveTiming(ends, ends - starts - gaps)
+
+    def _by_worker(self, starts: Floats, timing: CollectiveTiming, gaps: Callable[[], Gaps]) -> CollectiveTiming:
+        """Return a timing with an entry for each worker; the arguments have the shape of `GroupLayout.members`."""
+        groups = self.groups
+
+        def transfer_after(times: Floats) -> Floats:
+            times = np.clip(times[groups.members], starts, timing.ends)
+            hidden = transfer_between(starts, times, gaps() if (times > starts).any() else ())
+            return groups.by_worker(np.maximum(timing.transfer - hidden, 0.0))
+
+        return CollectiveTiming(groups.by_worker(timing.ends), groups.by_worker(timing.transfer), transfer_after)
 
 
 class PlainRingCost(_RecurrenceRingCost):
@@ -233,7 +238,7 @@ class PlainRingCost(_RecurrenceRingCost):
     def _phase_times(
         self, starts: Floats, windows: CongestionWindows | None, stops: Floats | None = None
     ) -> Iterator[tuple[Floats, Floats]]:
-        for nbits in self._phase_nbits():
+        for nbits in phase_sizes(self._nbits, self._num_phases):
             arrivals = starts + self._delay + nbits * self._bit_time
             if windows is not None:
                 arrivals += windows.extra_delay(starts, nbits, self._delay, self._solo_bit_time)
@@ -246,18 +251,24 @@ class PlainRingCost(_RecurrenceRingCost):
         """Return the collective's timing, given when each worker enters [s]."""
         starts = starts[self.groups.members]
         if self._is_precise and self._is_long_and_uniform:
-            arrivals = uniform_ring_arrivals(starts, self._delay + self._nbits * self._bit_time)
-            timing = self._timing_from(starts, arrivals)
-            if self._windows is not None:
-                self._windows.last_used = arrivals
-        elif not self._longest_paths or self._may_fall_idle(starts):
+            return self._uniform_timing(starts)
+        windows = copy.copy(self._windows)
+        if not self._longest_paths or self._may_fall_idle(starts):
             timing = self._phase_by_phase(starts, self._phase_times(starts, self._windows))
         elif self._windows is None:
             timing = self._closed_form(starts)
         else:
             timing = self._closed_form(starts + self._slow_start_delay(self._windows, starts))
             self._windows.last_used = timing.ends
-        return CollectiveTiming(*map(self.groups.by_worker, timing))
+        return self._by_worker(starts, timing, lambda: phase_gaps(self._phase_times(starts, windows)))
+
+    def _uniform_timing(self, starts: Floats) -> CollectiveTiming:
+        arrivals = uniform_ring_arrivals(starts, self._delay + self._nbits * self._bit_time)
+        if self._windows is not None:
+            self._windows.last_used = arrivals
+        ends = np.maximum(arrivals, predecessor_values(arrivals))
+        gaps = partial(uniform_ring_gaps, starts, self._visit)
+        return self._by_worker(starts, CollectiveTiming(ends, transfer_between(starts, ends, gaps())), gaps)
 
     def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
         """Return each worker's approximate end time under `conditions` [s]."""
@@ -324,12 +335,15 @@ class ChunkedRingCost(_RecurrenceRingCost):
             self._min_duration = critical_path(self._delay, self._chunk, longest, self._num_phases, num_laps)
         self.seconds = self._grouped_timing(np.zeros_like(self._delay)).ends.max(axis=0)
 
+    def _phase_times(self, starts: Floats) -> Iterator[tuple[Floats, Floats]]:
+        lengths = (nbits * self._bit_time for nbits in phase_sizes(self._nbits, self._num_phases))
+        return chunked_phases(starts, self._delay, self._chunk, lengths)
+
     def _grouped_timing(self, starts: Floats) -> CollectiveTiming:
         if self._longest_paths:
-            ends, transfer = self._closed_form(starts)
+            ends, transfer, _ = self._closed_form(starts)
         else:
-            lengths = (nbits * self._bit_time for nbits in self._phase_nbits())
-            ends, transfer = self._phase_by_phase(starts, chunked_phases(starts, self._delay, self._chunk, lengths))
+            ends, transfer, _ = self._phase_by_phase(starts, self._phase_times(starts))
         laps = np.maximum(starts.max(axis=0) + self._min_duration - ends, 0.0)
         return CollectiveTiming(ends + laps, transfer + laps)
 
@@ -339,8 +353,9 @@ class ChunkedRingCost(_RecurrenceRingCost):
         lost = np.zeros(1)
         if self._windows is not None:
             lost = self._windows.extra_delay(starts, self._hop_nbits, self._delay, self._solo_bit_time)
-        ends, transfer = self._grouped_timing(starts + lost)
-        return CollectiveTiming(self.groups.by_worker(ends), self.groups.by_worker(transfer + lost))
+        ends, transfer, _ = self._grouped_timing(starts + lost)
+        timing = CollectiveTiming(ends, transfer + lost)
+        return self._by_worker(starts, timing, lambda: phase_gaps(self._phase_times(starts + lost)))
 
     def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
         """Return each worker's approximate end time under `conditions` [s].

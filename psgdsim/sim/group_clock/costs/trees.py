@@ -35,6 +35,7 @@ from psgdsim.sim.group_clock.costs.traffic import (
 )
 from psgdsim.sim.group_clock.costs.windows import CongestionWindows
 from psgdsim.sim.group_clock.load import LinkLoad
+from psgdsim.sim.group_clock.spans import RankSpans
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.ring_model import predecessor_values
@@ -176,7 +177,12 @@ class ScheduledCostModel(CollectiveCostModel):
         """Return the collective's timing, given when each worker enters [s]."""
         times = self._message_times(starts, self._windows)
         ends = self._end_times(times)
-        return CollectiveTiming(ends, np.minimum(ends - starts, self._transfer_seconds(times)))
+        transfer = np.minimum(ends - starts, self._transfer_seconds(times))
+        return CollectiveTiming(ends, transfer, partial(self._exact_transfer, times))
+
+    def _exact_transfer(self, times: MessageTimes, since: Floats) -> Floats:
+        pairs = self._src, self._traffic.flows.dst[self._traffic.flow]
+        return RankSpans.of_messages(pairs, times.begins, times.arrivals).covered(since, self._end_times(times))
 
     @cached_property
     def _disturbed_model(self) -> DisturbedTraffic:
@@ -285,7 +291,13 @@ class LeaderRingCost(CollectiveCostModel):
         down = self._broadcast.timing(self._with_leader_values(reduced, ring.ends))
         transfer = up.transfer + down.transfer
         transfer[self._leaders] += ring.transfer
-        return CollectiveTiming(down.ends, transfer)
+
+        def transfer_after(times: Floats) -> Floats:
+            seconds = up.idle_transfer(times, is_precise=True) + down.idle_transfer(times, is_precise=True)
+            seconds[self._leaders] += ring.idle_transfer(times[self._leaders], is_precise=True)
+            return seconds
+
+        return CollectiveTiming(down.ends, transfer, transfer_after)
 
     def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
         """Return each worker's approximate end time under `conditions` [s]."""

@@ -21,12 +21,11 @@ from psgdsim.core.task import Task
 from psgdsim.core.views.groups import RankGroups
 from psgdsim.core.views.rules import Elasticity
 from psgdsim.strategies.base import Strategy
-from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.common.elastic.grouped import GroupedWorker
 from psgdsim.strategies.common.elastic.state import RESET as RESET
 from psgdsim.strategies.common.elastic.worker import ElasticOptions, ElasticWorker
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.symmetric import Symmetric, inherit_symmetry
+from psgdsim.strategies.symmetric import inherit_symmetry
 
 MinWorkers = Annotated[int, Field(ge=1)]
 
@@ -93,8 +92,7 @@ def elastic(
     steps = replace(strategy.steps, depends_on_time=True)
     needs = replace(strategy.needs, idle_keys={**strategy.needs.idle_keys, **_ineffective_keys(elasticity)})
     program = inherit_symmetry(strategy.worker, worker)
-    engines = Engines(vectorized=strategy.engines.vectorized and isinstance(program, Symmetric))
-    return replace(strategy, worker=program, check=check, recovery=recovery, steps=steps, needs=needs, engines=engines)
+    return replace(strategy, worker=program, check=check, recovery=recovery, steps=steps, needs=needs)
 
 
 def _ineffective_keys(elasticity: Elasticity) -> dict[str, str]:
