@@ -340,15 +340,11 @@ class RankLog:
         if self._senders:
             self.has_skipped_workers |= len(self._senders) < self.num_awaited
             self._senders.clear()
-        self.end_events(step)
-        return row
-
-    def end_events(self, step: int) -> None:
-        """Attribute further events to the step after `step`."""
         self.step = step + 1
         if self.max_events:
             self.budget.end_step(self.rank, step, self.clock())
             self._keep_events_near_fault()
+        return row
 
     def _keep_events_near_fault(self) -> None:
         if self.budget.has_faults:

@@ -116,7 +116,7 @@ def _check_engines(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     """The engine that a large run would get has the same times and bytes, and the same values but for rounding."""
     with monkeypatch.context() as patch:
         patch.setattr(engines, "pays_off", lambda *_: True)
-        quick = case.run("quick", execution="batched")
+        quick = case.run("quick", execution=("batched", "estimated")[case.seed % 2])  # few workers get no estimates
     if {"no values", "group clock"} <= set(quick.summary["ways"]):
         return  # `_check_group_clock` holds it to its own law
     _assert_same_course(quick, case.plain)

@@ -134,7 +134,7 @@ _OF_REAL_MODE = ("processes", "servers", "host", "port", "replicas", "adopt_ever
 _OF_REAL_MODE += ("collectives", "max_message", "may_differ")
 NOT_DRAWN = {
     "real.relay": "it only matters between machines",
-    "execution": "the laws run each scenario with both values",
+    "execution": "the laws run each scenario with exact, and with one of the other values",
     "script": "a law of its own times a record on each drawn clock",
     "sweep": "a run ignores it",
     "include": "the reader resolves it, before there is a scenario",

@@ -63,7 +63,7 @@ class ViewHistory:
         changes: one for each view.
         members: the members at the end of the run, or now.
         step_seconds: the time per step of the same run without faults, if that has been simulated [s].
-        end: the end of a simulated run [s]; otherwise that is taken to be the last commit.
+        end: the end of a run that is simulated, or ends in a pause [s]; otherwise that is taken to be the last commit.
         out_of_time_at: when `max_time` has ended the run during a pause [s], or None.
     """
 
@@ -109,7 +109,7 @@ class ViewHistory:
 
     def end_pause(self, now: float) -> None:
         """Record that the run ends while its remaining members wait."""
-        self.out_of_time_at = now
+        self.out_of_time_at = self.end = now
         self.begin(View(0, self.members, self._step), [(None, now)], now)
 
     def begin(self, view: View, requests: Sequence[tuple[float | None, float]], now: float) -> None:

@@ -246,15 +246,14 @@ def plot_timeline(
     except FileNotFoundError:
         raise PsgdsimError(f"{result.folder}: no trace.json; expected a run that has ended") from None
     events = trace["traceEvents"]
+    about = trace.get("otherData", {})
     bars = [event for event in events if "cat" in event and event["dur"] > 0]  # the marks of `explain` have no kind
-    is_readable = result.summary["world_size"] <= MAX_FULL_TRACE_RANKS or "complete_until_ns" not in trace.get(
-        "otherData", {}
-    )
+    is_readable = result.summary["world_size"] <= MAX_FULL_TRACE_RANKS or "complete_until_ns" not in about
     has_events = is_readable and any(event["cat"] in _EVENT_COLOURS for event in bars)
     if not has_events and result.summary.keys() & {"membership", "restarts"}:
         draw_presence(axes, result.summary, until)
     elif any("cat" in event for event in events):
-        _draw_events(axes, result.summary, bars, until, trace.get("otherData", {}))
+        _draw_events(axes, result.summary, bars, until, about)
     else:
         again = f"run it again with {setting_advice('trace', 'full')}"
         raise PsgdsimError(f"{result.folder}: the run has no timeline; {again}")

@@ -76,8 +76,8 @@ class SimCluster:
         self.links_of_fault = virtual.links_by_fault
 
         occupancy = LinkOccupancy(len(self.topology.links))
-        is_async = fast_paths.async_updates(experiment) is not None and not experiment.faults
-        server_links = ServerLinks.for_experiment(experiment, self.topology) if is_async else None
+        is_plain_async = fast_paths.async_updates(experiment) and not (experiment.faults or scenario.network.tcp_model)
+        server_links = ServerLinks.for_experiment(experiment, self.topology) if is_plain_async else None
         self.network = SimNetwork(env, self.topology, scenario.network, occupancy=occupancy, server_links=server_links)
         self.link_stats = LinkStats(self.network, occupancy, len(self.physical.links))
 

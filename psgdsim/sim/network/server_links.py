@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from array import array
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -16,6 +17,7 @@ from psgdsim.sim.network.carriers import FlowCarrier, OnArrival
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.link_stats import LinkOccupancy
 from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.network.paths import FlowPath, PathFactory
 from psgdsim.sim.network.processor_sharing import ProcessorSharing
 from psgdsim.topologies.base import Topology
 
@@ -69,7 +71,7 @@ class ServerRoutes:
     private: Ints
     common: Ints
     link: SharedLink
-    routes: tuple[tuple[int, ...], ...]
+    paths: Sequence[FlowPath]
 
     @property
     def links(self) -> set[int]:
@@ -77,46 +79,30 @@ class ServerRoutes:
         return {*self.private.ravel().tolist(), *self.common.tolist()}
 
     @staticmethod
-    def for_host_pairs(topology: Topology, pairs: Sequence[tuple[int, int]]) -> ServerRoutes | None:
-        """Return the routes for the (src, dst) host `pairs`, or None if the messages would differ in rate."""
-        routes = [topology.route(*pair) for pair in pairs]
-        num = len(routes)
-        counts = np.zeros(len(topology.links), int)
-        for route in routes:
-            counts[list(route)] += 1
-        # With a single worker, all links count as common.
-        private = [[link for link in route if counts[link] == 1 and num > 1] for route in routes]
-        common = [link for link in dict.fromkeys(routes[0]) if counts[link] == num]
-        if not _share_only_common(common, private, routes):
+    def for_paths(topology: Topology, paths: Sequence[FlowPath]) -> ServerRoutes | None:
+        """Return the routes of the workers' paths, or None if the messages would differ in rate."""
+        first = paths[0]
+        counts = Counter(link for path in paths for link in path.links)
+        common = [link for link in first.links if counts[link] == len(paths)]  # all links of a single worker
+        private = [[link for link in path.links if link not in common] for path in paths]
+        is_shared_by_some = any(1 < count < len(paths) for count in counts.values())
+        # A message's worker is found by its route, so routes must differ.
+        if is_shared_by_some or len({path.route for path in paths if path.route == path.links}) < len(paths):
             return None
 
-        delays = {topology.latency(route) for route in routes}
         capacity = min((topology.links[link].bandwidth for link in common), default=math.inf)
-        ceilings = {topology.bandwidth(links) for links in private}
+        ceilings = {min(topology.bandwidth(links), first.ceiling / first.penalty) for links in private}
         # Private links may differ if none is slower than the common ones, because they then limit no message.
         are_alike = len(ceilings) == 1 or min(ceilings) >= capacity
-        if len(delays) > 1 or not are_alike:
+        if not are_alike or len({(len(path.links), path.delay, path.penalty, path.ceiling) for path in paths}) > 1:
             return None
         return ServerRoutes(
-            delay=delays.pop(),
-            private=np.array(private, np.int64).reshape(num, -1),
+            delay=first.delay,
+            private=np.array(private, np.int64).reshape(len(paths), -1),
             common=np.array(common, np.int64),
-            link=SharedLink(capacity, min(ceilings), num),
-            routes=tuple(routes),
+            link=SharedLink(first.goodput * capacity, first.goodput * min(ceilings), len(paths)),
+            paths=paths,
         )
-
-
-def _share_only_common(common: list[int], private_links: list[list[int]], routes: list[tuple[int, ...]]) -> bool:
-    """Return whether each route consists of the common links and equally many private links."""
-    for route, private in zip(routes, private_links, strict=True):
-        if len(set(route)) < len(route):
-            return False  # it crosses a link twice
-        if len(private) + len(common) != len(route):
-            return False  # it shares a link with only some of the others
-    num_private = {len(private) for private in private_links}
-    # A message's worker is found by its route, so routes must differ.
-    are_identical = num_private == {0} and len(routes) > 1
-    return len(num_private) == 1 and not are_identical
 
 
 class ServerLinks:
@@ -134,14 +120,15 @@ class ServerLinks:
         """Return the links of the only server; None if they change, or if messages may contend elsewhere."""
         model = experiment.scenario.network
         num_workers = experiment.world_size
-        if experiment.changes:
-            return None
-        if model.model != "fluid" or model.tcp_model is not None or model.has_queues:
+        if experiment.changes or model.model != "fluid" or model.has_queues:
             return None
         server = topology.host_of(num_workers)  # its rank follows those of the workers
         hosts = [topology.host_of(worker) for worker in range(num_workers)]
-        up = ServerRoutes.for_host_pairs(topology, [(host, server) for host in hosts])
-        down = ServerRoutes.for_host_pairs(topology, [(server, host) for host in hosts])
+        paths = PathFactory(
+            [link.bandwidth for link in topology.links], [link.latency for link in topology.links], model.tcp_model
+        )
+        up = ServerRoutes.for_paths(topology, [paths.between(topology, host, server) for host in hosts])
+        down = ServerRoutes.for_paths(topology, [paths.between(topology, server, host) for host in hosts])
         if up is None or down is None or not up.links.isdisjoint(down.links):
             return None
         return ServerLinks(topology, model, up, down)
@@ -153,7 +140,7 @@ class ServerLinks:
             by_worker = direction.link.carried(now)
             nbits[direction.private] = by_worker[:, None]
             nbits[direction.common] = by_worker.sum()
-        return np.stack([nbits, nbits / self._bandwidth], 1)
+        return np.stack([nbits, nbits / self.up.paths[0].goodput / self._bandwidth], 1)
 
 
 class ServerCarrier(FlowCarrier):
@@ -168,7 +155,7 @@ class ServerCarrier(FlowCarrier):
         self._clock = env
         self._links = links
         self._link_and_worker = {
-            route: (way.link, worker) for way in (links.up, links.down) for worker, route in enumerate(way.routes)
+            path.route: (way.link, worker) for way in (links.up, links.down) for worker, path in enumerate(way.paths)
         }
         self._in_flight: dict[SharedLink, dict[int, Flow]] = {links.up.link: {}, links.down.link: {}}
         self._wake_times = dict.fromkeys(self._in_flight, math.inf)  # the time of each link's next wake-up

@@ -11,6 +11,7 @@ import numpy as np
 from psgdsim.sim.network.link_stats import LinkOccupancy, LinkStats
 from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.network.server_links import ServerLinks, ServerRoutes
+from psgdsim.sim.network.slow_start import SlowStart
 
 
 class ServerNetwork:
@@ -28,6 +29,7 @@ class ServerNetwork:
         self._occupancy = LinkOccupancy(num_links)
         self.link_stats = LinkStats(links, self._occupancy, num_links)
         self._overhead = links.model.message_overhead.nbytes
+        self._slow_start = SlowStart.for_tcp(links.model.tcp_model, [link.bandwidth for link in links.topology.links])
         self._up = links.up
         self._down = links.down
         # (time of entering the links, worker, bits); the messages of a direction have one delay, so they need no heap.
@@ -35,7 +37,7 @@ class ServerNetwork:
         self._replies: deque[tuple[float, int, float]] = deque()
 
     def send(self, worker: int, nbytes: int, *, is_push: bool) -> None:
-        """Send a frame from a worker to the server, or back."""
+        """Send a frame from a worker to the server, or back, without a slow start."""
         routes, waiting = (self._up, self._pushes) if is_push else (self._down, self._replies)
         waiting.append((self.now + routes.delay, worker, 8.0 * (nbytes + self._overhead)))
 
@@ -58,7 +60,7 @@ class ServerNetwork:
                 return self._finish(self._down), False
             routes, waiting = (self._up, self._pushes) if time == push_entry else (self._down, self._replies)
             _, worker, nbits = waiting.popleft()
-            self._occupancy.enter(routes.routes[worker], time)
+            self._occupancy.enter(routes.paths[worker].route, time)
             routes.link.enter(worker, nbits, time)
 
     def _advance_to(self, time: float) -> None:
@@ -68,12 +70,15 @@ class ServerNetwork:
 
     def _finish(self, routes: ServerRoutes) -> int:
         worker = routes.link.finish()
-        self._occupancy.leave(routes.routes[worker], self.now)
+        self._occupancy.leave(routes.paths[worker].route, self.now)
         return worker
 
     def carry_all(self, starts: Floats, nbytes: int, *, is_push: bool) -> Floats:
         """Carry a frame for each worker, sent at `starts`, and return the arrivals [s]."""
         arrivals = np.empty_like(starts)
+        if self._slow_start is not None:
+            paths = (self._up if is_push else self._down).paths
+            starts = starts + self._slow_start.extra_delays(paths, np.full(len(paths), nbytes + self._overhead), starts)
 
         def deliver_until(time: float) -> None:
             while arrival := self.next_arrival(time):

@@ -80,6 +80,8 @@ CASES: dict[str, dict[str, Any]] = {
     "server_slow": {"strategy": SERVER, "faults": SLOW},
     "server_change": {"strategy": SERVER, "changes": CHANGE},
     "server_tcp": {"strategy": SERVER, **TCP},
+    "server_slow_start": {"strategy": SERVER, **TCP, **LARGE, "compute": {"kind": "exponential", "mean": "1 s"}},
+    "server_acknowledgements": {"strategy": SERVER, "network": {"tcp": "lv08"}},
     "server_rate": {"strategy": SERVER, "server_rate": "10 MB/s"},
     "ring_slow": {"faults": SLOW},
     "ring_freeze": {"faults": [{"kind": "freeze", "rank": 1, "at": "9 ms", "for": "5 ms"}], "world_size": 6},
@@ -138,12 +140,12 @@ def assert_alike(one: Any, other: Any) -> None:
 
 
 def align_transfers(one: Outcome, other: Outcome) -> None:
-    """The gaps of a long ring ignore that its parts differ by one value."""
+    """The gaps of a long ring are exact only if its parts are equal; here they have one value or none."""
     for row, same in zip(one.rows, other.rows, strict=True):
-        assert same["transfer_s"] == pytest.approx(row["transfer_s"], rel=2e-3)
+        assert same["transfer_s"] == pytest.approx(row["transfer_s"], rel=5e-4)
         same.update(wait_s=same["wait_s"] + same["transfer_s"] - row["transfer_s"], transfer_s=row["transfer_s"])
     for report, same in zip(one.reports, other.reports, strict=True):
-        assert same.seconds == pytest.approx(report.seconds, rel=2e-3)
+        assert same.seconds == pytest.approx(report.seconds, rel=5e-4)
         same.seconds = report.seconds
 
 
@@ -167,7 +169,9 @@ def test_the_gaps_of_a_uniform_ring_equal_those_of_its_phases(num: int) -> None:
     for _ in range(2 * (num - 1)):
         expected -= np.maximum(np.minimum(np.roll(times, 1, axis=0), until) - times - 1, 0)
         times = np.maximum(times, np.roll(times, 1, axis=0)) + 1
-    np.testing.assert_allclose(transfer_between(starts, until, uniform_ring_gaps(starts, np.ones(1))), expected)
+    np.testing.assert_allclose(
+        transfer_between(starts, until, uniform_ring_gaps(starts, np.ones_like(starts))), expected
+    )
 
 
 @pytest.mark.parametrize("algorithm", ["ring", "direct", "tree"])

@@ -83,22 +83,24 @@ def uniform_ring_arrivals(starts: Floats, seconds: Floats) -> Floats:
     return np.roll(by_last_part, num_phases - 1, axis=0)
 
 
-def uniform_ring_gaps(starts: Floats, hop: Floats) -> Gaps:
-    """Yield the gaps of rings whose hops all take `hop` seconds.
+def uniform_ring_gaps(starts: Floats, seconds: Floats) -> Gaps:
+    """Yield the gaps of rings whose hops are all alike; `seconds` is the time of a hop for each part.
 
-    Phase p of a member begins p hops after the latest entry among itself and its p predecessors. So the member waits
-    once for each predecessor that is later than all nearer ones.
+    Phase p of a member begins about p hops after the latest entry among itself and its p predecessors. So the member
+    waits once for each predecessor that is later than all nearer ones.
     """
 
     def behind(values: Any, distances: Ints) -> Any:
         return np.take_along_axis(values, (np.arange(len(starts))[:, None] - distances) % len(starts), 0)
 
-    is_early = starts + hop < starts.max(axis=0)
+    longest = seconds.max(axis=0)
+    is_early = starts + longest < starts.max(axis=0)
     to_later = is_early.astype(np.int64)
     while (is_short := is_early & (behind(starts, to_later) <= starts)).any():
         to_later += is_short * behind(to_later, to_later)
 
     nearer = np.zeros_like(to_later)
     while ((farther := nearer + behind(to_later, nearer)) > nearer).any():
-        yield behind(starts, nearer) + farther * hop, behind(starts, farther) + (farther - 1) * hop
+        begins = behind(starts, nearer) + nearer * longest + (farther - nearer) * seconds.mean(axis=0)
+        yield begins, behind(starts, farther) + (farther - 1) * behind(seconds, farther)
         nearer = farther

@@ -263,11 +263,12 @@ class PlainRingCost(_RecurrenceRingCost):
         return self._by_worker(starts, timing, lambda: phase_gaps(self._phase_times(starts, windows)))
 
     def _uniform_timing(self, starts: Floats) -> CollectiveTiming:
-        arrivals = uniform_ring_arrivals(starts, self._delay + self._nbits * self._bit_time)
+        seconds = self._delay + self._nbits * self._bit_time
+        arrivals = uniform_ring_arrivals(starts, seconds)
         if self._windows is not None:
             self._windows.last_used = arrivals
         ends = np.maximum(arrivals, predecessor_values(arrivals))
-        gaps = partial(uniform_ring_gaps, starts, self._visit)
+        gaps = partial(uniform_ring_gaps, starts, seconds)
         return self._by_worker(starts, CollectiveTiming(ends, transfer_between(starts, ends, gaps())), gaps)
 
     def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
