@@ -40,7 +40,7 @@ def replay(
 
 def _print_facts(result: Replay) -> None:
     lost = [
-        f"rank {process.rank} after its step {process.step}"
+        f"rank {process.rank} (recorded up to its step {process.step})"
         for process in result.processes
         if process.status == "record ends"
     ]

@@ -60,8 +60,8 @@ class RunState(NamedTuple):
 
     @property
     def time(self) -> float:
-        """When the last rank ended the step [s]; recorded only for real runs."""
-        return float(max(rank["log"]["rows"][-1]["time"] for rank in self.ranks.values()))
+        """When the last rank ended the step, or the pause after it [s]; recorded only for real runs."""
+        return float(max(rank.get("paused_until", rank["log"]["rows"][-1]["time"]) for rank in self.ranks.values()))
 
 
 class PackedTree(NamedTuple):

@@ -92,10 +92,7 @@ class _EventClock(Simulation):
         return self.values
 
     def _build_outcome(self, *, keeps_series: bool) -> Outcome:
-        self._training.stop(self.failure.error)
-        outcome = super()._build_outcome(keeps_series=keeps_series)
-        self._training.complete(outcome)
-        return outcome
+        return self._training.finish(self.failure.error, partial(super()._build_outcome, keeps_series=keeps_series))
 
 
 @dataclass

@@ -153,7 +153,10 @@ def _try_faster_engines(
     if experiment.task.schedule.last_step == 0:
         return evaluate_only(experiment, journal)
     if not (experiment.task.model.facts.has_values or processes.is_distributed()):
-        return _try_group_clock(experiment, progress, journal)
+        timed = _run_on_group_clock(experiment, progress, journal)
+        return (
+            timed if isinstance(timed, Outcome) else _EventDrivenFallback(_prepare_resume(experiment, journal), timed)
+        )
     experiment = _prepare_resume(experiment, journal)
     if processes.is_distributed():
         return _label_engine("vectorized", _run_distributed(experiment, progress, journal))
@@ -171,15 +174,6 @@ def _try_faster_engines(
         reason = "the engine that wrote the checkpoint cannot continue this run"
         experiment = _drop_checkpoint(experiment, journal, reason)
     return _EventDrivenFallback(experiment, abandoned_engine=engine, failure=failure)
-
-
-def _try_group_clock(
-    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
-) -> Outcome | _EventDrivenFallback:
-    result = _run_on_group_clock(experiment, progress, journal)
-    if isinstance(result, Outcome):
-        return result
-    return _EventDrivenFallback(_prepare_resume(experiment, journal), obstacle=result)
 
 
 def _run_on_group_clock(

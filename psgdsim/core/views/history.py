@@ -107,10 +107,10 @@ class ViewHistory:
         """Record that all members wait for a new view."""
         self._stopped_at = now if self._stopped_at is None else self._stopped_at
 
-    def end_pause(self, now: float) -> None:
-        """Record that the run ends while its remaining members wait."""
+    def end_pause(self, step: int, now: float) -> None:
+        """Record that the run ends while its remaining members wait after a step."""
         self.out_of_time_at = self.end = now
-        self.begin(View(0, self.members, self._step), [(None, now)], now)
+        self.begin(View(0, self.members, step), [(None, now)], now)
 
     def begin(self, view: View, requests: Sequence[tuple[float | None, float]], now: float) -> None:
         """Record a new view, given each remaining member's time in a failed step and request time [s]."""

@@ -185,8 +185,8 @@ class Quorum:
                 self._num_lacking = num_lacking
                 state.paused_since = now if state.paused_since is None else state.paused_since
                 self.history.stop(now)
-            case EndRun():
-                self.history.end_pause(now)
+            case EndRun(step):
+                self.history.end_pause(step, now)
                 self.end()
             case FailRun(cause):
                 who, why = self._last_loss

@@ -140,8 +140,10 @@ class FailRun(NamedTuple):
     cause: str
 
 
-class EndRun:
+class EndRun(NamedTuple):
     """The time is up during a pause, so the run ends with the members' last step."""
+
+    step: int
 
 
 QuorumDecision = View | CommitStep | EvictMember | PauseTraining | EndRun | FailRun | None
@@ -257,7 +259,7 @@ def _pause_or_fail(state: QuorumState, members: set[int], step: int, now: float)
         )
         return FailRun(f"{needs}, and {why}")
     if now >= state.max_time:
-        return EndRun() if step else FailRun(f"max_time has passed before the first step, in a wait for {absent}")
+        return EndRun(step) if step else FailRun(f"max_time has passed before the first step, in a wait for {absent}")
     deadline = (now if state.paused_since is None else state.paused_since) + state.timeout
     if now >= deadline:
         return FailRun(f"training has paused for {state.timeout:g} s (real.join_timeout) without {absent}")

@@ -200,9 +200,10 @@ class LastStep(ControlMessage):
 
 
 class EndInPause(ControlMessage):
-    """`max_time` has ended a pause: meet at the barrier of the last step, and then save that step."""
+    """`max_time` has ended a pause at `time` [s]: meet at the barrier of the last step, and then save that step."""
 
     step: int
+    time: float
 
 
 class BarrierReached(ControlMessage):

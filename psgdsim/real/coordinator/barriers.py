@@ -215,7 +215,7 @@ class TrainingController:
 
     async def _end_in_pause(self, step: int) -> None:
         """Let the members evaluate and save their last step, after `max_time` has ended their wait for others."""
-        self._membership.send_all(self._barrier_members, messages.EndInPause(step))
+        self._membership.send_all(self._barrier_members, messages.EndInPause(step, self.time))
         while any(member.rank not in self._arrivals for member in self._barrier_members):
             await self._handle_event(await self._supervisor.next_event())
         if not any(row["step"] == step for row in self.evaluations.rows_until(step)[-1:]):

@@ -154,12 +154,12 @@ class CheckpointSender:
                 snapshot["personal"] = personal
             self._sending = self._parcels.offer("rank", snapshot)
 
-    async def send_last_state(self, log: RankLog, step: int) -> None:
+    async def send_last_state(self, log: RankLog, end: messages.EndInPause) -> None:
         """Send the state of an elastic worker's last step, which did not seem to be the last when it ended."""
         if self._schedule.is_saved and self._last_steps is not None:
-            saved = self._last_steps.file_content(1)["steps"][step]
+            saved = self._last_steps.file_content(1)["steps"][end.step]
             send_rows(log, self._channel.post)
-            await self._parcels.offer("rank", {"step": step, **saved})
+            await self._parcels.offer("rank", {"step": end.step, "paused_until": end.time, **saved})
 
     async def finish(self) -> None:
         """Wait until the state in flight has been sent."""

@@ -382,7 +382,7 @@ class RankSession:
         self._stage = "reporting"
         message = await self._inbox.get()
         if isinstance(message, messages.EndInPause):
-            await self._end_in_pause(node, message.step)
+            await self._end_in_pause(node, message)
             message = await self._inbox.get()
         collect = _as_expected(message, messages.CollectResults)
         self.ticket = None  # the run is over
@@ -391,12 +391,12 @@ class RankSession:
         await self._expect_message(messages.CollectResults)
         await reports.send_models(self._parcels, node)
 
-    async def _end_in_pause(self, node: RealNode, step: int) -> None:
+    async def _end_in_pause(self, node: RealNode, end: messages.EndInPause) -> None:
         """Treat a step that has long ended as the run's last."""
         assert self._checkpoints is not None
         node.is_between_views = False
-        await self._wait_at_barrier(step)
-        await self._checkpoints.send_last_state(node.log, step)
+        await self._wait_at_barrier(end.step)
+        await self._checkpoints.send_last_state(node.log, end)
 
     def _make_stop_decider(self, experiment: Experiment, rank: int) -> StopDecider:
         schedule = experiment.task.schedule

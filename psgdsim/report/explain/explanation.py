@@ -256,6 +256,8 @@ def explain(record: RunTrace) -> Explanation:
     intervals = list(_split_path(record, path))
     if recoveries := [(to_nanoseconds(start), to_nanoseconds(end)) for start, end in record.recoveries]:
         intervals = [interval for part in intervals for interval in causes.split_recoveries(part, recoveries)]
+    pause = _final_pause(record, last)
+    intervals += pause
     names = _name_causes(intervals, _slow_ranks(record, path))
     advice = {name: _cause_advice(record, cause, name) for cause, name in names.items()}
     total, rounds = Counter[str](), defaultdict[int, Counter[str]](Counter)
@@ -266,7 +268,7 @@ def explain(record: RunTrace) -> Explanation:
     won = Counter(times.most_common(1)[0][0] for times in rounds.values())
     later_rounds, later_seconds = _unexplained_rounds(record, last, len(ends))
     return Explanation(
-        seconds=last.time - record.begin,
+        seconds=(record.end if pause else last.time) - record.begin,
         rounds=len(ends),
         bounds=tuple(Bound(name, time / total.total(), won[name], advice[name]) for name, time in total.most_common()),
         marks=tuple(_merge_marks((start, end, names[cause]) for start, end, cause in intervals)),
@@ -274,6 +276,15 @@ def explain(record: RunTrace) -> Explanation:
         later_seconds=later_seconds,
         is_full=record.is_full,
     )
+
+
+def _final_pause(record: RunTrace, last: StepEnd) -> list[causes.CauseInterval]:
+    """Return the wait for workers that `max_time` has ended, if one follows the given step."""
+    ends_in_recovery = any(math.isclose(end, record.end) for _, end in record.recoveries)
+    if not ends_in_recovery or any(last.time < step.time <= record.end for step in record.steps):
+        return []
+    cause = causes.BottleneckCause(causes.RECOVERY)
+    return [causes.CauseInterval(to_nanoseconds(last.time), to_nanoseconds(record.end), cause)]
 
 
 def _split_path(record: RunTrace, path: Iterable[PathSegment]) -> Iterator[causes.CauseInterval]:
@@ -294,7 +305,8 @@ def _unexplained_rounds(record: RunTrace, last: StepEnd, num_rounds: int) -> tup
     if final.time <= last.time:
         return 0, 0.0
     num_later = (record.num_steps or len(_round_ends(record, final))) - num_rounds
-    return (num_later, final.time - last.time) if num_later > 0 else (0, 0.0)
+    end = record.end if _final_pause(record, final) else final.time
+    return (num_later, end - last.time) if num_later > 0 else (0, 0.0)
 
 
 def _cause_advice(record: RunTrace, cause: causes.BottleneckCause, name: str) -> str:

@@ -20,9 +20,9 @@ def with_longer_timeline(run: StoredRun, trace: RunTrace) -> RunTrace:
     """Return a trace with more steps; the given one if the same times cannot be simulated without values."""
     if not trace.complete_until or trace.complete_until >= trace.end or run.summary["engine"] == "time only":
         return trace
-    num_events = max(TIMELINE_EVENTS, sum(map(len, trace.events.values())))
-    share = trace.complete_until / trace.end * EXPLAINED_EVENTS / num_events
-    num_steps = math.ceil(min(1.0, share) * trace.num_steps)
+    num_events = sum(event.end <= trace.complete_until for events in trace.events.values() for event in events)
+    share = np.mean(run.steps["time"] <= trace.complete_until) * EXPLAINED_EVENTS / max(TIMELINE_EVENTS, num_events)
+    num_steps = math.ceil(min(1.0, float(share)) * trace.num_steps) or 1
     try:
         experiment, outcome = _simulate_clock(run, num_steps)
     except Interrupted:

@@ -278,6 +278,11 @@ def _draw_events(
     rows = [f"rank {i}" for i in range(num_workers)] + [f"rank {num_workers + i} (server)" for i in range(num_servers)]
     if any(event["pid"] == num_ranks for event in bars):
         rows.append("network")
+    if num_workers > MAX_FULL_TRACE_RANKS:
+        shown = _shown_rows(bars, num_workers)
+        axes.set_ylabel(f"{sum(row < num_workers for row in shown)} of {num_workers} workers")
+        bars = [{**event, "pid": shown.index(event["pid"])} for event in bars if event["pid"] in shown]
+        rows = [rows[row] for row in shown]
     for kind, colour in _EVENT_COLOURS.items():
         top = {"send": 0.28, "receive": 0.56}.get(kind, 0.0)
         for rank, events in sorted(group_pairs((event["pid"], event) for event in bars).items()):
@@ -300,8 +305,18 @@ def _draw_events(
     if about.get("dropped_events"):
         last = _last_bar_end([event for event in bars if event["cat"] in _EVENT_COLOURS])
         _shade_unrecorded(axes, min(last, about.get("complete_until_ns", math.inf) / 1e9), summary["time_s"], scale)
-        if (num_shown := len({event["pid"] for event in bars})) < num_ranks:
-            axes.set_ylabel(f"{num_shown} of {num_ranks} ranks are recorded")
+
+
+def _shown_rows(bars: Sequence[Mapping[str, Any]], num_workers: int) -> list[int]:
+    """Return the few rows that a large timeline shows: servers, the network, workers with faults, and a sample."""
+    last_steps = {event["pid"]: event["args"]["step"] for event in bars if event["cat"] in _EVENT_COLOURS} or {0: 0}
+    faulty = {event["pid"] for event in bars if event["cat"] == "fault"} & last_steps.keys()
+    notable = sorted(faulty.union(event["pid"] for event in bars if event["pid"] >= num_workers))
+    notable = notable[-_MAX_NAMED_ROWS // 2 :]
+    # A worker that is recorded only while others wait for it would seem idle afterwards.
+    least = min(sorted(last_steps.values())[-_MAX_NAMED_ROWS:])
+    complete = sorted(rank for rank, step in last_steps.items() if step >= least)
+    return sorted({*notable, *complete[:: math.ceil(len(complete) / (_MAX_NAMED_ROWS - len(notable)))]})
 
 
 def _last_bar_end(bars: Sequence[Mapping[str, Any]]) -> float:
@@ -318,10 +333,10 @@ def _named_rows(num: int) -> list[int]:
 def _shade_unrecorded(axes: Axes, cut: float, whole: float, scale: float) -> None:
     """Shade the time after the last recorded activity, so that the ranks do not look idle."""
     right = axes.get_xlim()[1]
-    if cut / scale >= right or math.isclose(cut, whole, abs_tol=1e-9):
+    if cut / scale >= right or math.isclose(cut, whole, rel_tol=1e-3):
         return
     axes.axvspan(cut / scale, right, facecolor="0.93", linewidth=0, zorder=-1)
-    note = f"grey: not recorded, except around faults; the timeline ends at {time_text(cut)} of {time_text(whole)}"
+    note = f"grey: not recorded, except near faults; the timeline ends at {time_text(cut)} of {time_text(whole)}"
     axes.set_xlabel(f"{axes.get_xlabel()}\n{note}")
 
 

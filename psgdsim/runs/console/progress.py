@@ -147,7 +147,7 @@ def progress_line(
     steps = f"step {step}/{int(last_step)}" if math.isfinite(last_step) else f"step {step}"
     parts = [f"time {time:.3f} s", steps]
     if loss is not None:
-        parts.append(f"loss {loss:.4f}")
+        parts.append(f"loss {loss:z.4f}")
     if accuracy is not None:
         parts.append(f"accuracy {accuracy:.4f}")
     parts.append(f"{nbytes / 1e6:.1f} MB sent" if nbytes < 1e12 else f"{nbytes / 1e12:,.1f} TB sent")

@@ -304,21 +304,15 @@ def _update_loop(update: Callable[..., _UpdateResult], is_fixed: Sequence[bool])
         update: a single update; see `_single_update`.
         is_fixed: for each leaf of `AsyncWorkerState`, whether all workers share one copy that never changes.
     """
-    changing = [index for index, is_shared in enumerate(is_fixed) if not is_shared]
 
     def apply_batch(consts: Sequence[Array], carry: _Carry, inputs: list[Array], num: Array) -> PyTree:
         def body(i: Array, loop: PyTree) -> PyTree:
             (state, stacks), losses, marks = loop
             worker, *others = [column[i] for column in inputs]
-            row = list(stacks)
-            for index in changing:
-                row[index] = stacks[index][worker]
-
+            row = [stack if is_shared else stack[worker] for stack, is_shared in zip(stacks, is_fixed, strict=True)]
             updated = update(consts, state, row, worker, *others)
-            row = jax.tree.leaves(updated.worker_state)
-            stacks = list(stacks)
-            for index in changing:
-                stacks[index] = stacks[index].at[worker].set(row[index])
+            leaves = zip(stacks, jax.tree.leaves(updated.worker_state), is_fixed, strict=True)
+            stacks = [stack if is_shared else stack.at[worker].set(leaf) for stack, leaf, is_shared in leaves]
             return (updated.state, stacks), losses.at[i].set(updated.loss), marks.at[i].set(updated.mark)
 
         losses = jnp.zeros(UPDATES_PER_BATCH, jnp.float32)

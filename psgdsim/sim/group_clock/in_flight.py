@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 from functools import cached_property
+from typing import Final
 
 import numpy as np
 
@@ -12,6 +14,9 @@ from psgdsim.sim.group_clock.conditions import CollectiveConditions
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming
 from psgdsim.sim.group_clock.costs.cache import CostCache
 from psgdsim.sim.network.max_min import Floats, Ints
+
+NUM_SAMPLES: Final = 7
+"""The number of times within a collective at which a timeline looks at the links."""
 
 
 class InFlightCollective:
@@ -32,8 +37,11 @@ class InFlightCollective:
         starts: Floats,
     ) -> None:
         self._state = cluster.links.cost_state_at(cluster.env.now)
-        costs.select_state(self._state)
-        self.cost = find_cost(costs)
+        self._begin = cluster.env.now
+        self._cost_at: Callable[[float], CollectiveCostModel] = lambda time: find_cost(
+            costs.select_state(cluster.links.cost_state_at(time))
+        )
+        self.cost = self._cost_at(self._begin)
         self.is_estimate = False
         self._conditions = cluster.conditions(ranks, float(starts.min()))
         self._starts = self._conditions.ready_times(starts)
@@ -78,6 +86,13 @@ class InFlightCollective:
         seconds = groups.latest_in_group(self.solo_timing.ends) - groups.latest_in_group(self._starts)
         self._conditions.stretch = 1 + np.divide(delay, seconds, out=np.zeros_like(delay), where=seconds > 0)
         return self._disturbed_timing()
+
+    def costs_until(self, end: float) -> dict[float, CollectiveCostModel]:
+        """Return the cost models for the links' states up to a time, by the approximate begin of each state [s]."""
+        times, width = np.linspace(self._begin, end, NUM_SAMPLES, endpoint=False, retstep=True)
+        return {
+            next(span): cost for cost, span in itertools.groupby(times, lambda time: self._cost_at(time + width / 2))
+        }
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
         """As `CollectiveCostModel.sent_before`; a worker stopped while frozen has sent nothing since freezing."""

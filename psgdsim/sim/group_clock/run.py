@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterable, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from time import monotonic
 from typing import Any, Final
 
@@ -180,12 +181,8 @@ class GroupClockRun:
         return False
 
     def _finish(self, *, keeps_series: bool) -> Outcome:
-        if self._training is None:
-            return self._build_outcome(keeps_series=keeps_series)
-        self._training.stop(self._failure.error)
-        outcome = self._build_outcome(keeps_series=keeps_series)
-        self._training.complete(outcome)
-        return outcome
+        build = partial(self._build_outcome, keeps_series=keeps_series)
+        return build() if self._training is None else self._training.finish(self._failure.error, build)
 
     def _rank_reports(self, end: float) -> list[RankReport]:
         counters = self._cluster.counters

@@ -7,8 +7,9 @@ The critical path is then complete.
 from __future__ import annotations
 
 import heapq
+import itertools
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -86,9 +87,17 @@ class GroupTimeline:
         """Record an event for each rank, omitting events of zero duration."""
         self._add(_EventColumn(kind, name, self.step, ranks, starts, ends))
 
-    def add_collective(self, tag: str, ranks: Ints, cost: CollectiveCostModel, starts: Floats, ends: Floats) -> None:
-        """Record a collective from each group's last entry on; see `TraceEvent` for the form."""
-        self._add(_EventColumn("receive", tag, self.step, ranks, starts, ends, cost=cost))
+    def add_collective(
+        self, tag: str, ranks: Ints, costs: Mapping[float, CollectiveCostModel], starts: Floats, ends: Floats
+    ) -> None:
+        """Record a collective from each group's last entry on; see `TraceEvent` for the form.
+
+        It has a part from each time in `costs` on [s], so that a link that becomes slow in between gets the blame.
+        """
+        edges = itertools.pairwise([starts, *(np.clip(time, starts, ends) for time in list(costs)[1:]), ends])
+        for index, (cost, span) in enumerate(zip(costs.values(), edges, strict=True)):
+            nbytes = cost.sent[:, 0] if len(costs) == 1 else (cost.sent[:, 0] + index) // len(costs)
+            self._add(_EventColumn("receive", tag, self.step, ranks, *span, nbytes=nbytes, cost=cost))
 
     def add_messages(self, tag: str, pairs: tuple[Ints, Ints], starts: Floats, ends: Floats, nbytes: int) -> None:
         """Record a message for each pair of a sender and a receiver."""
@@ -181,10 +190,10 @@ def _plain_columns(column: _EventColumn) -> list[_EventColumn]:
     total = groups.broadcast(cost.seconds)
     shares = np.divide(cost.peer_seconds, total, out=np.ones_like(total), where=total > cost.peer_seconds)
     arrivals = begins + shares * (groups.latest_in_group(column.ends) - begins)
-    receives = column._replace(starts=begins, ends=np.maximum(column.ends, begins))
+    receives = column._replace(starts=begins, ends=np.maximum(column.ends, begins), nbytes=0)
     return [
         receives,
-        receives._replace(kind="send", ends=arrivals, peers=column.ranks[cost.peers], nbytes=cost.sent[:, 0]),
+        receives._replace(kind="send", ends=arrivals, peers=column.ranks[cost.peers], nbytes=column.nbytes),
     ]
 
 

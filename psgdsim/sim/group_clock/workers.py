@@ -198,7 +198,9 @@ class WorkerClocks:
         timing = await self.carry(collective, starts)
         entry.end = cluster.env.now
         self._transfers.append(timing)
-        cluster.timeline.add_collective(tag, self.ranks, collective.cost, starts, timing.ends)
+        is_split = collective.is_estimate and cluster.timeline.is_recording
+        costs = collective.costs_until(entry.end) if is_split else {entry.begin: collective.cost}
+        cluster.timeline.add_collective(tag, self.ranks, costs, starts, timing.ends)
         return timing.ends
 
     async def carry(self, collective: InFlightCollective, starts: Floats) -> CollectiveTiming:

@@ -62,12 +62,9 @@ def all_routes(topology: Topology) -> Iterator[tuple[RouteEnds, tuple[int, ...]]
     """Yield the ends and the links of every route, including the routes to and from the relay."""
     hosts = range(len(topology.hosts))
     for src in hosts:
-        for dst in hosts:
-            if src != dst:
-                yield (src, dst), topology.route(src, dst)
-        if topology.multicast == "relay":
-            yield (src, RELAY), topology.relay_route(src, True)
-            yield (RELAY, src), topology.relay_route(src, False)
+        relayed = [(src, RELAY), (RELAY, src)] if topology.multicast == "relay" else []
+        for ends in [*((src, dst) for dst in hosts if dst != src), *relayed]:
+            yield ends, route_between(topology, *ends)
 
 
 def route_between(topology: Topology, src: int, dst: int) -> tuple[int, ...]:

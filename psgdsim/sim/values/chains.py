@@ -17,7 +17,7 @@ from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import MAX_CHAINED, Kernel
-from psgdsim.sim.values.handles import DType, Leaf, Value, snapshot_leaf, type_code, unwrap, wrap
+from psgdsim.sim.values.handles import DType, Leaf, Value, snapshot_leaf, unwrap, wrap
 
 _InputShapes = tuple[tuple[int, ...], ...]
 """The shapes of a call's inputs."""
@@ -28,11 +28,9 @@ class ChainedValue(Value):
 
     __slots__ = ("_array", "_index", "chain")
 
-    def __init__(self, chain: CallChain, shape: tuple[int, ...], dtype: DType, code: int) -> None:
+    def __init__(self, chain: CallChain, shape: tuple[int, ...], dtype: DType) -> None:
         self.chain: CallChain | None = chain
-        self.shape = shape
-        self.dtype = dtype
-        self.code = code
+        super().__init__(shape, dtype)
 
     def set_array(self, array: Array, index: int | None = None) -> None:
         """Store the tensor, given as `array` or as `array[index]`."""
@@ -128,7 +126,7 @@ class CallChain:
         self._kernel = kernel
         self._state = state
         self._shapes = shapes
-        self._types = [(shape, dtype, type_code(shape, dtype)) for shape, dtype in types]
+        self._types = types
         self._device = jax.config.jax_default_device  # type: ignore[attr-defined]
         self.calls: list[_ChainedCall] = []
 

@@ -5,6 +5,7 @@ In lock step, no time changes a value. So the clock decides only which steps are
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -102,8 +103,8 @@ class VectorizedTraining:
         node = self._workers if rank < self._workers.world_size else self.nodes[-1]
         return jax.tree.map(lambda leaf: select_row(leaf, rank), list(node.models))
 
-    def stop(self, error: BaseException | None) -> None:
-        """End the programs, and compute what they have recorded; `error` has ended the clock, if anything."""
+    def finish(self, error: BaseException | None, clock_outcome: Callable[[], Outcome]) -> Outcome:
+        """End the programs, and return the clock's outcome with their values; `error` is that of the clock."""
         for program in self._programs:
             program.cancel()
         for job in list(self.jobs):
@@ -113,8 +114,11 @@ class VectorizedTraining:
         if self.resuming.has_caught_up:
             self.late_checks.finish()
             self._backend.compute_scalars()
+        outcome = clock_outcome()  # its rows read the scalars
+        self._add_values(outcome)
+        return outcome
 
-    def complete(self, outcome: Outcome) -> None:
+    def _add_values(self, outcome: Outcome) -> None:
         """Add the models, evaluations and counts of the stopped programs to the clock's outcome."""
         ways = {path for path in fast_paths.FAST_PATHS if path.name in outcome.ways} - {fast_paths.NO_VALUES}
         outcome.ways = fast_paths.ordered_names(ways | self.ways_used)

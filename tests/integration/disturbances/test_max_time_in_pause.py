@@ -23,7 +23,7 @@ WAITING = {
 }
 CASES = {
     "wait": {},
-    "min_workers": {"strategy": {"kind": "diloco", "period": 2, "on_peer_loss": "drop", "min_workers": 4}},
+    "min_workers": {"strategy": {"kind": "diloco", "period": 3, "on_peer_loss": "drop", "min_workers": 4}},
     "timed_as": {"timed_as": {"parameters": 1000}},
     "group clock": {"world_size": 40, "model": {"kind": "sized", "parameters": 1000}, "data": {"kind": "none"}},
 }
@@ -36,6 +36,9 @@ def test_the_run_ends_on_time_and_says_why(case, tmp_path):
     assert (summary["time_s"], summary["steps"], summary["ended_by"]) == (60.0, 5, "max_time")
     assert summary["efficiency"] < 5.1 / 60
     assert any("waited for workers" in line for line in said)
+    explanation = psgdsim.explain(tmp_path)
+    assert explanation.seconds == 60.0
+    assert explanation.bounds[0][:2] == ("recovery from lost workers, and joins", pytest.approx(55 / 60, rel=0.01))
 
 
 def test_the_result_is_the_last_step_and_can_be_extended(tmp_path):
@@ -54,7 +57,7 @@ def test_a_real_run_ends_with_the_step_of_the_simulation(case, tmp_path):
         | {
             "max_time": "4 s",
             "compute": {"kind": "constant", "time": "10 ms"},
-            "faults": [{"kind": "crash", "rank": 0, "at_step": 6, "restart_after": "1000 h"}],
+            "faults": [{"kind": "crash", "rank": 0, "at_step": 6, "restart_after": "6 s"}],
             "real": {"emulate": "user"},
         }
     )
@@ -63,7 +66,11 @@ def test_a_real_run_ends_with_the_step_of_the_simulation(case, tmp_path):
     for key in ("steps", "ended_by", "final", "params_sha256"):
         assert run.summary[key] == expected[key]
     assert "out-of-time" in run.summary["remark_codes"]
-    assert (run.folder / "checkpoints/step-5.safetensors").exists()
+    assert "never happened" not in (run.folder / "log.txt").read_text()
+    assert run.summary["efficiency"] < 0.5
+
+    steps = psgdsim.resume(run.folder, overrides=["max_time=1 h", "max_steps=7"]).steps
+    assert steps["time"][steps["step"] == 5].max() < 4 < steps["time"][steps["step"] == 6].min()
 
 
 def test_a_pause_before_the_first_step_fails(tmp_path):

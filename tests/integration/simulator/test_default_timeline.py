@@ -105,4 +105,21 @@ def test_explain_finds_the_one_slow_worker_among_many(strategy, tmp_path):
     keys = {"world_size": 200, "max_steps": 3, "strategy": {"kind": strategy}, "faults": [slow]}
     if strategy == "fedavg":
         keys["strategy"] |= {"client_fraction": 1.0, "local_steps": 1}
-    assert "rank 137" in psgdsim.explain(psgdsim.run(RING | keys, out=tmp_path)).bounds[0].what
+    run = psgdsim.run(RING | keys, out=tmp_path)
+    assert "rank 137" in psgdsim.explain(run).bounds[0].what
+    axes = run.plot("timeline").figure.axes[0]
+    assert "rank 137" in [label.get_text() for label in axes.get_yticklabels()]
+    assert max(axes.get_ylim()) < 30
+
+
+def test_explain_finds_a_link_that_becomes_slow_during_an_estimated_ring(tmp_path):
+    keys = {
+        "world_size": 40,
+        "max_steps": 1,
+        "timed_as": {"parameters": 1_000_000},
+        "changes": [{"kind": "bandwidth_trace", "rows": [["3 s", "host33.up", "1 Mbit/s"]]}],
+        "execution": "estimated",
+    }
+    run = psgdsim.run(RING | keys, out=tmp_path)
+    expected = 1 - 3 / run.summary["time_s"]
+    assert shares(psgdsim.explain(run))["link host33.up"] == pytest.approx(expected, abs=1 / 14)

@@ -37,7 +37,7 @@ MESSAGES = [
     messages.TimeUp(),
     messages.StepPassed(7),
     messages.LastStep(8),
-    messages.EndInPause(8),
+    messages.EndInPause(8, 2.5),
     messages.StopTraining(),
     messages.SaveRequest(12),
     messages.ResumeAfterBarrier(3, True, 0.125),

@@ -211,7 +211,7 @@ def test_truncated_timeline_is_labelled_and_fault_labels_do_not_overlap(tiny: di
     )
     axes = report.plot_timeline(result)
     assert axes.get_xlabel().startswith(
-        "time [min]\ngrey: not recorded, except around faults; the timeline ends at 2 min"
+        "time [min]\ngrey: not recorded, except near faults; the timeline ends at 2 min"
     )
     first, second = (text.get_window_extent() for text in axes.texts)
     assert not first.overlaps(second)

@@ -74,9 +74,10 @@ class CostCache:
         self._for_state = lru_cache(links.cache_size)(_StateCosts)
         self.select_state(links.cost_state_at(0.0))
 
-    def select_state(self, state: NetworkState) -> None:
-        """Select the state of the links for the next collectives."""
+    def select_state(self, state: NetworkState) -> CostCache:
+        """Select the state of the links for the next collectives, and return this cache."""
         self._current = self._for_state(state)
+        return self
 
     def forget(self) -> None:
         """Drop all cached cost models."""

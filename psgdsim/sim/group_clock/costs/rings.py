@@ -193,8 +193,8 @@ class _RecurrenceRingCost(_BaseRingCost):
 
     def _phase_by_phase(self, starts: Floats, phases: Iterator[tuple[Floats, Floats]]) -> CollectiveTiming:
         gaps = np.zeros_like(starts)
-        for begins, arrivals in phases:
-            gaps += np.maximum(predecessor_values(begins) - arrivals, 0.0)
+        for arrivals, next_begins in phase_gaps(phases):
+            gaps += np.maximum(next_begins - arrivals, 0.0)
         ends = np.maximum(arrivals, predecessor_values(arrivals))
         return CollectiveTiming(ends, ends - starts - gaps)
 
