@@ -18,7 +18,7 @@ target_accuracy: 0.95
 evaluate: {every: 10 steps}
 sweep:
   settings:   # each comment gives the steps and the total traffic
-    - {strategy: {kind: choco_sgd}, codec: {kind: scaled_sign}}                                 # 200 steps, 5.28 MB
+    - {strategy: {kind: choco_sgd}, codec: {kind: scaled_sign}, execution: exact}               # 200 steps, 5.28 MB
     - {strategy: {kind: bidirectional}, codec: {kind: ef21, codec: {kind: scaled_sign}}}        # 170 steps, 4.49 MB
     - {strategy: {kind: marina, probability: 0.05}, codec: {kind: qsgd, levels: 1}}             # 160 steps, 24.0 MB
     - {strategy: {kind: one_bit_adam, warmup_steps: 10}, optimizer.learning_rate: 0.001}        # 50 steps, 7.10 MB

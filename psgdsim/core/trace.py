@@ -471,12 +471,15 @@ class RankLog:
 
 def plain_rows(rows: Iterable[dict[str, Any]], read: Callable[[Any], Any]) -> list[dict[str, Any]]:
     """Return step rows with the recorded values converted to numbers by `read`."""
-    return [{name: _to_number(value, read) for name, value in row.items()} for row in rows]
+    return [
+        row | {name: _to_number(value, read) for name, value in row.items() if type(value) not in _NUMBER_TYPES}
+        for row in rows
+    ]
 
 
 def _to_number(value: Any, read: Callable[[Any], Any]) -> Any:
     """Convert a value to a Python number; return non-numbers unchanged."""
-    number = value if type(value) in _NUMBER_TYPES else read(value)
+    number = read(value)
     return number.item() if hasattr(number, "item") else number
 
 

@@ -39,14 +39,14 @@ class SharedLink(ProcessorSharing[int]):
         """Add a worker's message."""
         super().enter(worker, nbits, now)
         self._size[worker] = nbits
-        self.set_rate(min(self._ceiling, self._capacity / len(self)), now)
+        self.set_rate(min(self._ceiling, self._capacity / len(self._ends)), now)
 
     def finish(self) -> int:
         """Remove the message that finishes at `next_finish`, and return the message's worker."""
         now = self.next_finish
         worker = super().finish()
         self._total[worker] += self._size[worker]
-        self.set_rate(min(self._ceiling, self._capacity / max(1, len(self))), now)
+        self.set_rate(min(self._ceiling, self._capacity / (len(self._ends) or 1)), now)
         return worker
 
     def carried(self, now: float) -> Floats:

@@ -49,8 +49,11 @@ class ServerNetwork:
             push_entry = self._pushes[0][0] if self._pushes else math.inf
             reply_entry = self._replies[0][0] if self._replies else math.inf
             time = min(until, push_arrival, reply_arrival, push_entry, reply_entry)
-            if time < math.inf:
-                self._advance_to(time)
+            if time == math.inf:
+                return None
+            if time > self.link_stats.series.edge:
+                self.link_stats.series.advance(time)
+            self.now = time
 
             if time == until:
                 return None
@@ -62,11 +65,6 @@ class ServerNetwork:
             _, worker, nbits = waiting.popleft()
             self._occupancy.enter(routes.paths[worker].route, time)
             routes.link.enter(worker, nbits, time)
-
-    def _advance_to(self, time: float) -> None:
-        if time > self.link_stats.series.edge:
-            self.link_stats.series.advance(time)
-        self.now = time
 
     def _finish(self, routes: ServerRoutes) -> int:
         worker = routes.link.finish()

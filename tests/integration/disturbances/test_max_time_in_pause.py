@@ -49,6 +49,7 @@ def test_the_result_is_the_last_step_and_can_be_extended(tmp_path):
     assert psgdsim.resume(run.folder, overrides=["max_time=2000 h", "max_steps=8"]).summary["steps"] == 8
 
 
+@pytest.mark.real
 @pytest.mark.parametrize("case", ["wait", "min_workers"])
 def test_a_real_run_ends_with_the_step_of_the_simulation(case, tmp_path):
     scenario = (
