@@ -21,7 +21,7 @@ evaluate: {every: 10 steps}
 sweep:
   settings:   # each comment gives the total traffic and the time
     - {strategy: {kind: all_reduce}}                                  # 162 MB, 5.81 s
-    - {strategy: {kind: fast}}                                        # 162 MB, 3.3 s
+    - {strategy: {kind: fast}, execution: exact}                      # 162 MB, 3.3 s
     - {strategy: {kind: pa}}                                          # 162 MB, 5.81 s
     - {strategy: {kind: local_sgd}}                                   # 23.6 MB, 4.08 s
     - {strategy: {kind: slow_mo, period: 8}}                          # 11.8 MB, 2.18 s
@@ -36,6 +36,6 @@ sweep:
     - {strategy: {kind: laq}}                                         # 199 MB, 23.4 s
     - {strategy: {kind: gradient_coding, stragglers: 1}}              # 184 MB, 19.1 s
     - {strategy: {kind: coded_shuffle, redundancy: 7}}                # 93.6 MB, 28.1 s
-    - {strategy: {kind: d_psgd}}                                      # 201 MB, 3.49 s
-    - {strategy: {kind: sgp}}                                         # 109 MB, 5.23 s
+    - {strategy: {kind: d_psgd}, execution: exact}                    # 201 MB, 3.49 s
+    - {strategy: {kind: sgp}, execution: exact}                       # 109 MB, 5.23 s
     - {strategy: {kind: ad_psgd}}                                     # 99.9 MB, 3.1 s

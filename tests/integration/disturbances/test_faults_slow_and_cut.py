@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import numpy as np
@@ -216,11 +217,11 @@ def test_restarted_rank_reconnects_to_lost_peers():
 )
 def test_outage_disconnects_separated_pairs_checking_each_route_once(topology, links, pairs):
     env, network, parted, asked = simpy.Environment(), topology.build(5), [], []
+    watched = replace(network, route=lambda src, dst: asked.append((src, dst)) or network.route(src, dst))
     post = SimpleNamespace(
-        route=lambda src, dst: asked.append((src, dst)) or network.route(src, dst),
         disconnect=lambda causes: parted.extend(f"{rank}{other}" for rank, other in causes),
     )
-    outages = PartitionTracker(env, SimpleNamespace(topology=network), post, range(5), 10.0, lambda: None)
+    outages = PartitionTracker(env, SimpleNamespace(topology=watched), post, range(5), 10.0, lambda: None)
     for link in network.names.matching(links):
         outages.on_link_down(link)
     env.run()

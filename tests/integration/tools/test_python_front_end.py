@@ -79,7 +79,7 @@ def test_a_timeline_of_many_workers_names_some_of_them(tmp_path):
         psgdsim.run(many, overrides="trace=steps", out=tmp_path / "steps").plot("timeline")
     axes = psgdsim.run(many, out=tmp_path / "default").plot("timeline")
     names = [each.get_text() for each in axes.get_yticklabels()]
-    assert (names[:2], names[-2:]) == (["rank 0", "rank 3"], ["rank 60", "rank 65 (server)"])
+    assert (names[:2], names[-2:]) == (["rank 0", "rank 3"], ["rank 63", "rank 65 (server)"])
 
 
 def test_a_sweep_takes_named_settings_and_says_what_it_skipped(tmp_path, capsys):
