@@ -36,6 +36,9 @@ KERNEL_COST: Final = 2e-5
 ARRAY_COST: Final = 6e-5
 """CPU seconds: of a message, of a call of a kernel, and of each array of the model in a step of a rank."""
 
+VALUES_FACTOR: Final = 3
+"""How many times as much these cost at least if the arrays have values."""
+
 SLOW_RUN_SECONDS: Final = 10.0
 """A run that takes longer is announced [s]."""
 
@@ -95,6 +98,7 @@ def _dense_method_notice(experiment: Experiment, num_messages: int, num_steps: f
     num_updates = num_models * experiment.world_size
     num_arrays = len(experiment.clock_task.backward.leaf_nbytes)
     seconds = num_steps * (MESSAGE_COST * num_messages + ARRAY_COST * num_arrays * num_updates)
+    seconds *= VALUES_FACTOR if experiment.task.model.facts.has_values else 1
     if not SLOW_RUN_SECONDS <= seconds < math.inf:
         return None
     work = f"{num_messages:,} messages and {num_updates:,} updates of a model in each step"
