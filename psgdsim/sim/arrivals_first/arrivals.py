@@ -6,6 +6,7 @@ import itertools
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from heapq import heappop, heappush
 from typing import NamedTuple
 
@@ -43,7 +44,10 @@ class ArrivalLoop:
         workers = range(experiment.world_size)
         self.network = network = ServerNetwork(links)
         self.budget = experiment.timeline_budget()
-        self.logs = [experiment.start_log(rank, lambda: network.now, self.budget) for rank in range(len(workers) + 1)]
+        self.logs = [
+            experiment.start_log(rank, partial(getattr, network, "now"), self.budget)
+            for rank in range(len(workers) + 1)
+        ]
         self.new_rows: list[Row] = []
         self.unapplied: set[int] = set()
 
@@ -62,6 +66,7 @@ class ArrivalLoop:
         self._stop_queue: deque[int] = deque()  # the first one is being told to stop
         self._is_over = False
         for worker in workers:
+            self.logs[worker].enter("transfer")  # until the last step, whenever it does not compute
             self._send(worker, frames.request, self._answer_request, is_push=True)
 
     def run_step(self) -> Sequence[int]:
@@ -87,20 +92,19 @@ class ArrivalLoop:
             return
         worker, is_push = arrival
         start, nbytes, handle = self._in_flight.pop(worker)
-        log = self.logs[worker]
-        tag, sender, receiver = ("push", log, self._server) if is_push else ("pull", self._server, log)
-        sender.leave("transfer")
-        receiver.leave("transfer")
-        sender.add_event("send", tag, start, peer=receiver.rank, nbytes=nbytes)
-        receiver.add_event("receive", tag, start, peer=sender.rank, nbytes=nbytes)
+        if self._server.max_events:
+            tag, src, dst = ("push", worker, self._server.rank) if is_push else ("pull", self._server.rank, worker)
+            self.logs[src].add_event("send", tag, start, peer=dst, nbytes=nbytes)
+            self.logs[dst].add_event("receive", tag, start, peer=src, nbytes=nbytes)
         handle(worker)
+        if not self._in_flight:
+            self._server.leave("transfer")
 
     def _send(self, worker: int, sizes: MessageSizes, handle: Callable[[int], None], *, is_push: bool = False) -> None:
         """Send a message between a worker and the server; `handle` gets the worker on arrival."""
-        log = self.logs[worker]
-        (log if is_push else self._server).count_sent(*sizes)
-        log.enter("transfer")
-        self._server.enter("transfer")
+        self.logs[worker if is_push else -1].count_sent(*sizes)
+        if is_push and not self._in_flight:  # a reply follows an arrival without a gap
+            self._server.enter("transfer")
         self._in_flight[worker] = self.network.now, sizes[0], handle
         self.network.send(worker, sizes[0], is_push=is_push)
 
@@ -115,6 +119,8 @@ class ArrivalLoop:
             self._stop_queue.append(worker)
             if len(self._stop_queue) == 1:
                 self._send(worker, self._frames.stop, self._stop_next)
+            else:
+                self.logs[worker].leave("transfer")
             return
         staleness = self._num_updates - self._versions[worker]
         self._num_updates += 1
@@ -125,8 +131,9 @@ class ArrivalLoop:
         self._send(worker, self._frames.reply, self._end_step)
 
     def _stop_next(self, _stopped: int) -> None:
-        self._stop_queue.popleft()
+        self.logs[self._stop_queue.popleft()].leave("transfer")
         if self._stop_queue:
+            self.logs[self._stop_queue[0]].enter("transfer")
             self._send(self._stop_queue[0], self._frames.stop, self._stop_next)
 
     # --- workers ----------------------------------------------------------------------------------------------

@@ -119,16 +119,13 @@ class LinkOccupancy:
         self._change_count(-1, links, now)
 
     def _change_count(self, change: int, links: Iterable[int], now: float) -> None:
-        all_num = self._num
-        since = self._since
         for link in links:
-            num = all_num[link]
-            if now > since[link]:
-                if num:
-                    self._integral[link] += num * (now - since[link])
-                    self._max[link] = max(self._max[link], num)
-                since[link] = now
-            all_num[link] = num + change
+            num = self._num[link]
+            if num and now > self._since[link]:
+                self._integral[link] += num * (now - self._since[link])
+                self._max[link] = max(self._max[link], num)
+            self._since[link] = now
+            self._num[link] = num + change
 
     def mean_and_max(self, now: float) -> list[tuple[float, int]]:
         """Return each link's time-averaged and maximum number of messages up to `now`."""
