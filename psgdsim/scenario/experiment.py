@@ -40,12 +40,14 @@ from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
 from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large_model
 from psgdsim.scenario.checks import build_metric_set, metric_goals
 from psgdsim.scenario.disturbances.changes import NetworkChange
+from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.disturbances.faults import Fault, with_faults
 from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.symmetric import Symmetric
 from psgdsim.topologies.base import Topology, TopologyPart
 
@@ -228,6 +230,12 @@ class Experiment:
     def counting_ranks(self) -> range:
         """The counting ranks (see `Strategy`)."""
         return self.strategy.counting_ranks(self.world_size)
+
+    @property
+    def engines(self) -> Engines:
+        """The engines that the strategy declares; no declaration covers postprocessors or Byzantine workers."""
+        has_liars = any(spec.kind == ByzantineFault.kind for spec in self.scenario.faults)
+        return Engines() if has_liars or self.strategy.updates.is_postprocessed else self.strategy.engines
 
     def lines(self) -> list[str]:
         """Return the notes on data, model, measures and faults that are shown before a run."""

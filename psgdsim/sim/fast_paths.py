@@ -15,12 +15,9 @@ from pydantic import BaseModel, TypeAdapter
 from pydantic.fields import FieldInfo
 
 from psgdsim.scenario.disturbances.changes import Jitter, PacketLoss
-from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.disturbances.faults import DisconnectEffect, Fault, KillEffect, ThrottleEffect
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.schema import Scenario
-from psgdsim.strategies.async_updates import AsyncUpdates
-from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.symmetric import Symmetric, has_built_in_programs
 
 
@@ -128,21 +125,10 @@ def is_symmetric(experiment: Experiment) -> bool:
     return isinstance(strategy.worker, Symmetric) and strategy.is_lock_step and not strategy.num_servers
 
 
-def _declared_engines(experiment: Experiment) -> Engines:
-    """Return the strategy's declaration, which does not cover postprocessors or Byzantine workers."""
-    has_liars = any(spec.kind == ByzantineFault.kind for spec in experiment.scenario.faults)
-    return Engines() if has_liars or experiment.strategy.updates.is_postprocessed else experiment.strategy.engines
-
-
-def async_updates(experiment: Experiment) -> AsyncUpdates | None:
-    """Return the rule of a server that applies each gradient on arrival and does nothing else, if there is one."""
-    return _declared_engines(experiment).arrivals_first
-
-
 def _has_uniform_workers(experiment: Experiment) -> bool:
     """Return whether all workers do the same in one group, and none reads a single other worker's payload."""
     strategy = experiment.strategy
-    if not (_declared_engines(experiment).vectorized and strategy.is_lock_step and strategy.num_servers <= 1):
+    if not (experiment.engines.vectorized and strategy.is_lock_step and strategy.num_servers <= 1):
         return False
     if strategy.recovery.elasticity is not None and not is_symmetric(experiment):
         return False
@@ -350,7 +336,7 @@ ARRIVALS_FIRST: Final = FastPath(
     "arrivals first",
     "finds when an asynchronous server gets each gradient, and then applies them in one compiled loop",
     (
-        FastPathCondition("`Engines.arrivals_first`", lambda run: async_updates(run) is not None),
+        FastPathCondition("`Engines.arrivals_first`", lambda run: run.engines.arrivals_first is not None),
         _NO_TIMED_AS,
         _MAY_ROUND,
         FastPathCondition(

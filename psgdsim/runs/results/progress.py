@@ -11,7 +11,6 @@ from psgdsim.base.lazy import np
 from psgdsim.compat.summaries import former_is_lock_step, former_num_models, former_samples
 from psgdsim.core.columns import NON_METRIC_COLUMNS
 from psgdsim.scenario.stored import scenario_data
-from psgdsim.sim import fast_paths
 
 if TYPE_CHECKING:
     from psgdsim.core.trace import Outcome, RankReport
@@ -86,7 +85,7 @@ def _has_unused_gradients(experiment: Experiment, outcome: Outcome) -> bool:
     strategy = experiment.strategy
     if strategy.steps.has_epochs:
         return False
-    if fast_paths.async_updates(experiment) is not None or experiment.has_undeclared_redundancy(outcome):
+    if experiment.engines.arrivals_first is not None or experiment.has_undeclared_redundancy(outcome):
         return True
     if experiment.leading_server(outcome.reports) is not None:
         return True

@@ -49,7 +49,7 @@ def run(experiment: Experiment, progress: ProgressCallback | None = None, journa
         EngineNotApplicable: the network, a kernel or an update turns out to need the event-driven engine.
     """
     links = ServerLinks.for_experiment(experiment, experiment.topology.build(experiment.num_ranks))
-    rule = fast_paths.async_updates(experiment)
+    rule = experiment.engines.arrivals_first
     if links is None or rule is None:
         raise EngineNotApplicable("messages may meet on other links than the server's")
     with reduced_gc(experiment.num_ranks):

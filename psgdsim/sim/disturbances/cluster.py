@@ -12,7 +12,6 @@ from psgdsim.core.node import Message
 from psgdsim.core.views.downtimes import DowntimeLog
 from psgdsim.scenario.disturbances.changes import BackgroundLoad, LinkSchedule
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim import fast_paths
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.disturbance_log import DisturbanceLog
 from psgdsim.sim.disturbances.link_changes import BackgroundTraffic, LinkConditions, LinkScheduler, MessageDelays
@@ -76,7 +75,7 @@ class SimCluster:
         self.links_of_fault = virtual.links_by_fault
 
         occupancy = LinkOccupancy(len(self.topology.links))
-        is_plain_async = fast_paths.async_updates(experiment) and not (experiment.faults or scenario.network.tcp_model)
+        is_plain_async = experiment.engines.arrivals_first and not (experiment.faults or scenario.network.tcp_model)
         server_links = ServerLinks.for_experiment(experiment, self.topology) if is_plain_async else None
         self.network = SimNetwork(env, self.topology, scenario.network, occupancy=occupancy, server_links=server_links)
         self.link_stats = LinkStats(self.network, occupancy, len(self.physical.links))
