@@ -70,7 +70,7 @@ def test_the_engines_list_only_keys_that_exist():
     ("name", "place"),
     [
         ("ring", "vectorized.nodes.VectorizedNode.shortcut"),
-        ("ring", "vectorized.training.VectorizedTraining.complete"),
+        ("ring", "vectorized.training.VectorizedTraining.finish"),
         ("synchronous server", "group_clock.server.GroupServerNode.push"),
         ("asynchronous server", "arrivals_first.gradients._update_loop"),
         ("asynchronous server", "arrivals_first.gradients.AsyncUpdateRunner.add"),
