@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from itertools import groupby
+from itertools import groupby, pairwise
 from operator import itemgetter
 from typing import Final, NamedTuple
 
+from psgdsim.core.trace import TraceEvent
 from psgdsim.report.explain.critical_path import PathSegment, to_nanoseconds
+from psgdsim.report.explain.outages import NetworkOutages, Spans
 from psgdsim.topologies.base import Topology
 
 GRADIENTS: Final = "gradients"
@@ -81,11 +83,14 @@ def advice_text(goal: str, remedies: Sequence[str] = ()) -> str:
 class NetworkAttribution:
     """Attributes message time to the latency and links of a simulated network, based on link utilisation."""
 
-    def __init__(self, topology: Topology, utilisation: Mapping[str, float]) -> None:
+    def __init__(
+        self, topology: Topology, utilisation: Mapping[str, float], disturbances: Iterable[tuple[int, TraceEvent]] = ()
+    ) -> None:
         self._topology, self._utilisation = topology, utilisation
+        self._outages = NetworkOutages(topology, disturbances)
 
     def split_message(self, piece: PathSegment) -> Iterator[CauseInterval]:
-        """Yield the latency of a message, then the busiest link of its route."""
+        """Yield the latency of a message, then the busiest link of its route, or an outage on it."""
         topology = self._topology
         if topology.relay_host is None or piece.event is None or (piece.dst >= 0 and not piece.copying):
             yield from self._split_along_route(self._route_links(piece.rank, piece.dst), piece)
@@ -111,12 +116,23 @@ class NetworkAttribution:
         entry = min(piece.end, piece.start + latency)
         if entry > piece.start:
             yield CauseInterval(piece.start, entry, BottleneckCause(LATENCY))
-        if entry < piece.end:
-            yield CauseInterval(
-                entry,
-                piece.end,
-                BottleneckCause(LINK, self._busiest_link(route)) if route else BottleneckCause(MESSAGES),
-            )
+        if piece.ties:
+            yield from self._split_among_ties(piece.ties, entry, piece.end)
+        elif entry < piece.end:
+            parts = [CauseInterval(entry, piece.end, self._bottleneck(route))]
+            for name, spans in self._outages.blocking(piece, route):
+                parts = [each for part in parts for each in split_overlaps(part, spans, name)]
+            yield from parts
+
+    def _split_among_ties(self, sends: Sequence[PathSegment], start: int, end: int) -> Iterator[CauseInterval]:
+        """Give the bottleneck of each send an equal part of an interval [ns]."""
+        edges = (start + (end - start) * i // len(sends) for i in range(len(sends) + 1))
+        for send, (first, last) in zip(sends, pairwise(edges), strict=True):
+            if first < last:
+                yield CauseInterval(first, last, self._bottleneck(self._route_links(send.rank, send.dst)))
+
+    def _bottleneck(self, route: tuple[int, ...]) -> BottleneckCause:
+        return BottleneckCause(LINK, self._busiest_link(route)) if route else BottleneckCause(MESSAGES)
 
     def site_size(self, world_size: int) -> int | None:
         """Return the number of workers per site, if the links between sites are the busiest.
@@ -182,15 +198,15 @@ def split_redundancy(gradients: CauseInterval, usual: int, redundancy: float) ->
         yield CauseInterval(middle, end, BottleneckCause(REDUNDANCY))
 
 
-def split_recoveries(part: CauseInterval, recoveries: Sequence[tuple[int, int]]) -> Iterator[CauseInterval]:
-    """Split an interval and attribute its overlaps with `recoveries` (ascending [ns]) to recovery."""
+def split_overlaps(part: CauseInterval, spans: Spans, kind: str) -> Iterator[CauseInterval]:
+    """Split an interval and attribute its overlaps with `spans` to a cause of another kind."""
     time = part.start
-    for start, end in recoveries[bisect_right(recoveries, time, key=itemgetter(1)) :]:
+    for start, end in spans[bisect_right(spans, time, key=itemgetter(1)) :]:
         if start >= part.end:
             break
         if start > time:
             yield CauseInterval(time, start, part.cause)
-        yield CauseInterval(max(start, time), time := min(end, part.end), BottleneckCause(RECOVERY))
+        yield CauseInterval(max(start, time), time := min(end, part.end), BottleneckCause(kind))
     if time < part.end:
         yield part._replace(start=time)
 

@@ -19,6 +19,9 @@ from psgdsim.core.trace import LATENCY_EVENT, TraceEvent
 TICK: Final = 1
 """Timeline times are rounded, so times this close count as equal [ns]."""
 
+TIED_DURATION: Final = 0.99
+"""A collective's sends with at least this fraction of the longest one's duration share the blame."""
+
 UNRECORDED: Final = "waiting for processes that were lost with their timelines"
 """The name of the time before a message whose sender has left no events."""
 
@@ -36,6 +39,7 @@ class PathSegment(NamedTuple):
         event: the event; None if the timeline has none for this interval.
         dst: the receiver of a message; -1 for a multicast or if this is not a message.
         copying: for a multicast, the time that the receiver spent meanwhile receiving this and other copies [ns].
+        ties: for a whole collective, the sends that take about as long as this one, which is among them.
     """
 
     start: int
@@ -44,6 +48,7 @@ class PathSegment(NamedTuple):
     event: TraceEvent | None = None
     dst: int = -1
     copying: int = 0
+    ties: Sequence[PathSegment] = ()
 
     @property
     def is_message(self) -> bool:
@@ -108,11 +113,14 @@ class CriticalPath:
             lambda: _RankTimeline(()), {rank: _RankTimeline(rank_events) for rank, rank_events in events.items()}
         )
         self._send_starts: defaultdict[tuple[int, int, str], list[int]] = defaultdict(list)
-        self._slowest: dict[tuple[str, int], list[PathSegment]] = {}  # the longest messages of each tag and start
+        self._sends: defaultdict[tuple[str, int], list[PathSegment]] = defaultdict(list)  # by tag and start
+        self._collectives: set[tuple[str, int]] = set()  # their tags and starts
         for rank, rank_events in events.items():
             for event in rank_events:
                 if event.kind == "send":
                     self._add_send(rank, event)
+                elif event.kind == "receive" and event.peer < 0:
+                    self._collectives.add((event.name, to_nanoseconds(event.start)))
         for starts in self._send_starts.values():
             starts.sort()
         self._blamed_time: defaultdict[tuple[bool, int], int] = defaultdict(int)
@@ -120,11 +128,7 @@ class CriticalPath:
     def _add_send(self, rank: int, event: TraceEvent) -> None:
         piece = PathSegment(to_nanoseconds(event.start), to_nanoseconds(event.end), rank, event, event.peer)
         self._send_starts[rank, event.peer, event.name].append(piece.start)
-        slowest = self._slowest.setdefault((event.name, piece.start), [])
-        if slowest and piece.end > slowest[0].end + TICK:
-            slowest.clear()
-        if not slowest or piece.end >= slowest[0].end - TICK:
-            slowest.append(piece)
+        self._sends[event.name, piece.start].append(piece)
 
     def ending_at(self, rank: int, time: float) -> list[PathSegment]:
         """Return the critical path that ends at `rank` at `time` [s], in chronological order and without gaps."""
@@ -167,20 +171,30 @@ class CriticalPath:
     def _event_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         start, end, event = slot
         if event.kind == "send":
-            return PathSegment(start, end, rank, event, event.peer)
+            return self._with_ties(PathSegment(start, end, rank, event, event.peer), event.name)
         if event.kind == "receive" and event.peer < 0:
             return self._collective_segment(rank, slot)
         if event.kind == "receive":
             return self._message_segment(rank, slot)
-        return PathSegment(self._ranks[rank].compute_start(slot), end, rank, event)
+        if event.kind in _WORK:
+            start = self._ranks[rank].compute_start(slot)
+        return PathSegment(start, end, rank, event)
 
     def _collective_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         """Return the segment that a collective's member waited for: the slowest send, then the hops."""
-        sends = self._slowest.get((slot.event.name, slot.start))
-        slowest = self._least_blamed(sends) if sends else PathSegment(slot.start, slot.start, rank)
+        sends = self._sends.get((slot.event.name, slot.start)) or [PathSegment(slot.start, slot.start, rank)]
+        end = max(send.end for send in sends)
+        slowest = self._least_blamed([send for send in sends if send.end >= end - TICK])
         if slowest.end >= slot.end - TICK:
-            return slowest
+            return self._with_ties(slowest, slot.event.name)
         return PathSegment(slowest.end, slot.end, slowest.rank, slot.event._replace(kind="pause", name=LATENCY_EVENT))
+
+    def _with_ties(self, send: PathSegment, tag: str) -> PathSegment:
+        """Return a send with its `ties`, if it is part of a whole collective."""
+        if (tag, send.start) not in self._collectives:
+            return send
+        earliest = send.start + TIED_DURATION * (send.end - send.start)
+        return send._replace(ties=[other for other in self._sends[tag, send.start] if other.end >= earliest])
 
     def _message_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         """Return a message's segment, starting at the send; for a multicast, at the send to the relay."""

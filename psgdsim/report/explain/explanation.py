@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from psgdsim.base.errors import PsgdsimError, join_with_and, plural
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.output.wording import cli_or_python, setting_advice
-from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
+from psgdsim.core.trace import SLOWDOWN_EVENT, VOTE_EVENT, WRITE_EVENT, TraceEvent
 from psgdsim.report.explain import causes
 from psgdsim.report.explain.critical_path import CriticalPath, PathSegment, to_nanoseconds
 from psgdsim.report.scripts import ScriptWait, waits_table
@@ -255,7 +255,7 @@ def explain(record: RunTrace) -> Explanation:
     path[:1] = [first._replace(start=max(begin, first.start)) for first in path[:1]]
     intervals = list(_split_path(record, path))
     if recoveries := [(to_nanoseconds(start), to_nanoseconds(end)) for start, end in record.recoveries]:
-        intervals = [interval for part in intervals for interval in causes.split_recoveries(part, recoveries)]
+        intervals = [each for part in intervals for each in causes.split_overlaps(part, recoveries, causes.RECOVERY)]
     pause = _final_pause(record, last)
     intervals += pause
     names = _name_causes(intervals, _slow_ranks(record, path))
@@ -310,6 +310,8 @@ def _unexplained_rounds(record: RunTrace, last: StepEnd, num_rounds: int) -> tup
 
 
 def _cause_advice(record: RunTrace, cause: causes.BottleneckCause, name: str) -> str:
+    if cause.kind.startswith(SLOWDOWN_EVENT):
+        return record.advice(causes.SEND_LESS)
     is_usual_computation = name == causes.GRADIENTS
     return "" if is_usual_computation or cause.kind not in _GOALS else record.advice(_GOALS[cause.kind])
 

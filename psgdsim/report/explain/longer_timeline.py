@@ -12,6 +12,7 @@ from psgdsim.core.timeline_budget import EXPLAINED_EVENTS, TIMELINE_EVENTS
 from psgdsim.core.trace import Outcome
 from psgdsim.report.explain.explanation import RunTrace
 from psgdsim.report.explain.records import changed_scenario
+from psgdsim.report.explain.timeline import simulated_timeline
 from psgdsim.runs.results.read import StoredRun, merge_user_objects
 from psgdsim.scenario.experiment import Experiment, build
 
@@ -36,9 +37,8 @@ def with_longer_timeline(run: StoredRun, trace: RunTrace) -> RunTrace:
     end = float(run.steps["time"][is_same_step].max(initial=0.0))
     if not math.isclose(max(ends, default=math.inf), end, rel_tol=1e-12):
         return trace
-    events = {report.rank: [event for event in report.events if event.kind != "fault"] for report in outcome.reports}
     end = min(trace.end if num_steps == trace.num_steps else end, outcome.timeline_end or 0.0)
-    return replace(trace, events=events, complete_until=end)
+    return replace(trace, events=simulated_timeline(outcome).events, complete_until=end)
 
 
 def _simulate_clock(run: StoredRun, num_steps: int) -> tuple[Experiment, Outcome]:

@@ -11,7 +11,7 @@ import msgspec
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import write_atomically
-from psgdsim.core.trace import TraceEvent
+from psgdsim.core.trace import OUTAGE_EVENT, Outcome, TraceEvent
 
 TRACE_FILE: Final = "trace.json"
 
@@ -23,7 +23,7 @@ _SORT_EVENT: Final = {"ph": "M", "pid": _MARKS_PID, "tid": 0, "name": "process_s
 _MARKS_PREFIX: Final = f", {json.dumps(_NAME_EVENT)}".encode()
 _END: Final = b"]}"
 
-_KINDS: Final = frozenset({"compute", "encode", "send", "receive", "pause"})
+_KINDS: Final = frozenset({"compute", "encode", "send", "receive", "pause", "fault", "change"})
 
 
 class _TraceEventArgs(msgspec.Struct):
@@ -48,11 +48,12 @@ class _TraceDocument(msgspec.Struct):
 
 
 class StoredTimeline(NamedTuple):
-    """Each rank's events without the faults; `RunTrace` documents the other fields."""
+    """Each rank's possible parts of a critical path, and the other faults and changes; also see `RunTrace`."""
 
     events: dict[int, list[TraceEvent]]
     is_cut: bool
     complete_until: float | None
+    disturbances: list[tuple[int, TraceEvent]]
 
 
 def read_timeline(folder: Path) -> StoredTimeline:
@@ -67,16 +68,38 @@ def read_timeline(folder: Path) -> StoredTimeline:
         raise PsgdsimError(f"{folder / TRACE_FILE}: cannot be read: {error.strerror}") from None
     except msgspec.MsgspecError as error:
         raise PsgdsimError(f"{folder / TRACE_FILE}: not a timeline of psgdsim: {error}") from None
-    events: dict[int, list[TraceEvent]] = {}
-    for row in timeline.traceEvents:
-        if row.cat in _KINDS:
-            args, start = row.args, row.ts / 1e6
-            event = TraceEvent(
-                row.cat, args.tag or row.name, start, start + row.dur / 1e6, args.step, args.peer, args.nbytes
-            )
-            events.setdefault(row.pid, []).append(event)
+    rows = (row for row in timeline.traceEvents if row.cat in _KINDS)
+    events = ((row.pid, _trace_event(row)) for row in rows)
     end = timeline.otherData.get("complete_until_ns")
-    return StoredTimeline(events, timeline.otherData.get("dropped_events", 0) > 0, None if end is None else end / 1e9)
+    is_cut = timeline.otherData.get("dropped_events", 0) > 0
+    return _make_timeline(events, None if end is None else end / 1e9, is_cut=is_cut)
+
+
+def simulated_timeline(outcome: Outcome) -> StoredTimeline:
+    """Return the timeline that a simulation would store."""
+    events = [(report.rank, event) for report in outcome.reports for event in report.events]
+    events += [(-1, event) for event in outcome.network_events]
+    is_cut = any(report.dropped_events for report in outcome.reports)
+    return _make_timeline(events, outcome.timeline_end, is_cut=is_cut)
+
+
+def _trace_event(row: _TraceEventRow) -> TraceEvent:
+    args, start = row.args, row.ts / 1e6
+    return TraceEvent(row.cat, args.tag or row.name, start, start + row.dur / 1e6, args.step, args.peer, args.nbytes)
+
+
+def _make_timeline(events: Iterable[tuple[int, TraceEvent]], end: float | None, *, is_cut: bool) -> StoredTimeline:
+    """Separate the disturbances; a freeze stays with its rank, since nothing else fills that time."""
+    timeline = StoredTimeline({}, is_cut, end, [])
+    for rank, event in events:
+        if event.kind in ("fault", "change") and event.name != "freeze":
+            timeline.disturbances.append((rank, event))
+        else:
+            timeline.events.setdefault(rank, []).append(event)
+    pauses = {event.name for each in timeline.events.values() for event in each if event.kind == "pause"}
+    if any(OUTAGE_EVENT in name for name in pauses):  # the group clock has already taken them out of the messages
+        timeline.disturbances.clear()
+    return timeline
 
 
 def mark_critical_path(folder: Path, spans: Iterable[tuple[int, int, str]]) -> None:

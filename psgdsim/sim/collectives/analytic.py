@@ -29,8 +29,8 @@ from psgdsim.sim.collectives.results import collective_results
 from psgdsim.sim.collectives.routes import GroupRouteCache
 from psgdsim.sim.network.fluid import TIME_TOLERANCE
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.paths import MessageRemainder
-from psgdsim.sim.network.ring_model import RingTiming, transfer_between, uncontended_rate
+from psgdsim.sim.network.paths import MessageRemainder, uncontended_rate
+from psgdsim.sim.network.ring_model import RingTiming, transfer_between
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.frame_sizes import MessageSizes
 from psgdsim.sim.ranks.process import RankProcess

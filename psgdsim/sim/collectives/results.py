@@ -5,14 +5,37 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, cast
 
+import numpy as np
+
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.types import Payload
+from psgdsim.base.types import Array, Payload
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.core.collectives.base import CUT
+from psgdsim.core.collectives.base import CUT, chunk_offsets
 from psgdsim.core.collectives.direct import STACK, UNSTACK
 from psgdsim.core.fast_paths import CollectivePattern
-from psgdsim.sim.network.ring_model import RING_SUM
+from psgdsim.core.node import Kernel
 from psgdsim.sim.values.rows import CollectiveKernel
+
+
+def _sum_in_ring_order(vectors: Sequence[Array] | Array) -> Array:
+    """Sum each element in ring order, as the messages would: the sum of chunk i starts at rank i."""
+    if len(vectors[0]) >= 2**31:  # too long for jax's indices; such a model is simulated without values
+        return sum(vectors[1:], vectors[0])
+    stacked: Array = vectors
+    if isinstance(vectors, list | tuple):
+        stacked = jnp.stack(vectors)
+    element = jnp.arange(stacked.shape[1])
+    ends = np.array(chunk_offsets(len(element), len(vectors))[1:], np.int32)
+    chunk = jnp.searchsorted(ends, element, side="right", method="scan_unrolled")
+
+    def add(distance: Array, total: Array) -> Array:
+        return stacked[(chunk + distance) % len(vectors), element] + total
+
+    return jax.lax.fori_loop(1, len(vectors), add, stacked[chunk, element])
+
+
+RING_SUM = Kernel("ring_sum", lazy_jit(_sum_in_ring_order), is_concurrent=True)
+"""`(vectors of all ranks) -> vector`: the result of a ring all-reduce, bit for bit; the vectors may be stacked."""
 
 
 def _sum_in_order(vectors: Any) -> Any:

@@ -68,12 +68,8 @@ class CollectiveConditions:
 
     def are_undisturbed(self, state: NetworkState, starts: Floats, ends: Floats) -> bool:
         """Return whether the links stay in `state`, and no worker is frozen, from `starts` to `ends` [s]."""
-        last = float(ends.max())
-        for interval in self._intervals_from(0.0):
-            if interval.state is not state:
-                return False
-            if interval.end >= last:
-                break
+        if any(interval.state is not state for interval in self.intervals_between(0.0, float(ends.max()))):
+            return False
         return self._freezes is None or self.first_freeze(starts, ends).min() == math.inf
 
     def _intervals_from(self, time: float) -> Iterator[LinkInterval]:
@@ -85,6 +81,13 @@ class CollectiveConditions:
             if self._ends[index] > time:
                 yield self._intervals[index]
             index += 1
+
+    def intervals_between(self, start: float, end: float) -> Iterator[LinkInterval]:
+        """Yield the intervals that overlap a span [s]; at least one."""
+        for interval in self._intervals_from(start):
+            yield interval
+            if interval.end >= end:
+                return
 
     def interval_at(self, time: float) -> LinkInterval:
         """Return the state of the links at a time [s]."""
@@ -124,12 +127,9 @@ class CollectiveConditions:
     def first_change(self, begins: Floats, ends: Floats, by_state: TimesByState, usual: NetworkState) -> Floats:
         """Return when `by_state` first differs from `by_state(usual)` during each message [s], or infinity."""
         first = np.full(len(begins), math.inf)
-        last = ends.max()
-        for interval in self._intervals_from(begins.min()):
+        for interval in self.intervals_between(begins.min(), ends.max()):
             is_met = (by_state(interval.state) != by_state(usual)) & (interval.start < ends) & (interval.end > begins)
             first = np.where(is_met, np.minimum(first, interval.start), first)
-            if interval.end >= last:
-                break
         return first
 
     # --- frozen workers ---------------------------------------------------------------------------------------

@@ -52,7 +52,7 @@ class GroupNeighbourhood(GossipNeighbourhood):
         find_cost = partial(CostCache.gossip_cost, graph=self._graph, payload=payload)
         collective = InFlightCollective(self._cluster, workers.ranks, workers.costs, find_cost, starts)
         ends = (await workers.carry(collective, starts)).ends
-        messages = self._record_messages(tag, find_cost(workers.costs).burst, starts, ends)
+        messages = self._record_messages(tag, collective, find_cost(workers.costs).burst, starts, ends)
 
         idle_since = np.maximum(starts, workers.cpu_free_at)
         times = np.maximum(ends, idle_since)
@@ -60,7 +60,9 @@ class GroupNeighbourhood(GossipNeighbourhood):
         self._node.times = await workers.finish_transfer(CollectiveTiming(times, transfer))
         return [Message(src, tag, payload) for src in self.sources]
 
-    def _record_messages(self, tag: str, burst: MessageBurst, starts: Floats, ends: Floats) -> RankSpans:
+    def _record_messages(
+        self, tag: str, collective: InFlightCollective, burst: MessageBurst, starts: Floats, ends: Floats
+    ) -> RankSpans:
         """Put an exchange on the timeline and on the links, given when the workers begin and end it [s]."""
         pairs = src, dst = burst.flows.src, burst.flows.dst
         sent_at = starts[src]
@@ -68,10 +70,13 @@ class GroupNeighbourhood(GossipNeighbourhood):
         # An estimated exchange ends at other times than its undisturbed messages.
         last = np.zeros_like(ends)
         np.maximum.at(last, np.concatenate(pairs), np.tile(arrivals, 2))
-        arrivals = np.maximum(arrivals + (ends - last)[dst], sent_at)
+        is_delayed = collective.is_estimate and self._cluster.timeline.is_recording
+        shown_ends = collective.record_delay(last, ends) if is_delayed else ends
+        shown, arrivals = (np.maximum(arrivals + (times - last)[dst], sent_at) for times in (shown_ends, ends))
 
-        self._cluster.timeline.add_messages(tag, pairs, sent_at, arrivals, int(burst.sent[:, 0].sum()) // len(src))
-        self._cluster.usage.add_messages(burst, sent_at + burst.flows.delay, arrivals)
+        self._cluster.timeline.add_messages(tag, pairs, sent_at, shown, int(burst.sent[:, 0].sum()) // len(src))
+        busy = collective.load_until(float(ends.max())).busy
+        self._cluster.usage.add_messages(burst, sent_at + burst.flows.delay, arrivals, busy)
         return RankSpans.of_messages(pairs, sent_at, arrivals)
 
     def _transfer_seconds(self, messages: RankSpans, since: Floats, until: Floats) -> Floats:

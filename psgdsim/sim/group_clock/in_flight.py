@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import cached_property
-from typing import Final
 
 import numpy as np
 
+from psgdsim.core.trace import OUTAGE_EVENT, PARTITION_EVENT, SLOWDOWN_EVENT
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.conditions import CollectiveConditions
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming
 from psgdsim.sim.group_clock.costs.cache import CostCache
+from psgdsim.sim.group_clock.link_states import NetworkState
+from psgdsim.sim.group_clock.load import LinkLoad
 from psgdsim.sim.network.max_min import Floats, Ints
-
-NUM_SAMPLES: Final = 7
-"""The number of times within a collective at which a timeline looks at the links."""
 
 
 class InFlightCollective:
@@ -36,6 +35,8 @@ class InFlightCollective:
         find_cost: Callable[[CostCache], CollectiveCostModel],
         starts: Floats,
     ) -> None:
+        self._cluster = cluster
+        self._ranks = ranks
         self._state = cluster.links.cost_state_at(cluster.env.now)
         self._begin = cluster.env.now
         self._cost_at: Callable[[float], CollectiveCostModel] = lambda time: find_cost(
@@ -87,13 +88,66 @@ class InFlightCollective:
         self._conditions.stretch = 1 + np.divide(delay, seconds, out=np.zeros_like(delay), where=seconds > 0)
         return self._disturbed_timing()
 
-    def costs_until(self, end: float) -> dict[float, CollectiveCostModel]:
-        """Return the cost models for the links' states up to a time, by the approximate begin of each state [s]."""
-        times, width = np.linspace(self._begin, end, NUM_SAMPLES, endpoint=False, retstep=True)
-        return {
-            next(span): cost for cost, span in itertools.groupby(times, lambda time: self._cost_at(time + width / 2))
-        }
-
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
         """As `CollectiveCostModel.sent_before`; a worker stopped while frozen has sent nothing since freezing."""
         return self.cost.sent_before(starts, self._conditions.frozen_since(stops))
+
+    # --- records ----------------------------------------------------------------------------------------------
+
+    def _pace_and_busy(self, state: NetworkState) -> tuple[float, Floats]:
+        """Return the collective's rough progress per second in a state, and the time that it needs of each link [s]."""
+        load = self.cost.load
+        with np.errstate(divide="ignore", invalid="ignore"):
+            busy = np.where(load.busy > 0, load.busy * self._state.bandwidth / state.bandwidth, 0.0)
+        seconds = max(self.cost.seconds.max() - load.busy.max(initial=0), 1e-30) + busy.max(initial=0)
+        return 1 / seconds, np.nan_to_num(busy, posinf=0.0)
+
+    def load_until(self, end: float) -> LinkLoad:
+        """Return the load on the links, at the bandwidths that they have up to the collective's end [s]."""
+        intervals = list(self._conditions.intervals_between(self._begin, end)) if self.is_estimate else []
+        if len(intervals) < 2:
+            return self.cost.load
+        paces, busy = zip(*(self._pace_and_busy(interval.state) for interval in intervals), strict=True)
+        progress = np.multiply(paces, np.diff([self._begin, *(each.start for each in intervals[1:]), end])) + 1e-30
+        return replace(self.cost.load, busy=np.minimum(np.average(busy, 0, progress), end - self._begin))
+
+    def record(self, tag: str, starts: Floats, ends: Floats) -> None:
+        """Put the collective on the timeline: in the best state of the links that it has met, and then its delay."""
+        cost, undisturbed = self.cost, ends
+        if self.is_estimate and self._cluster.timeline.is_recording and self._is_disturbed(ends):
+            intervals = self._conditions.intervals_between(self._begin, float(ends.max()))
+            best = max(intervals, key=lambda each: (self._pace_and_busy(each.state)[0], -each.state.latency.sum()))
+            best_time = max(best.start, self._begin)
+            cost = self._cost_at(best_time)
+            seconds = cost.groups.group_max(self._base_timing.ends) - cost.groups.group_max(self._starts)
+            seconds = cost.groups.broadcast(seconds * cost.seconds / np.maximum(self.cost.seconds, 1e-30))
+            seconds *= 1.0 if self._conditions.stretch is None else self._conditions.stretch
+            undisturbed = self.record_delay(cost.groups.latest_in_group(starts) + seconds, ends, best_time)
+        self._cluster.timeline.add_collective(tag, self._ranks, cost, starts, undisturbed)
+
+    def record_delay(self, undisturbed: Floats, ends: Floats, best_time: float | None = None) -> Floats:
+        """Record the delay as a pause that is named after its causes, and return when that begins [s]."""
+        usual = self._state if best_time is None else self._cluster.links.cost_state_at(best_time)
+        if not (causes := ", ".join(self._delay_causes(usual, ends))):
+            return ends
+        self._cluster.timeline.add("pause", causes, self._ranks, undisturbed, ends)
+        return np.minimum(undisturbed, ends)
+
+    def _delay_causes(self, usual: NetworkState, ends: Floats) -> Iterator[str]:
+        conditions = self._conditions
+        states = {each.state for each in conditions.intervals_between(float(self._starts.min()), float(ends.max()))}
+        frozen = self._ranks[conditions.first_freeze(self._starts, ends) < np.inf]
+        if len(frozen):
+            yield f"freeze of rank {frozen[0]}" if len(frozen) == 1 else "freeze of several ranks"
+        if any(state.partitions for state in states):
+            yield PARTITION_EVENT
+        is_down = np.any([state.bandwidth == 0 for state in states], axis=0)
+        is_slow = np.any([(each.bandwidth < usual.bandwidth) | (each.latency > usual.latency) for each in states], 0)
+        for cause, is_met in (OUTAGE_EVENT, is_down), (SLOWDOWN_EVENT, is_slow & ~is_down):
+            if len(links := np.flatnonzero(is_met & (self.cost.load.nbits > 0))):
+                name = self._cluster.links.network.topology.links[links[0]].name
+                yield f"{cause} of link {name}" if len(links) == 1 else f"{cause} of several links"
+        if any(self.cost.load.nbits[source.links].any() for state in states for source, _ in state.background):
+            yield f"{SLOWDOWN_EVENT} by background traffic"
+        if conditions.delays is not None:
+            yield "jitter or loss"

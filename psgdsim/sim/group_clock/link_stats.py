@@ -12,9 +12,8 @@ import numpy as np
 from psgdsim.core.trace import LinkBin, LinkReport
 from psgdsim.sim.group_clock.costs.bursts import MessageBurst
 from psgdsim.sim.group_clock.load import LinkLoad
-from psgdsim.sim.network.link_stats import FIRST_WIDTH, MAX_ROWS, MIN_BINS, BinnedUsage, num_bins_for
+from psgdsim.sim.network.link_stats import FIRST_WIDTH, MAX_ROWS, MIN_BINS, BinnedUsage, num_bins_for, span_progress
 from psgdsim.sim.network.max_min import Floats
-from psgdsim.sim.network.ring_model import span_progress
 
 MAX_SPANS: Final = 4096
 MAX_LOADS: Final = 32
@@ -39,15 +38,16 @@ class GroupLinkStats:
         if len(spans) > MAX_SPANS or len(self._spans) > MAX_LOADS:
             self._flush()
 
-    def add_messages(self, burst: MessageBurst, enters: Floats, arrivals: Floats) -> None:
-        """Count messages that are on their links at different times [s]."""
+    def add_messages(self, burst: MessageBurst, enters: Floats, arrivals: Floats, busy: Floats) -> None:
+        """Count messages that are on their links at different times, and keep each link `busy` in total [s]."""
+        factors = busy / np.maximum(burst.load.busy, 1e-30)
         self._widen_bins(float(arrivals.max()))
         first = max(0, math.ceil(min(enters.min(), arrivals.min()) / self._width) - 1)
         counted = np.zeros_like(enters)
         for index in range(first, max(1, math.ceil(arrivals.max() / self._width))):
             progress = span_progress((index + 1) * self._width, enters, arrivals)
             load = burst.flows.load(burst.nbits * (progress - counted), burst.flows.solo_bit_time)
-            self._bins[index] += [load.nbits, load.busy]
+            self._bins[index] += [load.nbits, load.busy * factors]
             counted = progress
         self._count_queues(burst.load, 1.0)
 

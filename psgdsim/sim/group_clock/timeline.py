@@ -7,9 +7,8 @@ The critical path is then complete.
 from __future__ import annotations
 
 import heapq
-import itertools
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -87,17 +86,9 @@ class GroupTimeline:
         """Record an event for each rank, omitting events of zero duration."""
         self._add(_EventColumn(kind, name, self.step, ranks, starts, ends))
 
-    def add_collective(
-        self, tag: str, ranks: Ints, costs: Mapping[float, CollectiveCostModel], starts: Floats, ends: Floats
-    ) -> None:
-        """Record a collective from each group's last entry on; see `TraceEvent` for the form.
-
-        It has a part from each time in `costs` on [s], so that a link that becomes slow in between gets the blame.
-        """
-        edges = itertools.pairwise([starts, *(np.clip(time, starts, ends) for time in list(costs)[1:]), ends])
-        for index, (cost, span) in enumerate(zip(costs.values(), edges, strict=True)):
-            nbytes = cost.sent[:, 0] if len(costs) == 1 else (cost.sent[:, 0] + index) // len(costs)
-            self._add(_EventColumn("receive", tag, self.step, ranks, *span, nbytes=nbytes, cost=cost))
+    def add_collective(self, tag: str, ranks: Ints, cost: CollectiveCostModel, starts: Floats, ends: Floats) -> None:
+        """Record a collective from each group's last entry on; see `TraceEvent` for the form."""
+        self._add(_EventColumn("receive", tag, self.step, ranks, starts, ends, nbytes=cost.sent[:, 0], cost=cost))
 
     def add_messages(self, tag: str, pairs: tuple[Ints, Ints], starts: Floats, ends: Floats, nbytes: int) -> None:
         """Record a message for each pair of a sender and a receiver."""

@@ -198,9 +198,7 @@ class WorkerClocks:
         timing = await self.carry(collective, starts)
         entry.end = cluster.env.now
         self._transfers.append(timing)
-        is_split = collective.is_estimate and cluster.timeline.is_recording
-        costs = collective.costs_until(entry.end) if is_split else {entry.begin: collective.cost}
-        cluster.timeline.add_collective(tag, self.ranks, costs, starts, timing.ends)
+        collective.record(tag, starts, timing.ends)
         return timing.ends
 
     async def carry(self, collective: InFlightCollective, starts: Floats) -> CollectiveTiming:
@@ -275,7 +273,9 @@ class WorkerClocks:
                     entry.counted.sum() / entry.collective.cost.sent.sum(),
                     np.interp(stop, [entry.starts.min(), entry.end], [0, 1]),
                 )
-            self._cluster.usage.add(entry.collective.cost.load, min(entry.begin, stop), min(entry.end, stop), share)
+            self._cluster.usage.add(
+                entry.collective.load_until(entry.end), min(entry.begin, stop), min(entry.end, stop), share
+            )
         del self._open_collectives[:num]
 
     def close(self) -> None:

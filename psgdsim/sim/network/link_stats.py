@@ -9,8 +9,7 @@ import numpy as np
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import LinkBin, LinkReport
-from psgdsim.sim.network.max_min import Floats
-from psgdsim.sim.network.ring_model import AnalyticTraffic
+from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.topologies.base import Topology
 
 MAX_BINS: Final = 256
@@ -27,6 +26,34 @@ def num_bins_for(num_links: int) -> int:
     affordable = MAX_ROWS // max(1, num_links)
     even = affordable // 2 * 2
     return max(MIN_BINS, min(MAX_BINS, even))
+
+
+def span_progress(time: float | Floats, starts: Floats, ends: Floats) -> Floats:
+    """Return the share of each span that has passed at a time; for a span without length, that is all or nothing."""
+    progress = np.where(time >= ends, 1.0, 0.0)
+    return np.divide(time - starts, ends - starts, out=progress, where=(starts < time) & (time < ends))
+
+
+class AnalyticTraffic(NamedTuple):
+    """The traffic of a collective whose messages are not simulated.
+
+    Attributes:
+        start: when the traffic begins [s].
+        total: the link counters at the end; see `RingRoutes.link_counters`.
+        counters_until: returns the link counters up to a time [s].
+        peak_messages: the peak number of simultaneous messages on each link that the collective uses.
+    """
+
+    start: float
+    total: Floats
+    counters_until: Callable[[float], Floats]
+    peak_messages: Ints | int = 1
+
+    def cut_at(self, end: float, total: Floats) -> AnalyticTraffic:
+        """Return the part before a time [s], given the link counters at that time."""
+        return AnalyticTraffic(
+            self.start, total, lambda time: total if time >= end else np.minimum(self.counters_until(time), total)
+        )
 
 
 class BinnedUsage(NamedTuple):

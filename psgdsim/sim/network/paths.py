@@ -145,3 +145,9 @@ def plain_path(route: tuple[int, ...], latency: float = 0.0) -> FlowPath:
     load = _link_crossings(route)
     times = tuple(load.values())
     return FlowPath(route, tuple(load), times, 1.0, math.inf, times, 1.0, latency, is_plain=False)
+
+
+def uncontended_rate(path: FlowPath, bandwidth: Sequence[float]) -> float:
+    """Return the rate granted to a message without competing traffic [bit/s]; infinite without a limit."""
+    levels = (bandwidth[link] / weight for link, weight in zip(path.links, path.weights, strict=True))
+    return min(path.ceiling, *levels, math.inf) / path.penalty

@@ -18,14 +18,10 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.types import Array
-from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.core.collectives.base import chunk_offsets
-from psgdsim.core.node import Kernel
 from psgdsim.sim.network.fluid import TIME_TOLERANCE
+from psgdsim.sim.network.link_stats import AnalyticTraffic, span_progress
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.paths import FlowPath
+from psgdsim.sim.network.paths import FlowPath, uncontended_rate
 
 MAX_SPANS: Final = 256
 """The maximum number of time spans recorded per rank; with more phases, several form one span of uniform traffic."""
@@ -84,40 +80,6 @@ class RingRoutes:
         amounts = np.zeros((self._num_links, 3))
         amounts[self._link] = nbits[self._rank, None] * self._per_bit
         return amounts
-
-
-def uncontended_rate(path: FlowPath, bandwidth: Sequence[float]) -> float:
-    """Return the rate granted to a message without competing traffic [bit/s]; infinite without a limit."""
-    levels = (bandwidth[link] / weight for link, weight in zip(path.links, path.weights, strict=True))
-    return min(path.ceiling, *levels, math.inf) / path.penalty
-
-
-def span_progress(time: float | Floats, starts: Floats, ends: Floats) -> Floats:
-    """Return the share of each span that has passed at a time; for a span without length, that is all or nothing."""
-    progress = np.where(time >= ends, 1.0, 0.0)
-    return np.divide(time - starts, ends - starts, out=progress, where=(starts < time) & (time < ends))
-
-
-class AnalyticTraffic(NamedTuple):
-    """The traffic of a collective whose messages are not simulated.
-
-    Attributes:
-        start: when the traffic begins [s].
-        total: the link counters at the end; see `RingRoutes.link_counters`.
-        counters_until: returns the link counters up to a time [s].
-        peak_messages: the peak number of simultaneous messages on each link that the collective uses.
-    """
-
-    start: float
-    total: Floats
-    counters_until: Callable[[float], Floats]
-    peak_messages: Ints | int = 1
-
-    def cut_at(self, end: float, total: Floats) -> AnalyticTraffic:
-        """Return the part before a time [s], given the link counters at that time."""
-        return AnalyticTraffic(
-            self.start, total, lambda time: total if time >= end else np.minimum(self.counters_until(time), total)
-        )
 
 
 @dataclass(frozen=True)
@@ -261,24 +223,3 @@ class RingModel:
     def _phase_durations(self) -> Iterator[Floats]:
         """Return the transmission time of each rank's message in each phase [s]."""
         return (nbits * self.routes.seconds_per_bit for nbits in phase_sizes(self._nbits, self.num_phases))
-
-
-def _sum_in_ring_order(vectors: Sequence[Array] | Array) -> Array:
-    """Sum each element in ring order, as the messages would: the sum of chunk i starts at rank i."""
-    if len(vectors[0]) >= 2**31:  # too long for jax's indices; such a model is simulated without values
-        return sum(vectors[1:], vectors[0])
-    stacked: Array = vectors
-    if isinstance(vectors, list | tuple):
-        stacked = jnp.stack(vectors)
-    element = jnp.arange(stacked.shape[1])
-    ends = np.array(chunk_offsets(len(element), len(vectors))[1:], np.int32)
-    chunk = jnp.searchsorted(ends, element, side="right", method="scan_unrolled")
-
-    def add(distance: Array, total: Array) -> Array:
-        return stacked[(chunk + distance) % len(vectors), element] + total
-
-    return jax.lax.fori_loop(1, len(vectors), add, stacked[chunk, element])
-
-
-RING_SUM = Kernel("ring_sum", lazy_jit(_sum_in_ring_order), is_concurrent=True)
-"""`(vectors of all ranks) -> vector`: the result of a ring all-reduce, bit for bit; the vectors may be stacked."""

@@ -9,8 +9,7 @@ import numpy as np
 
 from psgdsim.core.network_model import TcpModel
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.paths import FlowPath
-from psgdsim.sim.network.ring_model import uncontended_rate
+from psgdsim.sim.network.paths import FlowPath, uncontended_rate
 
 IDLE_TIMEOUT: Final = 0.2
 """Linux's minimum timeout [s]: a connection restarts after being idle this long plus one round trip."""

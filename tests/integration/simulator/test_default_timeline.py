@@ -112,14 +112,48 @@ def test_explain_finds_the_one_slow_worker_among_many(strategy, tmp_path):
     assert max(axes.get_ylim()) < 30
 
 
-def test_explain_finds_a_link_that_becomes_slow_during_an_estimated_ring(tmp_path):
-    keys = {
-        "world_size": 40,
-        "max_steps": 1,
-        "timed_as": {"parameters": 1_000_000},
-        "changes": [{"kind": "bandwidth_trace", "rows": [["3 s", "host33.up", "1 Mbit/s"]]}],
-        "execution": "estimated",
-    }
-    run = psgdsim.run(RING | keys, out=tmp_path)
-    expected = 1 - 3 / run.summary["time_s"]
-    assert shares(psgdsim.explain(run))["link host33.up"] == pytest.approx(expected, abs=1 / 14)
+ONE_LONG_STEP = RING | {"world_size": 34, "max_steps": 1, "timed_as": {"parameters": 1_000_003}}
+EQUAL_LINKS = "links host0.up, host1.up and 32 more, alike"
+
+
+def fault(kind, **target):
+    return {"faults": [{"kind": kind, "at": "2 s", "for": "3 s", **target}]}
+
+
+def downlink(*rows):
+    return {"changes": [{"kind": "bandwidth_trace", "rows": [[time, "host33.down", rate] for time, rate in rows]}]}
+
+
+def test_equal_links_share_the_blame_for_one_collective(tmp_path):
+    assert shares(psgdsim.explain(psgdsim.run(ONE_LONG_STEP, out=tmp_path)))[EQUAL_LINKS] > 0.99
+
+
+@pytest.mark.parametrize("execution", ["estimated", "exact"])
+@pytest.mark.parametrize(
+    ("keys", "cause"),
+    [
+        (fault("cut", links="host33.d*"), "outage of link host33.down"),
+        (fault("cut", ranks=[33]), "network partition"),
+        (fault("freeze", rank=33), "freeze of rank 33"),
+        (
+            downlink(("2 s", "0 bit/s"), ("5 s", "10 Mbit/s")) | {"strategy": {"kind": "d_psgd"}},
+            "outage of link host33.down",
+        ),
+    ],
+    ids=["cut", "partition", "freeze", "gossip"],
+)
+def test_explain_names_what_has_stopped_the_workers(keys, cause, execution, tmp_path):
+    explanation = psgdsim.explain(psgdsim.run(ONE_LONG_STEP | keys | {"execution": execution}, out=tmp_path))
+    assert shares(explanation)[cause] * explanation.seconds == pytest.approx(3, abs=0.1)
+
+
+@pytest.mark.parametrize(
+    "rows", [[("3 s", "1 Mbit/s")], [("0 s", "1 Mbit/s"), ("1 s", "10 Mbit/s")]], ids=["slows down", "recovers"]
+)
+def test_a_link_that_changes_during_an_estimated_ring_has_the_delay_and_is_always_busy(rows, tmp_path):
+    run = psgdsim.run(ONE_LONG_STEP | downlink(*rows) | {"execution": "estimated"}, out=tmp_path)
+    undisturbed = 2 * 33 / 34 * 32e6 / 10e6 / run.summary["time_s"]
+    found = shares(psgdsim.explain(run))
+    assert found["slowdown of link host33.down"] == pytest.approx(1 - undisturbed, abs=0.01)
+    assert found[EQUAL_LINKS] == pytest.approx(undisturbed, abs=0.01)
+    assert run.summary["links"]["host33.down"]["utilisation"] == pytest.approx(1, abs=0.01)

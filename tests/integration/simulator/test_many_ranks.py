@@ -97,7 +97,7 @@ def test_a_fault_that_never_happens_changes_nothing_for_chunks_behind_a_straggle
 @pytest.mark.parametrize("world_size", [3, 40])
 def test_timeline_is_truncated_after_the_first_steps_with_a_log_notice(world_size):
     result = run(world_size=world_size, max_steps=30)
-    events, is_cut, _ = read_timeline(result.folder)
+    events, is_cut, *_ = read_timeline(result.folder)
     assert (max(event.step for event in events[0]), is_cut) == (12, True)
     assert "the timeline has the first" in (result.folder / "log.txt").read_text(encoding="utf-8")
     assert len(result.steps["step"]) == 30 * world_size

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from psgdsim.core.collectives.base import chunk_offsets
-from psgdsim.sim.network.ring_model import RING_SUM
+from psgdsim.sim.collectives.results import RING_SUM
 
 
 @pytest.mark.parametrize(("num", "length"), [(5, 3), (7, 101)])

@@ -195,15 +195,14 @@ class BurstCostModel(CollectiveCostModel):
     def _dense_transfer(self, starts: Floats, ends: Floats, since: Floats) -> Floats:
         """Return each worker's transfer time after `since` [s]; nothing is in flight between distant entries."""
         since = np.clip(since, starts, ends)
-        transfer = ends - since
-        for members, seconds in zip(self.groups.members.T, self.seconds / len(self._bursts), strict=True):
-            entries = np.sort(starts[members])
-            gaps = np.maximum(np.diff(entries, prepend=entries[0]) - seconds, 0.0)
-            later = np.minimum(np.searchsorted(entries, since[members]), len(entries) - 1)
-            transfer[members] -= (
-                gaps.sum() - gaps.cumsum()[later] + np.clip(entries[later] - since[members], 0, gaps[later])
-            )
-        return transfer
+        group = self.groups.group_of
+        entries = np.sort(starts[self.groups.members.T])
+        gaps = np.maximum(np.diff(entries, prepend=entries[:, :1]) - self.seconds[:, None] / len(self._bursts), 0.0)
+        # Complex numbers sort by their real parts first, so one search finds the next entry in each worker's group.
+        keys = np.arange(len(entries))[:, None] + 1j * entries
+        later = np.searchsorted(keys.ravel(), group + 1j * np.minimum(since, entries[group, -1]))
+        ahead: Floats = gaps.sum(axis=1)[group] - gaps.cumsum(axis=1).take(later)
+        return ends - since - (ahead + np.clip(entries.take(later) - since, 0, gaps.take(later)))
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
         """Return `sent`, counting only messages begun before the sender's time in `stops` [s]."""

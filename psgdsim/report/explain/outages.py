@@ -1,0 +1,60 @@
+"""The spans in which a route carried nothing, from the faults and changes on a timeline."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+
+from psgdsim.base.units import BANDWIDTH
+from psgdsim.core.trace import OUTAGE_EVENT, PARTITION_EVENT, TraceEvent
+from psgdsim.report.explain.critical_path import PathSegment, to_nanoseconds
+from psgdsim.topologies.base import Topology
+
+Spans = Sequence[tuple[int, int]]
+"""Disjoint intervals, ascending [ns]."""
+
+
+class NetworkOutages:
+    """The outages of links and the partitions, given a timeline's events with their ranks."""
+
+    def __init__(self, topology: Topology, events: Iterable[tuple[int, TraceEvent]]) -> None:
+        self._topology = topology
+        by_link = defaultdict[int, list[tuple[int, int]]](list)
+        self._by_host = defaultdict[int, set[tuple[int, int]]](set)
+        for rank, event in sorted(events, key=lambda item: item[1].start):
+            span = to_nanoseconds(event.start), to_nanoseconds(event.end)
+            if event.name == "cut":
+                self._by_host[topology.host_of(rank)].add(span)
+            for pattern in _patterns_of_down_links(event):
+                for link in topology.names.matching(pattern):
+                    by_link[link].append(span)
+        self._by_link = {link: _merged(spans) for link, spans in by_link.items()}
+
+    def blocking(self, message: PathSegment, route: Sequence[int]) -> Iterator[tuple[str, Spans]]:
+        """Yield the name and the spans of each kind of outage that stops a message on its route."""
+        for link in route:
+            if link in self._by_link:
+                yield f"{OUTAGE_EVENT} of link {self._topology.links[link].name}", self._by_link[link]
+        if self._by_host and message.dst >= 0:
+            sender, receiver = (self._by_host[self._topology.host_of(rank)] for rank in (message.rank, message.dst))
+            yield PARTITION_EVENT, _merged(sorted(sender ^ receiver))
+
+
+def _patterns_of_down_links(event: TraceEvent) -> list[str]:
+    """Return the links in the name of an event such as `cut a.up, b.*` or `a.up: down`; none for other events."""
+    if event.kind == "fault" and event.name.startswith("cut "):
+        return event.name.removeprefix("cut ").split(", ")
+    patterns, _, effects = event.name.rpartition(": ")
+    is_down = {"down", BANDWIDTH.format(0)}.intersection(effects.split(", "))
+    return patterns.split(", ") if is_down else []
+
+
+def _merged(spans: Iterable[tuple[int, int]]) -> Spans:
+    """Return the union of spans that are sorted by their starts."""
+    merged: list[tuple[int, int]] = []
+    for start, end in spans:
+        if merged and start <= merged[-1][1]:
+            merged[-1] = merged[-1][0], max(merged[-1][1], end)
+        else:
+            merged.append((start, end))
+    return merged
