@@ -80,11 +80,11 @@ class Case:
         return may_fail(self.scenario, self.plain.error) or "NaN or infinity" in str(self.plain.error)
 
 
-def _assert_same_course(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
+def _assert_same_course(got: psgdsim.RunResult, expected: psgdsim.RunResult, tolerance: float = 1e-6) -> None:
     assert got.summary["status"] == "completed", got.summary["error"]
     assert got.summary["steps"] == expected.summary["steps"]
     assert got.summary["bytes"]["sent"] == expected.summary["bytes"]["sent"]
-    assert got.summary["time_s"] == pytest.approx(expected.summary["time_s"], rel=1e-6)
+    assert got.summary["time_s"] == pytest.approx(expected.summary["time_s"], rel=tolerance)
 
 
 def _assert_same(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
@@ -116,10 +116,13 @@ def _check_engines(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     """The engine that a large run would get has the same times and bytes, and the same values but for rounding."""
     with monkeypatch.context() as patch:
         patch.setattr(engines, "pays_off", lambda *_: True)
-        quick = case.run("quick", execution=("batched", "estimated")[case.seed % 2])  # few workers get no estimates
+        if case.seed % 2:
+            patch.setattr(fast_paths, "FEW_WORKERS", 0)  # few workers would get no estimates
+        quick = case.run("quick", execution=("batched", "estimated")[case.seed % 2])
     if {"no values", "group clock"} <= set(quick.summary["ways"]):
         return  # `_check_group_clock` holds it to its own law
-    _assert_same_course(quick, case.plain)
+    is_estimate = "estimated-time" in str(quick.summary.get("remark_codes"))
+    _assert_same_course(quick, case.plain, 0.5 if is_estimate else 1e-6)  # estimates of few workers are coarse
     is_smooth = "codec" not in case.scenario and case.scenario["optimizer"]["kind"] in ("sgd", "momentum")
     if is_smooth and case.plain.summary["params_sha256"] is not None:
         for name, array in case.plain.params.items():
