@@ -47,9 +47,6 @@ TraceLevel = Literal["off", "steps", "full"]
 VOTE_EVENT, WRITE_EVENT, READ_EVENT, LATENCY_EVENT = "vote", "write checkpoint", "read checkpoint", "latency"
 """The names of the events of kind `pause`."""
 
-OUTAGE_EVENT, PARTITION_EVENT, SLOWDOWN_EVENT = "outage", "network partition", "slowdown"
-"""How the names of delays begin, in explanations and in the pause that ends an estimated collective."""
-
 PAUSED_STAGE = "paused"
 """The stored stage of a run that waits for lost ranks; details follow after a colon."""
 

@@ -19,7 +19,8 @@ from typing import Final, NamedTuple
 from psgdsim.base.errors import PsgdsimError, join_with_and, plural
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.output.wording import cli_or_python, setting_advice
-from psgdsim.core.trace import SLOWDOWN_EVENT, VOTE_EVENT, WRITE_EVENT, TraceEvent
+from psgdsim.core.delay_causes import SLOWDOWN
+from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
 from psgdsim.report.explain import causes
 from psgdsim.report.explain.critical_path import CriticalPath, PathSegment, to_nanoseconds
 from psgdsim.report.scripts import ScriptWait, waits_table
@@ -310,7 +311,7 @@ def _unexplained_rounds(record: RunTrace, last: StepEnd, num_rounds: int) -> tup
 
 
 def _cause_advice(record: RunTrace, cause: causes.BottleneckCause, name: str) -> str:
-    if cause.kind.startswith(SLOWDOWN_EVENT):
+    if cause.kind.startswith(SLOWDOWN):
         return record.advice(causes.SEND_LESS)
     is_usual_computation = name == causes.GRADIENTS
     return "" if is_usual_computation or cause.kind not in _GOALS else record.advice(_GOALS[cause.kind])

@@ -6,7 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
 from psgdsim.base.units import BANDWIDTH
-from psgdsim.core.trace import OUTAGE_EVENT, PARTITION_EVENT, TraceEvent
+from psgdsim.core.delay_causes import DelayCauses
+from psgdsim.core.trace import TraceEvent
 from psgdsim.report.explain.critical_path import PathSegment, to_nanoseconds
 from psgdsim.topologies.base import Topology
 
@@ -34,10 +35,10 @@ class NetworkOutages:
         """Yield the name and the spans of each kind of outage that stops a message on its route."""
         for link in route:
             if link in self._by_link:
-                yield f"{OUTAGE_EVENT} of link {self._topology.links[link].name}", self._by_link[link]
+                yield str(DelayCauses(down_links=[self._topology.links[link].name])), self._by_link[link]
         if self._by_host and message.dst >= 0:
             sender, receiver = (self._by_host[self._topology.host_of(rank)] for rank in (message.rank, message.dst))
-            yield PARTITION_EVENT, _merged(sorted(sender ^ receiver))
+            yield str(DelayCauses(has_partition=True)), _merged(sorted(sender ^ receiver))
 
 
 def _patterns_of_down_links(event: TraceEvent) -> list[str]:

@@ -11,7 +11,8 @@ import msgspec
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import write_atomically
-from psgdsim.core.trace import OUTAGE_EVENT, Outcome, TraceEvent
+from psgdsim.core.delay_causes import OUTAGE
+from psgdsim.core.trace import Outcome, TraceEvent
 
 TRACE_FILE: Final = "trace.json"
 
@@ -97,7 +98,7 @@ def _make_timeline(events: Iterable[tuple[int, TraceEvent]], end: float | None, 
         else:
             timeline.events.setdefault(rank, []).append(event)
     pauses = {event.name for each in timeline.events.values() for event in each if event.kind == "pause"}
-    if any(OUTAGE_EVENT in name for name in pauses):  # the group clock has already taken them out of the messages
+    if any(OUTAGE in name for name in pauses):  # the group clock has already taken them out of the messages
         timeline.disturbances.clear()
     return timeline
 

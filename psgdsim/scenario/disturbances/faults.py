@@ -10,7 +10,7 @@ know. Byzantine workers are part of the strategy, not of the driver, and so beha
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
 
@@ -18,7 +18,7 @@ from psgdsim.base.errors import plural
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.units import TIME
-from psgdsim.scenario.disturbances.availability import Outages
+from psgdsim.scenario.disturbances.availability import Outage, Outages
 from psgdsim.scenario.disturbances.link_rows import links_matching
 from psgdsim.scenario.disturbances.other_names import FAULT_NAMES
 from psgdsim.strategies.base import Strategy
@@ -84,6 +84,14 @@ class FaultTiming:
     def draw_length(self, rng: np.random.Generator) -> float:
         """Draw the duration of one occurrence [s]."""
         return self.length if self.mttr is None else float(rng.exponential(self.mttr))
+
+    def random_outages(self, rng: np.random.Generator) -> Iterator[Outage]:
+        """Draw one occurrence after the other."""
+        end = 0.0
+        while end < math.inf:
+            outage = Outage(end + self.draw_wait(rng), self.draw_length(rng))
+            yield outage
+            end = outage.start + outage.length
 
     def __str__(self) -> str:
         if self.at is not None:

@@ -118,33 +118,21 @@ class SimFaultInjector:
 
     def next_step(self, ranks: Container[int]) -> float:
         """Return the first step at whose start a fault will strike any of `ranks`; infinite if there is none."""
-        first = math.inf
-        for step, triggers in self._step_triggers.items():
-            if any(rank in ranks and self._cluster.nodes[rank].step < step for _, rank in triggers):
-                first = min(first, step)
-        return first
+        due = ((step, rank) for step, triggers in self._step_triggers.items() for _, rank in triggers if rank in ranks)
+        return min((step for step, rank in due if self._cluster.nodes[rank].step < step), default=math.inf)
 
     def _schedule_fault(self, i: int, target: int) -> None:
         """Schedule a fault at a fixed time, or repeatedly at random times."""
         when = self._faults[i].when
         is_loss = self._faults[i].may_lose_ranks
-        generator = rng.stream(self._cluster.experiment.scenario.seed, "faults", i, target)
-
-        def fail() -> None:
-            length = when.draw_length(generator)
-            self._apply_fault(i, target, length)
-            self._call_after(length, wait)
-
-        def wait() -> None:
-            self._call_after(when.draw_wait(generator), fail, is_loss=is_loss)
-
         if when.at is None:
-            wait()
+            generator = rng.stream(self._cluster.experiment.scenario.seed, "faults", i, target)
+            self._schedule_outage(i, target, when.random_outages(generator))
         else:
             self._call_after(when.at, lambda: self._apply_fault(i, target, when.length), is_loss=is_loss)
 
     def _schedule_outage(self, i: int, rank: int, outages: Iterator[Outage]) -> None:
-        """Schedule a worker's next outage in a trace."""
+        """Schedule a rank's next outage, from a trace or drawn at random."""
         outage = next(outages, None)
         if outage is None:
             return
@@ -153,7 +141,7 @@ class SimFaultInjector:
             self._apply_fault(i, rank, outage.length)
             self._call_after(outage.length, lambda: self._schedule_outage(i, rank, outages))
 
-        self._call_after(max(0.0, outage.start - self._env.now), fail, is_loss=True)
+        self._call_at(outage.start, fail, is_loss=self._faults[i].may_lose_ranks)
 
     def begin_step(self, rank: int, step: int) -> None:
         """Trigger the faults that are due when a rank begins this step."""

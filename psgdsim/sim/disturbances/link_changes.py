@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache
 from typing import Final, NamedTuple, Protocol
 
 import numpy as np
@@ -123,7 +124,7 @@ class LinkScheduler:
         self._conditions = conditions
         self._event_log = event_log
         self._request_check = request_check
-        self._links_by_pattern: dict[tuple[str, ...], LinkIndices] = {}
+        self._links_matching = cache(lambda patterns: links_matching("links", patterns, topology))
 
     def start(self, source: int, schedule: LinkSchedule) -> None:
         """Start a schedule; entries for time 0 apply immediately."""
@@ -146,9 +147,7 @@ class LinkScheduler:
         self._env.call_first_at(entry.time, reach)
 
     def _apply(self, source: int, entry: LinkUpdate) -> None:
-        if entry.links not in self._links_by_pattern:
-            self._links_by_pattern[entry.links] = links_matching("links", entry.links, self._topology)
-        links = self._links_by_pattern[entry.links]
+        links = self._links_matching(entry.links)
         self._conditions.set(source, links, entry.effect)
         names = ", ".join(entry.links)
         self._event_log.end((source, names))
@@ -183,8 +182,8 @@ class MessageDelays:
             for i, change in enumerate(changes)
             if isinstance(change, Jitter | PacketLoss)
         ]
-        self._samplers: dict[tuple[int, int], list[Callable[[int], float]]] = {}
-        self._windows: dict[tuple[int, int], float] = {}
+        self._samplers = cache(self._make_samplers)
+        self._loss_window = cache(self._find_loss_window)
 
     @property
     def has_any(self) -> bool:
@@ -193,9 +192,7 @@ class MessageDelays:
 
     def __call__(self, src: int, dst: int, nbytes: int) -> float:
         """Draw the delay of one message between two ranks, or a rank and the relay [s]."""
-        if (src, dst) not in self._samplers:
-            self._samplers[src, dst] = list(self._make_samplers(src, dst))
-        return sum(delay(nbytes) for delay in self._samplers[src, dst])
+        return sum(delay(nbytes) for delay in self._samplers(src, dst))
 
     def topology(self, src: int, dsts: Sequence[int], nbytes: int) -> Topology:
         """Return the topology for a message; one that fits in one window is not limited by TCP's long-run rate."""
@@ -203,28 +200,25 @@ class MessageDelays:
             return self._virtual.unlimited
         return self._virtual.topology
 
-    def _loss_window(self, src: int, dst: int) -> float:
+    def _find_loss_window(self, src: int, dst: int) -> float:
         """Return the smallest TCP window that packet loss allows between two ranks [byte]; infinite without loss."""
-        if (src, dst) not in self._windows:
-            route = self._route_links(src, dst)
-            windows = []
-            for _, change, links in self._sources:
-                num = len(links.intersection(route))
-                if num and isinstance(change, PacketLoss):
-                    windows.append(change.window(num))
-            self._windows[src, dst] = min(windows, default=math.inf)
-        return self._windows[src, dst]
+        changes = self._changes_on(self._route_links(src, dst))
+        windows = (change.window(num) for _, change, num in changes if isinstance(change, PacketLoss))
+        return min(windows, default=math.inf)
 
-    def _make_samplers(self, src: int, dst: int) -> Iterator[Callable[[int], float]]:
-        """Yield a function `nbytes -> delay [s]` for each change on the route between two ranks."""
+    def _make_samplers(self, src: int, dst: int) -> list[Callable[[int], float]]:
+        """Return a function `nbytes -> delay [s]` for each change on the route between two ranks."""
         route = self._route_links(src, dst)
         rtt = 2 * self._topology.latency(route)
-        for i, change, links in self._sources:
-            num = len(links.intersection(route))
-            if num:
-                # Each pair has its own stream, so its delays do not depend on the messages of other pairs.
-                generator = rng.stream(self._seed, "delay", i, src, dst)
-                yield _delay_sampler(change, num, rtt, generator)
+        # Each pair has its own stream, so its delays do not depend on the messages of other pairs.
+        return [
+            _delay_sampler(change, num, rtt, rng.stream(self._seed, "delay", i, src, dst))
+            for i, change, num in self._changes_on(route)
+        ]
+
+    def _changes_on(self, route: LinkIndices) -> list[tuple[int, Jitter | PacketLoss, int]]:
+        """Return each change that affects a route, with its index and its number of links on the route."""
+        return [(i, change, num) for i, change, links in self._sources if (num := len(links.intersection(route)))]
 
     def _route_links(self, *ranks: int) -> tuple[int, ...]:
         hosts = (RELAY if rank == RELAY else self._topology.host_of(rank) for rank in ranks)

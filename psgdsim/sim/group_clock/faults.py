@@ -17,7 +17,6 @@ from psgdsim.scenario.disturbances.availability import Outage
 from psgdsim.scenario.disturbances.faults import (
     DisconnectEffect,
     Fault,
-    FaultTiming,
     KillEffect,
     SuspendEffect,
     ThrottleEffect,
@@ -46,14 +45,6 @@ def just_after(time: float) -> float:
     return math.nextafter(_end_of_instant(time), math.inf)
 
 
-def _random_outages(when: FaultTiming, generator: np.random.Generator) -> Iterator[Outage]:
-    end = 0.0
-    while end < math.inf:
-        outage = Outage(end + when.draw_wait(generator), when.draw_length(generator))
-        yield outage
-        end = outage.start + outage.length
-
-
 class _FaultQueue:
     """The occurrences of the faults that `is_relevant` selects, in chronological order."""
 
@@ -77,7 +68,7 @@ class _FaultQueue:
         elif when.at is not None:
             self._upcoming[source, rank] = iter([Outage(when.at, when.length)])
         else:
-            self._upcoming[source, rank] = _random_outages(when, rng.stream(seed, "faults", source, rank))
+            self._upcoming[source, rank] = when.random_outages(rng.stream(seed, "faults", source, rank))
         self._push_next(source, rank)
 
     def _push_next(self, source: int, rank: int) -> None:

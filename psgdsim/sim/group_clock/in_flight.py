@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
 
 import numpy as np
 
-from psgdsim.core.trace import OUTAGE_EVENT, PARTITION_EVENT, SLOWDOWN_EVENT
+from psgdsim.core.delay_causes import DelayCauses
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.conditions import CollectiveConditions
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming
@@ -128,26 +128,23 @@ class InFlightCollective:
     def record_delay(self, undisturbed: Floats, ends: Floats, best_time: float | None = None) -> Floats:
         """Record the delay as a pause that is named after its causes, and return when that begins [s]."""
         usual = self._state if best_time is None else self._cluster.links.cost_state_at(best_time)
-        if not (causes := ", ".join(self._delay_causes(usual, ends))):
+        if not (causes := str(self._delay_causes(usual, ends))):
             return ends
         self._cluster.timeline.add("pause", causes, self._ranks, undisturbed, ends)
         return np.minimum(undisturbed, ends)
 
-    def _delay_causes(self, usual: NetworkState, ends: Floats) -> Iterator[str]:
+    def _delay_causes(self, usual: NetworkState, ends: Floats) -> DelayCauses:
         conditions = self._conditions
         states = {each.state for each in conditions.intervals_between(float(self._starts.min()), float(ends.max()))}
-        frozen = self._ranks[conditions.first_freeze(self._starts, ends) < np.inf]
-        if len(frozen):
-            yield f"freeze of rank {frozen[0]}" if len(frozen) == 1 else "freeze of several ranks"
-        if any(state.partitions for state in states):
-            yield PARTITION_EVENT
+        is_used = self.cost.load.nbits > 0
         is_down = np.any([state.bandwidth == 0 for state in states], axis=0)
         is_slow = np.any([(each.bandwidth < usual.bandwidth) | (each.latency > usual.latency) for each in states], 0)
-        for cause, is_met in (OUTAGE_EVENT, is_down), (SLOWDOWN_EVENT, is_slow & ~is_down):
-            if len(links := np.flatnonzero(is_met & (self.cost.load.nbits > 0))):
-                name = self._cluster.links.network.topology.links[links[0]].name
-                yield f"{cause} of link {name}" if len(links) == 1 else f"{cause} of several links"
-        if any(self.cost.load.nbits[source.links].any() for state in states for source, _ in state.background):
-            yield f"{SLOWDOWN_EVENT} by background traffic"
-        if conditions.delays is not None:
-            yield "jitter or loss"
+        links = self._cluster.links.network.topology.links
+        return DelayCauses(
+            frozen_ranks=self._ranks[conditions.first_freeze(self._starts, ends) < np.inf].tolist(),
+            has_partition=any(state.partitions for state in states),
+            down_links=[links[link].name for link in np.flatnonzero(is_used & is_down)],
+            slow_links=[links[link].name for link in np.flatnonzero(is_used & is_slow & ~is_down)],
+            has_background=any(is_used[source.links].any() for state in states for source, _ in state.background),
+            has_random_delays=conditions.delays is not None,
+        )

@@ -202,7 +202,8 @@ class BurstCostModel(CollectiveCostModel):
         keys = np.arange(len(entries))[:, None] + 1j * entries
         later = np.searchsorted(keys.ravel(), group + 1j * np.minimum(since, entries[group, -1]))
         ahead: Floats = gaps.sum(axis=1)[group] - gaps.cumsum(axis=1).take(later)
-        return ends - since - (ahead + np.clip(entries.take(later) - since, 0, gaps.take(later)))
+        ahead += np.clip(entries.take(later) - since, 0, gaps.take(later))
+        return ends - since - ahead
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
         """Return `sent`, counting only messages begun before the sender's time in `stops` [s]."""

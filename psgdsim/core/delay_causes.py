@@ -1,0 +1,42 @@
+"""The names of what delays messages, on the group clock's timeline and in explanations."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+OUTAGE: Final = "outage"
+SLOWDOWN: Final = "slowdown"
+
+
+class DelayCauses(NamedTuple):
+    """The disturbances that messages have met; `str` gives their common name.
+
+    Example:
+        >>> print(DelayCauses(frozen_ranks=[3], slow_links=["a.up", "b.up"]))
+        freeze of rank 3, slowdown of several links
+    """
+
+    frozen_ranks: Sequence[int] = ()
+    has_partition: bool = False
+    down_links: Sequence[str] = ()
+    slow_links: Sequence[str] = ()
+    has_background: bool = False
+    has_random_delays: bool = False
+
+    def __str__(self) -> str:
+        names = [
+            _name_with_owner("freeze", "rank", self.frozen_ranks),
+            "network partition" if self.has_partition else "",
+            _name_with_owner(OUTAGE, "link", self.down_links),
+            _name_with_owner(SLOWDOWN, "link", self.slow_links),
+            f"{SLOWDOWN} by background traffic" if self.has_background else "",
+            "jitter or loss" if self.has_random_delays else "",
+        ]
+        return ", ".join(filter(None, names))
+
+
+def _name_with_owner(cause: str, noun: str, owners: Sequence[object]) -> str:
+    if len(owners) > 1:
+        return f"{cause} of several {noun}s"
+    return f"{cause} of {noun} {owners[0]}" if owners else ""
