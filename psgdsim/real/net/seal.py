@@ -31,7 +31,7 @@ _NONCE_NBYTES: Final = 12
 _JOINED_NBYTES: Final = 2**16
 """A smaller record is concatenated with the header, which saves a packet."""
 
-_TAMPERED_MESSAGE: Final = "a message was changed on its way, or is not from that process"
+TAMPERED_MESSAGE: Final = "a message was changed on its way, or is not from that process"
 
 
 class CertificateError(ProtocolError):
@@ -92,7 +92,7 @@ class TokenSeal:
             records.append(record)
             count += len(record)
         if not hmac.compare_digest(b"".join(tags), b"".join(await self._receive_tags.next(records))):
-            raise BrokenSeal(_TAMPERED_MESSAGE)
+            raise BrokenSeal(TAMPERED_MESSAGE)
         return room[:count] if count <= len(room) else record
 
 
@@ -107,7 +107,7 @@ async def _next_record(pipe: SocketPipe, room: memoryview) -> tuple[bytes, memor
     await pipe.fill(memoryview(head))
     length, tag = _RECORD_HEADER.unpack(head)
     if not 0 < length <= RECORD_NBYTES:
-        raise BrokenSeal(_TAMPERED_MESSAGE)
+        raise BrokenSeal(TAMPERED_MESSAGE)
     record = room[:length] if length <= len(room) else memoryview(bytearray(length))
     await pipe.fill(record)
     return tag, record

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from psgdsim.base.errors import ProtocolError
 from psgdsim.real.net.connection import Connection
 from psgdsim.real.net.pipe import SocketPipe
-from psgdsim.real.net.seal import BrokenSeal, CertificateError, split_buffer
+from psgdsim.real.net.seal import TAMPERED_MESSAGE, BrokenSeal, CertificateError, split_buffer
 
 if TYPE_CHECKING:
     from psgdsim.scenario.cluster.hosts import Host
@@ -140,7 +140,9 @@ class TlsSeal:
         except ssl.SSLWantReadError:
             return b"".join(chunks)
         except ssl.SSLError as error:
-            raise BrokenSeal(_explain_ssl_error(error)) from None
+            # Versions of OpenSSL give different reasons for a record that fails its check, or none.
+            is_alert = "ALERT" in (error.reason or "")
+            raise BrokenSeal(_explain_ssl_error(error) if is_alert else TAMPERED_MESSAGE) from None
         raise BrokenSeal("it has ended TLS")
 
 
@@ -148,7 +150,7 @@ def _explain_ssl_error(error: ssl.SSLError) -> ProtocolError:
     advice = f"{CERTS_VARIABLE} has to name valid certificates of one authority on both sides"
     if isinstance(error, ssl.SSLCertVerificationError):
         return CertificateError(f"its certificate is refused ({error.verify_message}): {advice}")
-    reason = (error.reason or "error").lower().replace("_", " ")
+    reason = (error.reason or str(error)).lower().replace("_", " ")
     if "alert " in reason:
         return CertificateError(f"it refuses the certificate of this side ({reason.partition('alert ')[2]}): {advice}")
     return ProtocolError(f"TLS: {reason}")

@@ -328,7 +328,7 @@ def test_a_changed_message_ends_the_connection_and_only_tls_hides_one(protection
             assert (b"a gradient" in record) == (protection == "token")
             record[-1] ^= 1
             one._sock.send(record)
-            with pytest.raises(ConnectionNotAuthentic, match=r"changed on its way|bad record mac"):
+            with pytest.raises(ConnectionNotAuthentic, match="changed on its way"):
                 await two.read(1)
             with pytest.raises(ConnectionEnded):
                 await two.write([b"x"], "data")
