@@ -92,8 +92,8 @@ def test_the_results_do_not_depend_on_the_number_of_processes(changes, run):
 @pytest.mark.parametrize(
     "changes",
     [
-        {"strategy": {"kind": "all_reduce"}, "compute": {"kind": "constant", "time": "0 s"}},
-        {"strategy": {"kind": "local_sgd", "period": 2}},
+        {"strategy": {"kind": "all_reduce"}, "compute": {"kind": "constant", "time": "0 s"}, "max_steps": 12},
+        {"strategy": {"kind": "local_sgd", "period": 2}, "max_steps": 12},
         {
             "strategy": FEDAVG,
             "data": {"partition": {"kind": "power_law", "sigma": 1, "min_samples": 8}},
