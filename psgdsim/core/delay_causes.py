@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+FREEZE: Final = "freeze"
 OUTAGE: Final = "outage"
 SLOWDOWN: Final = "slowdown"
 
@@ -26,7 +27,7 @@ class DelayCauses(NamedTuple):
 
     def __str__(self) -> str:
         names = [
-            _name_with_owner("freeze", "rank", self.frozen_ranks),
+            _name_with_owner(FREEZE, "rank", self.frozen_ranks),
             "network partition" if self.has_partition else "",
             _name_with_owner(OUTAGE, "link", self.down_links),
             _name_with_owner(SLOWDOWN, "link", self.slow_links),

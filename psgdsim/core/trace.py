@@ -71,7 +71,8 @@ class TraceEvent(NamedTuple):
         start: the start time [s].
         end: the end time [s].
         step: the current step.
-        peer: the other rank of a message, -1 where there is none or there are several.
+        peer: the other rank of a message, -1 where there is none or there are several. If several groups run a
+            collective side by side, each group's `receive` has its own negative number.
         nbytes: the frame's size [byte], 0 where there is none.
     """
 

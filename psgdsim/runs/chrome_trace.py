@@ -207,6 +207,8 @@ def _event_args(event: TraceEvent) -> dict[str, Any]:
         details["nbytes"] = event.nbytes
     if event.peer >= 0:
         details["peer"] = event.peer
+    elif event.peer < -1:
+        details["group"] = -1 - event.peer
     if event.kind in ("send", "receive"):
         details["tag"] = event.name
     return details

@@ -89,6 +89,10 @@ class NetworkAttribution:
         self._topology, self._utilisation = topology, utilisation
         self._outages = NetworkOutages(topology, disturbances)
 
+    def with_disturbances(self, disturbances: Iterable[tuple[int, TraceEvent]]) -> NetworkAttribution:
+        """Return the attribution for another timeline of the same run."""
+        return NetworkAttribution(self._topology, self._utilisation, disturbances)
+
     def split_message(self, piece: PathSegment) -> Iterator[CauseInterval]:
         """Yield the latency of a message, then the busiest link of its route, or an outage on it."""
         topology = self._topology
@@ -125,11 +129,24 @@ class NetworkAttribution:
             yield from parts
 
     def _split_among_ties(self, sends: Sequence[PathSegment], start: int, end: int) -> Iterator[CauseInterval]:
-        """Give the bottleneck of each send an equal part of an interval [ns]."""
-        edges = (start + (end - start) * i // len(sends) for i in range(len(sends) + 1))
-        for send, (first, last) in zip(sends, pairwise(edges), strict=True):
+        """Give each bottleneck of a collective's sends an equal part of an interval [ns]."""
+        bottlenecks = list(self._collective_bottlenecks(sends))
+        edges = (start + (end - start) * i // len(bottlenecks) for i in range(len(bottlenecks) + 1))
+        for cause, (first, last) in zip(bottlenecks, pairwise(edges), strict=True):
             if first < last:
-                yield CauseInterval(first, last, self._bottleneck(self._route_links(send.rank, send.dst)))
+                yield CauseInterval(first, last, cause)
+
+    def _collective_bottlenecks(self, sends: Sequence[PathSegment]) -> Iterator[BottleneckCause]:
+        """Yield each send's bottleneck, and an equally busy one on the way back: a tree's root also receives."""
+        senders = {send.rank for send in sends}
+        for send in sends:
+            outward = self._bottleneck(self._route_links(send.rank, send.dst))
+            yield outward
+            if send.dst not in senders:
+                back = self._bottleneck(self._route_links(send.dst, send.rank))
+                busy = [self._utilisation.get(cause.owner, 0.0) for cause in (outward, back)]
+                if min(busy) > TIED_UTILISATION * max(busy):
+                    yield back
 
     def _bottleneck(self, route: tuple[int, ...]) -> BottleneckCause:
         return BottleneckCause(LINK, self._busiest_link(route)) if route else BottleneckCause(MESSAGES)

@@ -8,7 +8,7 @@ moment of the run thus belongs to one computation or one message; all other even
 from __future__ import annotations
 
 import math
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
@@ -19,8 +19,8 @@ from psgdsim.core.trace import LATENCY_EVENT, TraceEvent
 TICK: Final = 1
 """Timeline times are rounded, so times this close count as equal [ns]."""
 
-TIED_DURATION: Final = 0.99
-"""A collective's sends with at least this fraction of the longest one's duration share the blame."""
+TIED_DURATION: Final = 0.01
+"""A collective's sends whose durations are within this fraction of the awaited one's share the blame."""
 
 UNRECORDED: Final = "waiting for processes that were lost with their timelines"
 """The name of the time before a message whose sender has left no events."""
@@ -54,6 +54,11 @@ class PathSegment(NamedTuple):
     def is_message(self) -> bool:
         """Whether this piece is a message."""
         return self.event is not None and self.event.kind in _MESSAGES
+
+    @property
+    def is_work(self) -> bool:
+        """Whether this piece is a computation."""
+        return self.event is not None and self.event.kind in _WORK
 
 
 class _TimedEvent(NamedTuple):
@@ -101,6 +106,11 @@ class _RankTimeline:
                 return other.end
         return work.start
 
+    def first_end_in(self, freeze: _TimedEvent) -> int:
+        """Return when a freeze began to hold the rank up: a rank that waits for a message loses no time until then."""
+        end = self.ends[bisect_left(self.ends, freeze.start - TICK)]
+        return end if end < freeze.end - TICK else freeze.start
+
 
 class CriticalPath:
     """Find the critical path of a run from the events of each rank.
@@ -114,13 +124,13 @@ class CriticalPath:
         )
         self._send_starts: defaultdict[tuple[int, int, str], list[int]] = defaultdict(list)
         self._sends: defaultdict[tuple[str, int], list[PathSegment]] = defaultdict(list)  # by tag and start
-        self._collectives: set[tuple[str, int]] = set()  # their tags and starts
+        self._groups: dict[tuple[str, int, int], int] = {}  # of whole collectives, by tag, start and member
         for rank, rank_events in events.items():
             for event in rank_events:
                 if event.kind == "send":
                     self._add_send(rank, event)
                 elif event.kind == "receive" and event.peer < 0:
-                    self._collectives.add((event.name, to_nanoseconds(event.start)))
+                    self._groups[event.name, to_nanoseconds(event.start), rank] = event.peer
         for starts in self._send_starts.values():
             starts.sort()
         self._blamed_time: defaultdict[tuple[bool, int], int] = defaultdict(int)
@@ -178,11 +188,15 @@ class CriticalPath:
             return self._message_segment(rank, slot)
         if event.kind in _WORK:
             start = self._ranks[rank].compute_start(slot)
+        elif event.kind == "fault":
+            start = self._ranks[rank].first_end_in(slot)
         return PathSegment(start, end, rank, event)
 
     def _collective_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         """Return the segment that a collective's member waited for: the slowest send, then the hops."""
-        sends = self._sends.get((slot.event.name, slot.start)) or [PathSegment(slot.start, slot.start, rank)]
+        key = slot.event.name, slot.start
+        sends = [send for send in self._sends[key] if self._groups.get((*key, send.rank)) == slot.event.peer]
+        sends = sends or [PathSegment(slot.start, slot.start, rank)]
         end = max(send.end for send in sends)
         slowest = self._least_blamed([send for send in sends if send.end >= end - TICK])
         if slowest.end >= slot.end - TICK:
@@ -191,10 +205,11 @@ class CriticalPath:
 
     def _with_ties(self, send: PathSegment, tag: str) -> PathSegment:
         """Return a send with its `ties`, if it is part of a whole collective."""
-        if (tag, send.start) not in self._collectives:
+        if (tag, send.start, send.rank) not in self._groups:
             return send
-        earliest = send.start + TIED_DURATION * (send.end - send.start)
-        return send._replace(ties=[other for other in self._sends[tag, send.start] if other.end >= earliest])
+        margin = TIED_DURATION * (send.end - send.start)
+        ties = [other for other in self._sends[tag, send.start] if abs(other.end - send.end) <= margin]
+        return send._replace(ties=ties)
 
     def _message_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         """Return a message's segment, starting at the send; for a multicast, at the send to the relay."""

@@ -8,7 +8,7 @@ from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, cached_property
 from itertools import chain, groupby
 from operator import itemgetter
 from pathlib import Path
@@ -19,10 +19,11 @@ from typing import Final, NamedTuple
 from psgdsim.base.errors import PsgdsimError, join_with_and, plural
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.output.wording import cli_or_python, setting_advice
-from psgdsim.core.delay_causes import SLOWDOWN
+from psgdsim.core.delay_causes import SLOWDOWN, DelayCauses
 from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
 from psgdsim.report.explain import causes
 from psgdsim.report.explain.critical_path import CriticalPath, PathSegment, to_nanoseconds
+from psgdsim.report.explain.outages import RankFreezes
 from psgdsim.report.scripts import ScriptWait, waits_table
 from psgdsim.report.units import number_text
 
@@ -115,6 +116,11 @@ class RunTrace:
     redundancy: float = 1.0
     relay: str | None = None
     complete_until: float | None = None
+
+    @cached_property
+    def freezes(self) -> RankFreezes:
+        """The spans in which each rank was frozen."""
+        return RankFreezes(self.events)
 
 
 class Bound(NamedTuple):
@@ -293,11 +299,20 @@ def _split_path(record: RunTrace, path: Iterable[PathSegment]) -> Iterator[cause
     times = _gradient_times(record) if record.redundancy > 1 else {}
     usual = {kernel: to_nanoseconds(median(chain(*of_ranks.values()))) for kernel, of_ranks in times.items()}
     for piece in path:
-        for part in causes.split_by_cause(piece, record.network, record.relay):
+        for part in _split_segment(record, piece):
             if part.cause.kind == causes.GRADIENTS and piece.event is not None and piece.event.name in usual:
                 yield from causes.split_redundancy(part, usual[piece.event.name], record.redundancy)
             else:
                 yield part
+
+
+def _split_segment(record: RunTrace, piece: PathSegment) -> Iterator[causes.CauseInterval]:
+    """Split a segment by cause; a freeze stops a rank's computations, but no message that is on its way."""
+    parts = causes.split_by_cause(piece, record.network, record.relay)
+    if not piece.is_work or not (frozen := record.freezes.spans(piece.rank)):
+        return parts
+    name = str(DelayCauses(frozen_ranks=[piece.rank]))
+    return (each for part in parts for each in causes.split_overlaps(part, frozen, name))
 
 
 def _unexplained_rounds(record: RunTrace, last: StepEnd, num_rounds: int) -> tuple[int, float]:
@@ -382,7 +397,8 @@ def _gradient_times(record: RunTrace) -> dict[str, dict[int, list[float]]]:
     for rank, events in record.events.items():
         for event in events:
             if event.kind == "compute" and causes.cause_kind(event.kind, event.name) == causes.GRADIENTS:
-                times[event.name].setdefault(rank, []).append(event.end - event.start)
+                seconds = record.freezes.running_seconds(rank, event.start, event.end)
+                times[event.name].setdefault(rank, []).append(seconds)
     return times
 
 
@@ -399,9 +415,8 @@ def _slow_ranks(record: RunTrace, path: Iterable[PathSegment]) -> dict[str, _Gra
     by_rank = defaultdict[str, list[_GradientTimes]](list)
     for start, end, rank, waited_for, *_ in path:
         if waited_for is not None and waited_for.kind == "compute" and (name := waited_for.name) in usual:
-            by_rank[f"rank {rank}"].append(
-                _GradientTimes((end - start) / 1e9, usual[name], median_of_others(name, rank))
-            )
+            seconds = record.freezes.running_seconds(rank, start / 1e9, end / 1e9)
+            by_rank[f"rank {rank}"].append(_GradientTimes(seconds, usual[name], median_of_others(name, rank)))
     totals = {owner: _GradientTimes.total(timings) for owner, timings in by_rank.items()}
     return {owner: total for owner, total in totals.items() if total.took >= SLOW_RATIO * total.at_mean}
 

@@ -38,7 +38,9 @@ def with_longer_timeline(run: StoredRun, trace: RunTrace) -> RunTrace:
     if not math.isclose(max(ends, default=math.inf), end, rel_tol=1e-12):
         return trace
     end = min(trace.end if num_steps == trace.num_steps else end, outcome.timeline_end or 0.0)
-    return replace(trace, events=simulated_timeline(outcome).events, complete_until=end)
+    timeline = simulated_timeline(outcome)
+    network = trace.network and trace.network.with_disturbances(timeline.disturbances)
+    return replace(trace, events=timeline.events, network=network, complete_until=end)
 
 
 def _simulate_clock(run: StoredRun, num_steps: int) -> tuple[Experiment, Outcome]:

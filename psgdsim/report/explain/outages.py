@@ -1,12 +1,12 @@
-"""The spans in which a route carried nothing, from the faults and changes on a timeline."""
+"""The spans in which a route carried nothing or a rank was frozen, from the faults and changes on a timeline."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from psgdsim.base.units import BANDWIDTH
-from psgdsim.core.delay_causes import DelayCauses
+from psgdsim.core.delay_causes import FREEZE, DelayCauses
 from psgdsim.core.trace import TraceEvent
 from psgdsim.report.explain.critical_path import PathSegment, to_nanoseconds
 from psgdsim.topologies.base import Topology
@@ -39,6 +39,27 @@ class NetworkOutages:
         if self._by_host and message.dst >= 0:
             sender, receiver = (self._by_host[self._topology.host_of(rank)] for rank in (message.rank, message.dst))
             yield str(DelayCauses(has_partition=True)), _merged(sorted(sender ^ receiver))
+
+
+class RankFreezes:
+    """The freezes on a timeline; the event of a computation includes the freezes that interrupt it."""
+
+    def __init__(self, events: Mapping[int, Sequence[TraceEvent]]) -> None:
+        self._by_rank = {rank: _freeze_spans(rank_events) for rank, rank_events in events.items()}
+
+    def spans(self, rank: int) -> Spans:
+        """Return when a rank was frozen."""
+        return self._by_rank.get(rank, ())
+
+    def running_seconds(self, rank: int, start: float, end: float) -> float:
+        """Return the length of an interval [s], without the rank's freezes."""
+        frozen = (min(end, last / 1e9) - max(start, first / 1e9) for first, last in self.spans(rank))
+        return end - start - sum(seconds for seconds in frozen if seconds > 0)
+
+
+def _freeze_spans(events: Iterable[TraceEvent]) -> Spans:
+    freezes = (event for event in events if event.kind == "fault" and event.name == FREEZE)
+    return _merged(sorted((to_nanoseconds(event.start), to_nanoseconds(event.end)) for event in freezes))
 
 
 def _patterns_of_down_links(event: TraceEvent) -> list[str]:

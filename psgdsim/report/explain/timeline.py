@@ -11,7 +11,7 @@ import msgspec
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import write_atomically
-from psgdsim.core.delay_causes import OUTAGE
+from psgdsim.core.delay_causes import FREEZE, OUTAGE
 from psgdsim.core.trace import Outcome, TraceEvent
 
 TRACE_FILE: Final = "trace.json"
@@ -31,6 +31,7 @@ class _TraceEventArgs(msgspec.Struct):
     step: int = 0
     nbytes: int = 0
     peer: int = -1
+    group: int = 0
     tag: str = ""
 
 
@@ -86,14 +87,15 @@ def simulated_timeline(outcome: Outcome) -> StoredTimeline:
 
 def _trace_event(row: _TraceEventRow) -> TraceEvent:
     args, start = row.args, row.ts / 1e6
-    return TraceEvent(row.cat, args.tag or row.name, start, start + row.dur / 1e6, args.step, args.peer, args.nbytes)
+    peer = args.peer if args.peer >= 0 else -1 - args.group
+    return TraceEvent(row.cat, args.tag or row.name, start, start + row.dur / 1e6, args.step, peer, args.nbytes)
 
 
 def _make_timeline(events: Iterable[tuple[int, TraceEvent]], end: float | None, *, is_cut: bool) -> StoredTimeline:
     """Separate the disturbances; a freeze stays with its rank, since nothing else fills that time."""
     timeline = StoredTimeline({}, is_cut, end, [])
     for rank, event in events:
-        if event.kind in ("fault", "change") and event.name != "freeze":
+        if event.kind in ("fault", "change") and event.name != FREEZE:
             timeline.disturbances.append((rank, event))
         else:
             timeline.events.setdefault(rank, []).append(event)

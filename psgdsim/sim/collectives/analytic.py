@@ -215,7 +215,7 @@ class AnalyticCollective(ABC):
         if rate := path.goodput * uncontended_rate(path, self._network.bandwidths):
             end = min(end, self._last_entry + path.delay + 8.0 * nbytes / rate)
         node.log.add_event("send", self.tag, self._last_entry, end=end, peer=successor, nbytes=nbytes)
-        node.log.add_event("receive", self.tag, self._last_entry)
+        node.log.add_event("receive", self.tag, self._last_entry, peer=-1 - self.exchange.ranks[0])
 
     # --- as messages ------------------------------------------------------------------------------------------
 

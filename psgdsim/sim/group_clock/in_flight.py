@@ -98,7 +98,8 @@ class InFlightCollective:
         """Return the collective's rough progress per second in a state, and the time that it needs of each link [s]."""
         load = self.cost.load
         with np.errstate(divide="ignore", invalid="ignore"):
-            busy = np.where(load.busy > 0, load.busy * self._state.bandwidth / state.bandwidth, 0.0)
+            nbits = np.where(np.isinf(self._state.bandwidth), load.nbits, load.busy * self._state.bandwidth)
+            busy = np.where(nbits > 0, nbits / state.bandwidth, 0.0)
         seconds = max(self.cost.seconds.max() - load.busy.max(initial=0), 1e-30) + busy.max(initial=0)
         return 1 / seconds, np.nan_to_num(busy, posinf=0.0)
 

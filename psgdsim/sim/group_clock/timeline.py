@@ -181,10 +181,10 @@ def _plain_columns(column: _EventColumn) -> list[_EventColumn]:
     total = groups.broadcast(cost.seconds)
     shares = np.divide(cost.peer_seconds, total, out=np.ones_like(total), where=total > cost.peer_seconds)
     arrivals = begins + shares * (groups.latest_in_group(column.ends) - begins)
-    receives = column._replace(starts=begins, ends=np.maximum(column.ends, begins), nbytes=0)
+    receives = column._replace(starts=begins, ends=np.maximum(column.ends, begins), peers=-1 - groups.group_of)
     return [
-        receives,
-        receives._replace(kind="send", ends=arrivals, peers=column.ranks[cost.peers], nbytes=column.nbytes),
+        receives._replace(nbytes=0),
+        receives._replace(kind="send", ends=arrivals, peers=column.ranks[cost.peers]),
     ]
 
 

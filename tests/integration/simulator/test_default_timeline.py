@@ -9,6 +9,7 @@ import pytest
 
 import psgdsim
 from psgdsim.core.timeline_budget import TIMELINE_EVENTS
+from psgdsim.core.trace import TraceEvent
 from psgdsim.report.explain.critical_path import CriticalPath
 from psgdsim.report.explain.explanation import explain
 from psgdsim.report.explain.records import read_run_trace
@@ -120,8 +121,8 @@ def fault(kind, **target):
     return {"faults": [{"kind": kind, "at": "2 s", "for": "3 s", **target}]}
 
 
-def downlink(*rows):
-    return {"changes": [{"kind": "bandwidth_trace", "rows": [[time, "host33.down", rate] for time, rate in rows]}]}
+def downlink(*rows, links="host33.down"):
+    return {"changes": [{"kind": "bandwidth_trace", "rows": [[time, links, rate] for time, rate in rows]}]}
 
 
 def test_equal_links_share_the_blame_for_one_collective(tmp_path):
@@ -157,3 +158,63 @@ def test_a_link_that_changes_during_an_estimated_ring_has_the_delay_and_is_alway
     assert found["slowdown of link host33.down"] == pytest.approx(1 - undisturbed, abs=0.01)
     assert found[EQUAL_LINKS] == pytest.approx(undisturbed, abs=0.01)
     assert run.summary["links"]["host33.down"]["utilisation"] == pytest.approx(1, abs=0.01)
+
+
+def test_an_unlimited_link_is_busy_once_it_is_limited(tmp_path):
+    topology = RING["topology"] | {"bandwidth": None, "uplink": "10 Mbit/s"}
+    keys = downlink(("3 s", "1 Mbit/s")) | {"topology": topology, "execution": "estimated"}
+    run = psgdsim.run(ONE_LONG_STEP | keys, out=tmp_path)
+    assert run.summary["links"]["host33.down"]["utilisation"] == pytest.approx(1 - 3 / run.summary["time_s"], abs=0.01)
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [{"world_size": 34}, {"world_size": 1, "strategy": {"kind": "parameter_server", "sync": "async"}}],
+    ids=["ring", "async"],
+)
+def test_a_freeze_during_a_gradient_makes_no_straggler(keys, tmp_path):
+    keys = keys | {"max_steps": 2, "compute": {"kind": "constant", "time": "4 s"}}
+    found = shares(psgdsim.explain(psgdsim.run(RING | keys | fault("freeze", rank=0), out=tmp_path)))
+    assert (found["freeze of rank 0"], found["gradients"]) == pytest.approx((3 / 11, 8 / 11), abs=0.01)
+
+
+def test_an_outage_after_the_stored_steps_counts_once(tmp_path):
+    keys = {"strategy": {"kind": "d_psgd"}, "max_steps": 140, "execution": "estimated"}
+    keys |= downlink(("860 s", "0 bit/s"), ("863 s", "10 Mbit/s"), links="*.down")
+    run = psgdsim.run(ONE_LONG_STEP | keys, out=tmp_path)
+    assert read_timeline(run.folder).complete_until < 860
+    explanation = psgdsim.explain(run)
+    share = sum(bound.part for bound in explanation.bounds if "outage" in bound.what)
+    assert share * explanation.seconds == pytest.approx(3, abs=0.1)
+
+
+def test_a_quick_groups_send_does_not_tie_with_a_slow_groups():
+    events = {
+        rank: [
+            TraceEvent("receive", "sum", 0, end, 1, -1 - rank // 2),
+            TraceEvent("send", "sum", 0, end, 1, peer=rank ^ 1),
+        ]
+        for rank, end in enumerate([1, 1, 5, 5])
+    }
+    [segment] = CriticalPath(events).ending_at(0, 1)
+    assert {send.rank for send in segment.ties} == {0, 1}
+
+
+def test_the_stored_timeline_tells_the_groups_of_a_collective_apart(tmp_path):
+    keys = {"world_size": 36, "max_steps": 1, "strategy": {"kind": "all_reduce", "shard": {"group": 4}}}
+    events = read_timeline(psgdsim.run(RING | SIZED | keys, out=tmp_path).folder).events
+    first_gathers = [next(event for event in events[rank] if event.kind == "receive") for rank in range(36)]
+    assert [event.peer for event in first_gathers] == [-1 - rank // 4 for rank in range(36)]
+
+
+def test_both_links_of_a_trees_root_share_the_blame(tmp_path):
+    keys = {"strategy": {"kind": "all_reduce", "algorithm": "tree"}, "execution": "estimated"}
+    found = shares(psgdsim.explain(psgdsim.run(ONE_LONG_STEP | keys, out=tmp_path)))
+    assert found["links host0.up and host0.down"] > 0.99
+
+
+def test_a_rank_that_freezes_while_it_sends_loses_only_the_time_after_that(tmp_path):
+    keys = {"world_size": 1, "strategy": {"kind": "parameter_server"}} | fault("freeze", rank=0, **{"for": "9 s"})
+    explanation = psgdsim.explain(psgdsim.run(ONE_LONG_STEP | keys | {"max_steps": 2}, out=tmp_path))
+    assert not any("pauses" in name for name in shares(explanation))
+    assert shares(explanation)["freeze of rank 0"] * explanation.seconds == pytest.approx(11 - 3.2, abs=0.1)
