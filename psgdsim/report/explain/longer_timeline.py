@@ -46,7 +46,10 @@ def with_longer_timeline(run: StoredRun, trace: RunTrace) -> RunTrace:
 def _simulate_clock(run: StoredRun, num_steps: int) -> tuple[Experiment, Outcome]:
     from psgdsim.sim.run import run_without_values
 
-    experiment = build(changed_scenario(run, merge_user_objects(run.folder, None, None)), time.perf_counter)
+    scenario = changed_scenario(run, merge_user_objects(run.folder, None, None))
+    if scenario.execution == "estimated" and "group clock" not in run.summary["ways"]:  # the run's times are exact
+        scenario = scenario.model_copy(update={"execution": "batched"})
+    experiment = build(scenario, time.perf_counter)
     # A last step may differ from the others, so one more is simulated unless the run has ended there.
     schedule = replace(experiment.task.schedule, last_step=min(experiment.task.schedule.last_step, num_steps + 1))
     experiment = replace(experiment, task=replace(experiment.task, schedule=schedule), timeline_events=EXPLAINED_EVENTS)

@@ -218,3 +218,11 @@ def test_a_rank_that_freezes_while_it_sends_loses_only_the_time_after_that(tmp_p
     explanation = psgdsim.explain(psgdsim.run(ONE_LONG_STEP | keys | {"max_steps": 2}, out=tmp_path))
     assert not any("pauses" in name for name in shares(explanation))
     assert shares(explanation)["freeze of rank 0"] * explanation.seconds == pytest.approx(11 - 3.2, abs=0.1)
+
+
+def test_a_run_that_could_not_use_its_estimates_is_explained_to_its_end(tmp_path):
+    keys = {"max_steps": 6, "execution": "estimated", "checkpoint": {"every": "6 steps"}} | fault("freeze", rank=33)
+    run = psgdsim.run(ONE_LONG_STEP | keys, out=tmp_path)
+    assert run.summary["engine"] == "event-driven"
+    assert read_timeline(run.folder).is_cut
+    assert psgdsim.explain(run).later_rounds == 0
