@@ -17,27 +17,6 @@ MAX_OVERLAP: Final = 0.02
 """The share of the time for which fragile collectives may overlap; with more, test errors reached 17 %."""
 
 
-class _OverlapTracker:
-    """The total time for which consecutive fragile collectives have overlapped."""
-
-    def __init__(self) -> None:
-        self._seconds = 0.0
-        self._first_start = 0.0
-        self._ends: Floats | None = None
-
-    def add(self, groups: GroupLayout, starts: Floats, ends: Floats) -> None:
-        """Count one more collective; raise `EngineNotApplicable` if the overlaps are too long."""
-        if self._ends is None:
-            self._first_start = float(starts.min())
-        else:
-            self._seconds += float((self._ends - starts).max(initial=0.0))
-        self._ends = groups.latest_in_group(ends)
-        if self._seconds > MAX_OVERLAP * (ends.max() - self._first_start):
-            raise EngineNotApplicable(
-                "strategy.algorithm (fast ranks begin a recursive doubling while slow ones are in the last)"
-            )
-
-
 class ExactnessChecker:
     """A checker of the collectives of one set of members."""
 
@@ -45,7 +24,8 @@ class ExactnessChecker:
         self._on_estimate = on_estimate
         self._links: dict[GroupLayout, Bools] = {}
         self._ends: dict[GroupLayout, Floats] = {}
-        self._overlaps = _OverlapTracker()
+        self._overlap_seconds = 0.0
+        self._fragile: tuple[float, Floats] | None = None  # the first one's start, and the last one's ends [s]
         self._last_end = 0.0
         self._last_end_of_rounds = 0.0
 
@@ -56,11 +36,21 @@ class ExactnessChecker:
         elif self._may_share_links(cost, starts) or self._may_overlap_rounds(cost, starts):
             self._on_estimate(None)
         if cost.is_fragile:
-            self._overlaps.add(cost.groups, starts, ends)
+            self._count_overlap(cost.groups, starts, ends)
         self._ends[cost.groups] = ends
         self._last_end = max(self._last_end, float(ends.max()))
         if cost.has_shared_rounds:
             self._last_end_of_rounds = self._last_end
+
+    def _count_overlap(self, groups: GroupLayout, starts: Floats, ends: Floats) -> None:
+        """Count a fragile collective's overlap with the last; raise `EngineNotApplicable` if the total is too long."""
+        first_start, last_ends = self._fragile or (float(starts.min()), starts)
+        self._overlap_seconds += float((last_ends - starts).max(initial=0.0))
+        self._fragile = first_start, groups.latest_in_group(ends)
+        if self._overlap_seconds > MAX_OVERLAP * (ends.max() - first_start):
+            raise EngineNotApplicable(
+                "strategy.algorithm (fast ranks begin a recursive doubling while slow ones are in the last)"
+            )
 
     def _may_overlap_rounds(self, cost: CollectiveCostModel, starts: Floats) -> bool:
         """Return whether a worker enters before all have left an earlier collective, and one of the two has rounds."""
