@@ -1,12 +1,14 @@
-"""The names of what delays messages, on the group clock's timeline and in explanations."""
+"""What delays messages, on the group clock's timeline and in explanations."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from psgdsim.base.arrays.spans import Floats
 
 FREEZE: Final = "freeze"
-OUTAGE: Final = "outage"
 SLOWDOWN: Final = "slowdown"
 
 
@@ -29,12 +31,30 @@ class DelayCauses(NamedTuple):
         names = [
             _name_with_owner(FREEZE, "rank", self.frozen_ranks),
             "network partition" if self.has_partition else "",
-            _name_with_owner(OUTAGE, "link", self.down_links),
+            _name_with_owner("outage", "link", self.down_links),
             _name_with_owner(SLOWDOWN, "link", self.slow_links),
             f"{SLOWDOWN} by background traffic" if self.has_background else "",
             "jitter or loss" if self.has_random_delays else "",
         ]
         return ", ".join(filter(None, names))
+
+
+class CollectiveDelay(NamedTuple):
+    """The time that disturbances have added to a collective; each part has all groups' starts and ends [s]."""
+
+    causes: str = ""
+    parts: Sequence[tuple[Floats, Floats]] = ()
+
+
+def delay_name(tag: str, causes: str) -> str:
+    """Return the name of a collective's `delay` event."""
+    return f"{tag}: {causes}"
+
+
+def split_delay_name(name: str) -> tuple[str, str]:
+    """Return the tag and the causes in a `delay_name`."""
+    tag, _, causes = name.rpartition(": ")
+    return tag, causes
 
 
 def _name_with_owner(cause: str, noun: str, owners: Sequence[object]) -> str:

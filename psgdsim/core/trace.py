@@ -63,16 +63,16 @@ class TraceEvent(NamedTuple):
 
     A collective without single messages has two events on each member, which begin at the last entry: a `send` of all
     the member's bytes over the member's slowest route, and a `receive` without a peer that lasts until the member has
-    finished.
+    finished. Each `delay` marks a part of that time that disturbances have added, on one member of the group.
 
     Attributes:
-        kind: `compute`, `encode`, `send`, `receive`, `pause`, `fault` or `change`.
+        kind: `compute`, `encode`, `send`, `receive`, `pause`, `fault`, `change` or `delay`.
         name: the kernel, the message's tag, or a description of the event.
         start: the start time [s].
         end: the end time [s].
         step: the current step.
         peer: the other rank of a message, -1 where there is none or there are several. If several groups run a
-            collective side by side, each group's `receive` has its own negative number.
+            collective side by side, each group's `receive` and `delay` have its own negative number.
         nbytes: the frame's size [byte], 0 where there is none.
     """
 

@@ -11,6 +11,7 @@ from functools import lru_cache
 from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
+from psgdsim.core.delay_causes import split_delay_name
 from psgdsim.core.timeline_budget import TIMELINE_EVENTS
 from psgdsim.core.trace import LONG_RUN_STEPS, RankReport, TraceEvent
 
@@ -22,7 +23,9 @@ _FIRST_TRACK_IDS: Final = {
     "receive": 200,
     "fault": 300,
     "change": 400,
+    "delay": 500,
 }
+EVENT_KINDS: Final = tuple(_FIRST_TRACK_IDS)
 _TRACKS_PER_BLOCK: Final = 100
 """The number of tracks of one kind with consecutive ids; each further block starts 1000 ids later."""
 
@@ -139,6 +142,13 @@ class _FlowArrows:
         return {"bind_id": group[0], "flow_in": True} if group else {}
 
 
+def _common_name(event: TraceEvent) -> str:
+    """Return the name that an event shares with those of other steps."""
+    if event.kind == "delay":
+        return split_delay_name(event.name)[1]
+    return _strip_numbers(event.name) if event.kind in ("send", "receive") else event.name
+
+
 @lru_cache(4096)
 def _strip_numbers(tag: str) -> str:
     """Return a message's tag without its step and part numbers."""
@@ -161,7 +171,7 @@ def _process_events(
             "pid": pid,
             "tid": track,
             "cat": event.kind,
-            "name": _strip_numbers(event.name) if event.kind in ("send", "receive") else event.name,
+            "name": _common_name(event),
             "ts": _to_microseconds(start),
             "dur": _to_microseconds(end - start),
             "args": _event_args(event),
@@ -209,6 +219,6 @@ def _event_args(event: TraceEvent) -> dict[str, Any]:
         details["peer"] = event.peer
     elif event.peer < -1:
         details["group"] = -1 - event.peer
-    if event.kind in ("send", "receive"):
+    if event.kind in ("send", "receive", "delay"):
         details["tag"] = event.name
     return details

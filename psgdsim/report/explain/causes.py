@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import groupby, pairwise
@@ -10,8 +11,8 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from psgdsim.core.trace import TraceEvent
-from psgdsim.report.explain.critical_path import PathSegment, to_nanoseconds
 from psgdsim.report.explain.outages import NetworkOutages, Spans
+from psgdsim.report.explain.segments import PathSegment, to_nanoseconds
 from psgdsim.topologies.base import Topology
 
 GRADIENTS: Final = "gradients"
@@ -185,6 +186,35 @@ def split_by_cause(
     piece: PathSegment, network: NetworkAttribution | None, relay: str | None = None
 ) -> Iterator[CauseInterval]:
     """Split a piece of a critical path by cause; real mode has no known network, but may have a relay's machine."""
+    spans = ((max(start, piece.start), min(end, piece.end), name) for start, end, name in piece.delays)
+    delays = [CauseInterval(start, end, BottleneckCause(name)) for start, end, name in spans if start < end]
+    if not delays:
+        return _split_undisturbed(piece, network, relay)
+    undisturbed = piece._replace(end=piece.end - sum(delay.end - delay.start for delay in delays))
+    return _interrupted(_split_undisturbed(undisturbed, network, relay), delays)
+
+
+def _interrupted(parts: Iterable[CauseInterval], delays: Sequence[CauseInterval]) -> Iterator[CauseInterval]:
+    """Insert delays into consecutive intervals; each delay postpones all that follows it."""
+    upcoming = deque(delays)
+    shift = 0
+    for part in parts:
+        time = part.start + shift
+        while upcoming and upcoming[0].start < part.end + shift:
+            delay = upcoming.popleft()
+            if time < delay.start:
+                yield CauseInterval(time, delay.start, part.cause)
+            yield delay
+            time = delay.end
+            shift += delay.end - delay.start
+        if time < part.end + shift:
+            yield CauseInterval(time, part.end + shift, part.cause)
+    yield from upcoming
+
+
+def _split_undisturbed(
+    piece: PathSegment, network: NetworkAttribution | None, relay: str | None
+) -> Iterator[CauseInterval]:
     start, end, rank, event, *_ = piece
     owner = f"rank {rank}"
     if event is None:

@@ -15,50 +15,11 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from psgdsim.core.trace import LATENCY_EVENT, TraceEvent
-
-TICK: Final = 1
-"""Timeline times are rounded, so times this close count as equal [ns]."""
-
-TIED_DURATION: Final = 0.01
-"""A collective's sends whose durations are within this fraction of the awaited one's share the blame."""
+from psgdsim.report.explain.collectives import GroupCollective, WholeCollectives
+from psgdsim.report.explain.segments import TICK, WORK_KINDS, PathSegment, to_nanoseconds
 
 UNRECORDED: Final = "waiting for processes that were lost with their timelines"
 """The name of the time before a message whose sender has left no events."""
-
-_MESSAGES: Final = frozenset({"send", "receive"})
-_WORK: Final = frozenset({"compute", "encode"})
-
-
-class PathSegment(NamedTuple):
-    """A part of a critical path.
-
-    Args:
-        start: the start time [ns].
-        end: the end time [ns].
-        rank: the rank that computed, sent or idled.
-        event: the event; None if the timeline has none for this interval.
-        dst: the receiver of a message; -1 for a multicast or if this is not a message.
-        copying: for a multicast, the time that the receiver spent meanwhile receiving this and other copies [ns].
-        ties: for a whole collective, the sends that take about as long as this one, which is among them.
-    """
-
-    start: int
-    end: int
-    rank: int
-    event: TraceEvent | None = None
-    dst: int = -1
-    copying: int = 0
-    ties: Sequence[PathSegment] = ()
-
-    @property
-    def is_message(self) -> bool:
-        """Whether this piece is a message."""
-        return self.event is not None and self.event.kind in _MESSAGES
-
-    @property
-    def is_work(self) -> bool:
-        """Whether this piece is a computation."""
-        return self.event is not None and self.event.kind in _WORK
 
 
 class _TimedEvent(NamedTuple):
@@ -78,6 +39,7 @@ class _RankTimeline:
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:
+        events = [event for event in events if event.kind != "delay"]  # messages already cover their time
         timed = (_TimedEvent(to_nanoseconds(event.start), to_nanoseconds(event.end), event) for event in events)
         self._slots = sorted((slot for slot in timed if slot.end - slot.start > TICK), key=lambda slot: slot.end)
         self.ends = [slot.end for slot in self._slots]
@@ -102,7 +64,7 @@ class _RankTimeline:
         for other in reversed(self._slots[: bisect_right(self.ends, work.end - TICK - 1)]):
             if other.end <= work.start:
                 break
-            if other.event.kind in _WORK and other.start <= work.start:
+            if other.event.kind in WORK_KINDS and other.start <= work.start:
                 return other.end
         return work.start
 
@@ -123,22 +85,14 @@ class CriticalPath:
             lambda: _RankTimeline(()), {rank: _RankTimeline(rank_events) for rank, rank_events in events.items()}
         )
         self._send_starts: defaultdict[tuple[int, int, str], list[int]] = defaultdict(list)
-        self._sends: defaultdict[tuple[str, int], list[PathSegment]] = defaultdict(list)  # by tag and start
-        self._groups: dict[tuple[str, int, int], int] = {}  # of whole collectives, by tag, start and member
         for rank, rank_events in events.items():
             for event in rank_events:
                 if event.kind == "send":
-                    self._add_send(rank, event)
-                elif event.kind == "receive" and event.peer < 0:
-                    self._groups[event.name, to_nanoseconds(event.start), rank] = event.peer
+                    self._send_starts[rank, event.peer, event.name].append(to_nanoseconds(event.start))
         for starts in self._send_starts.values():
             starts.sort()
+        self._collectives = WholeCollectives(events)
         self._blamed_time: defaultdict[tuple[bool, int], int] = defaultdict(int)
-
-    def _add_send(self, rank: int, event: TraceEvent) -> None:
-        piece = PathSegment(to_nanoseconds(event.start), to_nanoseconds(event.end), rank, event, event.peer)
-        self._send_starts[rank, event.peer, event.name].append(piece.start)
-        self._sends[event.name, piece.start].append(piece)
 
     def ending_at(self, rank: int, time: float) -> list[PathSegment]:
         """Return the critical path that ends at `rank` at `time` [s], in chronological order and without gaps."""
@@ -180,36 +134,30 @@ class CriticalPath:
 
     def _event_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         start, end, event = slot
+        collective = self._collectives.find(rank, event)
+        if event.kind == "send" and collective is not None:
+            return self._collectives.with_ties(collective.sends[rank], event.name)
         if event.kind == "send":
-            return self._with_ties(PathSegment(start, end, rank, event, event.peer), event.name)
-        if event.kind == "receive" and event.peer < 0:
-            return self._collective_segment(rank, slot)
+            return PathSegment(start, end, rank, event, event.peer)
+        if event.kind == "receive" and collective is not None:
+            return self._collective_segment(collective, rank, slot)
         if event.kind == "receive":
             return self._message_segment(rank, slot)
-        if event.kind in _WORK:
+        if event.kind in WORK_KINDS:
             start = self._ranks[rank].compute_start(slot)
         elif event.kind == "fault":
             start = self._ranks[rank].first_end_in(slot)
         return PathSegment(start, end, rank, event)
 
-    def _collective_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
+    def _collective_segment(self, collective: GroupCollective, rank: int, slot: _TimedEvent) -> PathSegment:
         """Return the segment that a collective's member waited for: the slowest send, then the hops."""
-        key = slot.event.name, slot.start
-        sends = [send for send in self._sends[key] if self._groups.get((*key, send.rank)) == slot.event.peer]
-        sends = sends or [PathSegment(slot.start, slot.start, rank)]
+        sends = collective.sends.values() or [PathSegment(slot.start, slot.start, rank)]
         end = max(send.end for send in sends)
         slowest = self._least_blamed([send for send in sends if send.end >= end - TICK])
         if slowest.end >= slot.end - TICK:
-            return self._with_ties(slowest, slot.event.name)
-        return PathSegment(slowest.end, slot.end, slowest.rank, slot.event._replace(kind="pause", name=LATENCY_EVENT))
-
-    def _with_ties(self, send: PathSegment, tag: str) -> PathSegment:
-        """Return a send with its `ties`, if it is part of a whole collective."""
-        if (tag, send.start, send.rank) not in self._groups:
-            return send
-        margin = TIED_DURATION * (send.end - send.start)
-        ties = [other for other in self._sends[tag, send.start] if abs(other.end - send.end) <= margin]
-        return send._replace(ties=ties)
+            return self._collectives.with_ties(slowest, slot.event.name)
+        hops = slot.event._replace(kind="pause", name=LATENCY_EVENT)
+        return PathSegment(slowest.end, slot.end, slowest.rank, hops, delays=collective.delays)
 
     def _message_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         """Return a message's segment, starting at the send; for a multicast, at the send to the relay."""
@@ -230,8 +178,3 @@ class CriticalPath:
             for time in events.ends:
                 by_time[time].append(rank)
         return by_time
-
-
-def to_nanoseconds(time: float) -> int:
-    """Convert a time [s] to the timeline's whole nanoseconds."""
-    return round(time * 1e9)

@@ -22,8 +22,9 @@ from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.delay_causes import SLOWDOWN, DelayCauses
 from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
 from psgdsim.report.explain import causes
-from psgdsim.report.explain.critical_path import CriticalPath, PathSegment, to_nanoseconds
+from psgdsim.report.explain.critical_path import CriticalPath
 from psgdsim.report.explain.outages import RankFreezes
+from psgdsim.report.explain.segments import PathSegment, to_nanoseconds
 from psgdsim.report.scripts import ScriptWait, waits_table
 from psgdsim.report.units import number_text
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from psgdsim.base.arrays.spans import merge_spans
 from psgdsim.base.units import BANDWIDTH
 from psgdsim.core.delay_causes import FREEZE, DelayCauses
 from psgdsim.core.trace import TraceEvent
-from psgdsim.report.explain.critical_path import PathSegment, to_nanoseconds
+from psgdsim.report.explain.segments import PathSegment, to_nanoseconds
 from psgdsim.topologies.base import Topology
 
 Spans = Sequence[tuple[int, int]]
@@ -22,14 +23,14 @@ class NetworkOutages:
         self._topology = topology
         by_link = defaultdict[int, list[tuple[int, int]]](list)
         self._by_host = defaultdict[int, set[tuple[int, int]]](set)
-        for rank, event in sorted(events, key=lambda item: item[1].start):
+        for rank, event in events:
             span = to_nanoseconds(event.start), to_nanoseconds(event.end)
             if event.name == "cut":
                 self._by_host[topology.host_of(rank)].add(span)
             for pattern in _patterns_of_down_links(event):
                 for link in topology.names.matching(pattern):
                     by_link[link].append(span)
-        self._by_link = {link: _merged(spans) for link, spans in by_link.items()}
+        self._by_link = {link: merge_spans(spans) for link, spans in by_link.items()}
 
     def blocking(self, message: PathSegment, route: Sequence[int]) -> Iterator[tuple[str, Spans]]:
         """Yield the name and the spans of each kind of outage that stops a message on its route."""
@@ -38,7 +39,7 @@ class NetworkOutages:
                 yield str(DelayCauses(down_links=[self._topology.links[link].name])), self._by_link[link]
         if self._by_host and message.dst >= 0:
             sender, receiver = (self._by_host[self._topology.host_of(rank)] for rank in (message.rank, message.dst))
-            yield str(DelayCauses(has_partition=True)), _merged(sorted(sender ^ receiver))
+            yield str(DelayCauses(has_partition=True)), merge_spans(sender ^ receiver)
 
 
 class RankFreezes:
@@ -59,7 +60,7 @@ class RankFreezes:
 
 def _freeze_spans(events: Iterable[TraceEvent]) -> Spans:
     freezes = (event for event in events if event.kind == "fault" and event.name == FREEZE)
-    return _merged(sorted((to_nanoseconds(event.start), to_nanoseconds(event.end)) for event in freezes))
+    return merge_spans((to_nanoseconds(event.start), to_nanoseconds(event.end)) for event in freezes)
 
 
 def _patterns_of_down_links(event: TraceEvent) -> list[str]:
@@ -69,14 +70,3 @@ def _patterns_of_down_links(event: TraceEvent) -> list[str]:
     patterns, _, effects = event.name.rpartition(": ")
     is_down = {"down", BANDWIDTH.format(0)}.intersection(effects.split(", "))
     return patterns.split(", ") if is_down else []
-
-
-def _merged(spans: Iterable[tuple[int, int]]) -> Spans:
-    """Return the union of spans that are sorted by their starts."""
-    merged: list[tuple[int, int]] = []
-    for start, end in spans:
-        if merged and start <= merged[-1][1]:
-            merged[-1] = merged[-1][0], max(merged[-1][1], end)
-        else:
-            merged.append((start, end))
-    return merged

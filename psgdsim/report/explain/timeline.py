@@ -11,8 +11,9 @@ import msgspec
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import write_atomically
-from psgdsim.core.delay_causes import FREEZE, OUTAGE
+from psgdsim.core.delay_causes import FREEZE
 from psgdsim.core.trace import Outcome, TraceEvent
+from psgdsim.runs.chrome_trace import EVENT_KINDS
 
 TRACE_FILE: Final = "trace.json"
 
@@ -23,8 +24,6 @@ _NAME_EVENT: Final = {"ph": "M", "pid": _MARKS_PID, "tid": 0, "name": "process_n
 _SORT_EVENT: Final = {"ph": "M", "pid": _MARKS_PID, "tid": 0, "name": "process_sort_index", "args": {"sort_index": -1}}
 _MARKS_PREFIX: Final = f", {json.dumps(_NAME_EVENT)}".encode()
 _END: Final = b"]}"
-
-_KINDS: Final = frozenset({"compute", "encode", "send", "receive", "pause", "fault", "change"})
 
 
 class _TraceEventArgs(msgspec.Struct):
@@ -38,10 +37,15 @@ class _TraceEventArgs(msgspec.Struct):
 class _TraceEventRow(msgspec.Struct):
     pid: int
     name: str
+    ph: str
     args: _TraceEventArgs = msgspec.field(default_factory=_TraceEventArgs)
     cat: str = ""
     ts: float = 0.0
     dur: float = 0.0
+
+    def __post_init__(self) -> None:
+        if self.cat not in EVENT_KINDS and (self.cat or (self.ph == "X" and self.pid != _MARKS_PID)):
+            raise ValueError(f"expected `cat` to be one of {', '.join(EVENT_KINDS)}; got {self.cat!r}")
 
 
 class _TraceDocument(msgspec.Struct):
@@ -70,7 +74,7 @@ def read_timeline(folder: Path) -> StoredTimeline:
         raise PsgdsimError(f"{folder / TRACE_FILE}: cannot be read: {error.strerror}") from None
     except msgspec.MsgspecError as error:
         raise PsgdsimError(f"{folder / TRACE_FILE}: not a timeline of psgdsim: {error}") from None
-    rows = (row for row in timeline.traceEvents if row.cat in _KINDS)
+    rows = (row for row in timeline.traceEvents if row.cat)
     events = ((row.pid, _trace_event(row)) for row in rows)
     end = timeline.otherData.get("complete_until_ns")
     is_cut = timeline.otherData.get("dropped_events", 0) > 0
@@ -99,9 +103,6 @@ def _make_timeline(events: Iterable[tuple[int, TraceEvent]], end: float | None, 
             timeline.disturbances.append((rank, event))
         else:
             timeline.events.setdefault(rank, []).append(event)
-    pauses = {event.name for each in timeline.events.values() for event in each if event.kind == "pause"}
-    if any(OUTAGE in name for name in pauses):  # the group clock has already taken them out of the messages
-        timeline.disturbances.clear()
     return timeline
 
 

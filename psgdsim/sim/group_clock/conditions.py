@@ -22,6 +22,7 @@ TimesByState = Callable[[NetworkState], Floats]
 """A function from a state of the links to one duration per message [s]."""
 
 _EPSILON: Final = 1e-30
+_NO_FREEZES: Final = FreezeSpans(np.zeros(0, np.int64), np.zeros(0), np.zeros(0), math.inf)
 
 
 class CollectiveConditions:
@@ -134,12 +135,17 @@ class CollectiveConditions:
 
     # --- frozen workers ---------------------------------------------------------------------------------------
 
+    def freezes_between(self, begins: Floats, ends: Floats) -> FreezeSpans:
+        """Return the freezes that overlap their worker's span from `begins` to `ends` [s]."""
+        position, start, end, known_until = self._freezes_before(float(ends.max())) or _NO_FREEZES
+        is_met = (start < ends[position]) & (end > begins[position])
+        return FreezeSpans(position[is_met], start[is_met], end[is_met], known_until)
+
     def first_freeze(self, begins: Floats, ends: Floats) -> Floats:
         """Return the start of each worker's first freeze between `begins` and `ends` [s], or infinity."""
         first = np.full(len(begins), math.inf)
-        if (freezes := self._freezes_before(float(ends.max()))) is not None:
-            is_met = (freezes.start < ends[freezes.position]) & (freezes.end > begins[freezes.position])
-            np.minimum.at(first, freezes.position[is_met], freezes.start[is_met])
+        freezes = self.freezes_between(begins, ends)
+        np.minimum.at(first, freezes.position, freezes.start)
         return first
 
     def frozen_since(self, times: Floats) -> Floats:
@@ -147,16 +153,13 @@ class CollectiveConditions:
         return np.minimum(times, self.first_freeze(times, times))
 
     def _freezes_before(self, time: float) -> FreezeSpans | None:
-        if self._freezes is not None and self._freezes.known_until <= time:
-            assert self._find_freezes is not None
+        if self._find_freezes and self._freezes and self._freezes.known_until <= time:
             self._freezes = self._find_freezes(time)
         return self._freezes
 
     def ready_times(self, times: Floats, entry_of: Ints | None = None) -> Floats:
         """Return `times` [s], postponed until frozen workers thaw; `entry_of` gives each worker's flat index."""
-        while self._freezes is not None:
-            freezes = self._freezes_before(float(times.max()))
-            assert freezes is not None
+        while self._freezes and (freezes := self._freezes_before(float(times.max()))):
             entries = freezes.position if entry_of is None else entry_of[freezes.position]
             wanted = times.take(entries)
             is_frozen = (freezes.start <= wanted) & (wanted < freezes.end)

@@ -8,15 +8,15 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.base.arrays.spans import RankSpans
 from psgdsim.base.types import Payload
 from psgdsim.core.collectives.neighbours import GossipGraph, GossipNeighbourhood
 from psgdsim.core.node import Message, Node
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.costs.base import CollectiveTiming
-from psgdsim.sim.group_clock.costs.bursts import MessageBurst
+from psgdsim.sim.group_clock.costs.bursts import GossipCostModel
 from psgdsim.sim.group_clock.costs.cache import CostCache
-from psgdsim.sim.group_clock.in_flight import InFlightCollective
-from psgdsim.sim.group_clock.spans import RankSpans
+from psgdsim.sim.group_clock.in_flight import InFlightCollective, scale_gains
 from psgdsim.sim.group_clock.workers import WorkerClocks
 from psgdsim.sim.network.max_min import Floats
 
@@ -28,6 +28,31 @@ class _Wait(NamedTuple):
     until: Floats
     messages: RankSpans
     transfer: Floats
+
+
+class _Exchange(InFlightCollective):
+    """One step's messages, each with its own delay."""
+
+    cost: GossipCostModel
+
+    def _disturbed_timing(self) -> CollectiveTiming:
+        burst, usual = self.cost.burst, self._base_timing.arrivals
+        sent_at = self._starts[burst.flows.src]
+        undisturbed = burst.rough_model.arrivals(sent_at, self._conditions.undisturbed(self._state))
+        delay = burst.rough_model.arrivals(sent_at, self._conditions) - undisturbed
+        arrivals = usual + scale_gains(delay, usual - sent_at, undisturbed - sent_at)
+        ends = self.cost.end_times(burst, self._starts, arrivals)
+        return CollectiveTiming(ends, ends - self._starts, arrivals=arrivals)
+
+    def record_messages(self, tag: str) -> RankSpans:
+        """Put the messages on the timeline and on the links, and return their spans."""
+        burst, arrivals = self.cost.burst, self.solo_timing.arrivals
+        pairs = burst.flows.src, burst.flows.dst
+        sent_at = self._starts[burst.flows.src]
+        self._cluster.timeline.add_messages(tag, pairs, sent_at, arrivals, int(burst.sent[:, 0].sum()) // len(sent_at))
+        busy = self.load_until(float(arrivals.max())).busy
+        self._cluster.usage.add_messages(burst, sent_at + burst.flows.delay, arrivals, busy)
+        return RankSpans.of_messages(pairs, sent_at, arrivals)
 
 
 class GroupNeighbourhood(GossipNeighbourhood):
@@ -50,34 +75,15 @@ class GroupNeighbourhood(GossipNeighbourhood):
         workers = self._workers
         starts = self._node.times
         find_cost = partial(CostCache.gossip_cost, graph=self._graph, payload=payload)
-        collective = InFlightCollective(self._cluster, workers.ranks, workers.costs, find_cost, starts)
-        ends = (await workers.carry(collective, starts)).ends
-        messages = self._record_messages(tag, collective, find_cost(workers.costs).burst, starts, ends)
+        exchange = _Exchange(self._cluster, workers.ranks, workers.costs, find_cost, starts)
+        ends = (await workers.carry(exchange, starts)).ends
+        messages = exchange.record_messages(tag)
 
         idle_since = np.maximum(starts, workers.cpu_free_at)
         times = np.maximum(ends, idle_since)
         transfer = self._transfer_seconds(messages, idle_since, times)
         self._node.times = await workers.finish_transfer(CollectiveTiming(times, transfer))
         return [Message(src, tag, payload) for src in self.sources]
-
-    def _record_messages(
-        self, tag: str, collective: InFlightCollective, burst: MessageBurst, starts: Floats, ends: Floats
-    ) -> RankSpans:
-        """Put an exchange on the timeline and on the links, given when the workers begin and end it [s]."""
-        pairs = src, dst = burst.flows.src, burst.flows.dst
-        sent_at = starts[src]
-        arrivals = sent_at + burst.flows.delay + burst.contended_seconds
-        # An estimated exchange ends at other times than its undisturbed messages.
-        last = np.zeros_like(ends)
-        np.maximum.at(last, np.concatenate(pairs), np.tile(arrivals, 2))
-        is_delayed = collective.is_estimate and self._cluster.timeline.is_recording
-        shown_ends = collective.record_delay(last, ends) if is_delayed else ends
-        shown, arrivals = (np.maximum(arrivals + (times - last)[dst], sent_at) for times in (shown_ends, ends))
-
-        self._cluster.timeline.add_messages(tag, pairs, sent_at, shown, int(burst.sent[:, 0].sum()) // len(src))
-        busy = collective.load_until(float(ends.max())).busy
-        self._cluster.usage.add_messages(burst, sent_at + burst.flows.delay, arrivals, busy)
-        return RankSpans.of_messages(pairs, sent_at, arrivals)
 
     def _transfer_seconds(self, messages: RankSpans, since: Floats, until: Floats) -> Floats:
         """Return each worker's idle time with a message in flight [s]; early messages count for the last step."""

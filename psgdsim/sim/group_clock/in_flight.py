@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import cached_property
 
 import numpy as np
 
-from psgdsim.core.delay_causes import DelayCauses
+from psgdsim.base.arrays.spans import merge_spans, spread_over_spans
+from psgdsim.core.delay_causes import CollectiveDelay, DelayCauses
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.conditions import CollectiveConditions
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming
@@ -16,6 +17,12 @@ from psgdsim.sim.group_clock.costs.cache import CostCache
 from psgdsim.sim.group_clock.link_states import NetworkState
 from psgdsim.sim.group_clock.load import LinkLoad
 from psgdsim.sim.network.max_min import Floats, Ints
+
+
+def scale_gains(delay: Floats, seconds: Floats, rough: Floats) -> Floats:
+    """Scale a rough model's negative delays from its durations to `seconds`: on faster links, its error shrinks too."""
+    ratio = np.divide(seconds, rough, out=np.ones_like(rough), where=rough > 0)
+    return np.where(delay < 0, delay * np.maximum(ratio, 0.0), delay)
 
 
 class InFlightCollective:
@@ -43,13 +50,11 @@ class InFlightCollective:
             costs.select_state(cluster.links.cost_state_at(time))
         )
         self.cost = self._cost_at(self._begin)
-        self.is_estimate = False
         self._conditions = cluster.conditions(ranks, float(starts.min()))
         self._starts = self._conditions.ready_times(starts)
         self._base_timing = self.cost.timing(self._starts)
-        self.solo_timing = self._base_timing
-        if self._is_disturbed(self._base_timing.ends):
-            self.solo_timing = self._disturbed_timing()
+        self.is_estimate = self._is_disturbed(self._base_timing.ends)
+        self.solo_timing = self._disturbed_timing() if self.is_estimate else self._base_timing
         for source in cluster.links.background:
             source.record_collective(self.cost.load.busy, cluster.env.now, float(self.solo_timing.ends.max()))
 
@@ -63,22 +68,19 @@ class InFlightCollective:
 
     def _disturbed_timing(self) -> CollectiveTiming:
         delay = self.cost.rough_ends(self._starts, self._conditions) - self._undisturbed_ends
-        if delay.min() < 0:  # on faster links, the rough model's error shrinks too
-            begins = self.cost.groups.latest_in_group(self._starts)
-            rough = self._undisturbed_ends - begins
-            ratio = np.divide(self._base_timing.ends - begins, rough, out=np.ones_like(rough), where=rough > 0)
-            delay = np.where(delay < 0, delay * np.maximum(ratio, 0.0), delay)
+        begins = self.cost.groups.latest_in_group(self._starts)
+        delay = scale_gains(delay, self._base_timing.ends - begins, self._undisturbed_ends - begins)
         return self._add_delay(self._base_timing, delay)
 
     def _add_delay(self, timing: CollectiveTiming, delay: Floats) -> CollectiveTiming:
         ends = np.maximum(timing.ends + delay, self._starts)
-        self.is_estimate = True
         return CollectiveTiming(ends, np.maximum(timing.transfer + ends - timing.ends, 0.0))
 
     def contended_timing(self, delay: Floats | None) -> CollectiveTiming:
         """Return the timing when competing collectives delay each worker by `delay` [s]."""
         if delay is None:
             return self.solo_timing
+        self.is_estimate = True
         delayed = self._add_delay(self.solo_timing, delay)
         if not self._is_disturbed(delayed.ends):
             return delayed
@@ -113,39 +115,43 @@ class InFlightCollective:
         return replace(self.cost.load, busy=np.minimum(np.average(busy, 0, progress), end - self._begin))
 
     def record(self, tag: str, starts: Floats, ends: Floats) -> None:
-        """Put the collective on the timeline: in the best state of the links that it has met, and then its delay."""
-        cost, undisturbed = self.cost, ends
-        if self.is_estimate and self._cluster.timeline.is_recording and self._is_disturbed(ends):
+        """Put the collective on the timeline, with its delay against the best state of the links that it has met."""
+        cost, delay = self.cost, CollectiveDelay()
+        timeline = self._cluster.timeline
+        if self.is_estimate and (timeline.is_recording or timeline.budget.has_faults) and self._is_disturbed(ends):
             intervals = self._conditions.intervals_between(self._begin, float(ends.max()))
             best = max(intervals, key=lambda each: (self._pace_and_busy(each.state)[0], -each.state.latency.sum()))
             best_time = max(best.start, self._begin)
-            cost = self._cost_at(best_time)
-            seconds = cost.groups.group_max(self._base_timing.ends) - cost.groups.group_max(self._starts)
-            seconds = cost.groups.broadcast(seconds * cost.seconds / np.maximum(self.cost.seconds, 1e-30))
-            seconds *= 1.0 if self._conditions.stretch is None else self._conditions.stretch
-            undisturbed = self.record_delay(cost.groups.latest_in_group(starts) + seconds, ends, best_time)
-        self._cluster.timeline.add_collective(tag, self._ranks, cost, starts, undisturbed)
+            cost, delay = self._cost_at(best_time), self._delay_against(best_time, starts, ends)
+        timeline.add_collective(tag, self._ranks, cost, starts, ends, delay)
 
-    def record_delay(self, undisturbed: Floats, ends: Floats, best_time: float | None = None) -> Floats:
-        """Record the delay as a pause that is named after its causes, and return when that begins [s]."""
-        usual = self._state if best_time is None else self._cluster.links.cost_state_at(best_time)
-        if not (causes := str(self._delay_causes(usual, ends))):
-            return ends
-        self._cluster.timeline.add("pause", causes, self._ranks, undisturbed, ends)
-        return np.minimum(undisturbed, ends)
+    def _delay_against(self, best_time: float, starts: Floats, ends: Floats) -> CollectiveDelay:
+        """Return the time that disturbances have added, placed where they have happened."""
+        conditions, latest = self._conditions, self.cost.groups.group_max
+        usual = self._cluster.links.cost_state_at(best_time)
+        intervals = list(conditions.intervals_between(float(self._starts.min()), float(ends.max())))
+        freezes = conditions.freezes_between(starts, ends)
+        causes = self._network_causes(usual, {each.state for each in intervals})._replace(
+            frozen_ranks=np.unique(self._ranks[freezes.position]).tolist(),
+            has_random_delays=conditions.delays is not None,
+        )
+        spans = [(start, end) for start, end, state in intervals if any(self._network_causes(usual, [state]))]
+        spans = merge_spans([*spans, *zip(freezes.start, freezes.end, strict=True)]) or [(0.0, np.inf)]
 
-    def _delay_causes(self, usual: NetworkState, ends: Floats) -> DelayCauses:
-        conditions = self._conditions
-        states = {each.state for each in conditions.intervals_between(float(self._starts.min()), float(ends.max()))}
+        seconds = latest(self._base_timing.ends) - latest(self._starts)
+        seconds *= self._cost_at(best_time).seconds / np.maximum(self.cost.seconds, 1e-30)
+        seconds *= 1.0 if conditions.stretch is None else latest(conditions.stretch)
+        delay = np.maximum(latest(ends) - latest(starts) - seconds, 0.0) * any(causes)
+        return CollectiveDelay(str(causes), list(spread_over_spans(delay, spans, latest(starts), latest(ends))))
+
+    def _network_causes(self, usual: NetworkState, states: Collection[NetworkState]) -> DelayCauses:
         is_used = self.cost.load.nbits > 0
         is_down = np.any([state.bandwidth == 0 for state in states], axis=0)
         is_slow = np.any([(each.bandwidth < usual.bandwidth) | (each.latency > usual.latency) for each in states], 0)
         links = self._cluster.links.network.topology.links
         return DelayCauses(
-            frozen_ranks=self._ranks[conditions.first_freeze(self._starts, ends) < np.inf].tolist(),
             has_partition=any(state.partitions for state in states),
             down_links=[links[link].name for link in np.flatnonzero(is_used & is_down)],
             slow_links=[links[link].name for link in np.flatnonzero(is_used & is_slow & ~is_down)],
             has_background=any(is_used[source.links].any() for state in states for source, _ in state.background),
-            has_random_delays=conditions.delays is not None,
         )

@@ -9,10 +9,11 @@ from typing import Final
 
 import numpy as np
 
+from psgdsim.base.arrays.spans import span_progress
 from psgdsim.core.trace import LinkBin, LinkReport
 from psgdsim.sim.group_clock.costs.bursts import MessageBurst
 from psgdsim.sim.group_clock.load import LinkLoad
-from psgdsim.sim.network.link_stats import FIRST_WIDTH, MAX_ROWS, MIN_BINS, BinnedUsage, num_bins_for, span_progress
+from psgdsim.sim.network.link_stats import FIRST_WIDTH, MAX_ROWS, MIN_BINS, BinnedUsage, num_bins_for
 from psgdsim.sim.network.max_min import Floats
 
 MAX_SPANS: Final = 4096

@@ -9,6 +9,7 @@ from typing import Any, NoReturn
 import numpy as np
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.base.arrays.spans import merge_spans
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.core import wire
@@ -143,12 +144,10 @@ class GroupServerNode(LockStepNode):
 
     def _log_transfers(self, starts: Floats, ends: Floats) -> None:
         """Advance the server's time through the spans in which any message is in flight [s]."""
-        starts, ends = np.sort([starts, ends])
-        has_gap = starts[1:] > ends[:-1]
-        for start, end in zip(starts[np.r_[True, has_gap]], ends[np.r_[has_gap, True]], strict=True):
-            self._now = float(start)
+        for start, end in merge_spans(zip(starts.tolist(), ends.tolist(), strict=True)):
+            self._now = start
             with self._log.during("transfer"):
-                self._now = float(end)
+                self._now = end
 
     # --- steps ------------------------------------------------------------------------------------------------
 

@@ -14,8 +14,9 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from psgdsim.base.units import ROUNDING
+from psgdsim.core.delay_causes import CollectiveDelay, delay_name
 from psgdsim.core.timeline_budget import RecentEvents
-from psgdsim.core.trace import RankReport, TraceEvent
+from psgdsim.core.trace import LATENCY_EVENT, RankReport, TraceEvent
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import fast_paths
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel
@@ -42,6 +43,7 @@ class _EventColumn(NamedTuple):
     peers: Ints | int = -1
     nbytes: Ints | int = 0
     cost: CollectiveCostModel | None = None
+    delay: CollectiveDelay = CollectiveDelay()
 
 
 class GroupTimeline:
@@ -86,9 +88,11 @@ class GroupTimeline:
         """Record an event for each rank, omitting events of zero duration."""
         self._add(_EventColumn(kind, name, self.step, ranks, starts, ends))
 
-    def add_collective(self, tag: str, ranks: Ints, cost: CollectiveCostModel, starts: Floats, ends: Floats) -> None:
+    def add_collective(
+        self, tag: str, ranks: Ints, cost: CollectiveCostModel, starts: Floats, ends: Floats, delay: CollectiveDelay
+    ) -> None:
         """Record a collective from each group's last entry on; see `TraceEvent` for the form."""
-        self._add(_EventColumn("receive", tag, self.step, ranks, starts, ends, nbytes=cost.sent[:, 0], cost=cost))
+        self._add(_EventColumn("receive", tag, self.step, ranks, starts, ends, cost=cost, delay=delay))
 
     def add_messages(self, tag: str, pairs: tuple[Ints, Ints], starts: Floats, ends: Floats, nbytes: int) -> None:
         """Record a message for each pair of a sender and a receiver."""
@@ -159,7 +163,7 @@ class GroupTimeline:
             if self._is_sampled:
                 is_shown[column.ranks[column.ends.argmax()]] = True
                 is_shown[_awaited_ranks(column, is_shown)] = True
-            for part in _plain_columns(column):
+            for part in [column] if column.cost is None else _collective_columns(column, column.cost):
                 yield from _column_events(part, is_shown[part.ranks] & (part.ends <= stops[part.ranks]))
 
 
@@ -167,25 +171,32 @@ def _awaited_ranks(column: _EventColumn, is_shown: Bools) -> Ints:
     """Return the last member to enter, and the slowest sender, of each group that has a shown member."""
     if (cost := column.cost) is None:
         return column.ranks[:0]
-    members = cost.groups.members[:, np.unique(cost.groups.group_of[is_shown[column.ranks]])]
-    places = np.array([times[members].argmax(axis=0) for times in (column.starts, cost.peer_seconds)])
-    return column.ranks[np.take_along_axis(members, places, 0)]
+    awaited: Ints = np.array([cost.groups.group_argmax(times) for times in (column.starts, cost.peer_seconds)])
+    return column.ranks[awaited].take(np.unique(cost.groups.group_of[is_shown[column.ranks]]), axis=1)
 
 
-def _plain_columns(column: _EventColumn) -> list[_EventColumn]:
-    """Return the receives and the sends of a collective, and any other column as it is."""
-    if (cost := column.cost) is None:
-        return [column]
+def _collective_columns(column: _EventColumn, cost: CollectiveCostModel) -> Iterator[_EventColumn]:
+    """Yield the receives, delays and sends of a collective; a group's delays are with its slowest sender."""
     groups = cost.groups
     begins = groups.latest_in_group(column.starts)
+    receives = column._replace(starts=begins, ends=np.maximum(column.ends, begins), peers=-1 - groups.group_of)
+    yield receives
+
     total = groups.broadcast(cost.seconds)
     shares = np.divide(cost.peer_seconds, total, out=np.ones_like(total), where=total > cost.peer_seconds)
-    arrivals = begins + shares * (groups.latest_in_group(column.ends) - begins)
-    receives = column._replace(starts=begins, ends=np.maximum(column.ends, begins), peers=-1 - groups.group_of)
-    return [
-        receives._replace(nbytes=0),
-        receives._replace(kind="send", ends=arrivals, peers=column.ranks[cost.peers]),
-    ]
+    group_ends = groups.group_max(column.ends)
+    undisturbed = group_ends - sum(ends - starts for starts, ends in column.delay.parts)
+    arrivals = begins + shares * (groups.broadcast(undisturbed) - begins)
+    senders = groups.group_argmax(cost.peer_seconds)
+    delays = column._replace(kind="delay", ranks=column.ranks[senders], peers=-1 - np.arange(len(senders)))
+    for starts, ends in column.delay.parts:
+        yield delays._replace(name=delay_name(column.name, column.delay.causes), starts=starts, ends=ends)
+        is_held_up = arrivals * (1 + ROUNDING) >= groups.broadcast(starts)
+        arrivals = arrivals + is_held_up * groups.broadcast(ends - starts)
+    if column.delay.parts:  # the slowest sender may escape the delay, and then cannot show where the hops begin
+        yield delays._replace(name=delay_name(column.name, LATENCY_EVENT), starts=arrivals[senders], ends=group_ends)
+        arrivals = np.minimum(arrivals, receives.ends)
+    yield receives._replace(kind="send", ends=arrivals, peers=column.ranks[cost.peers], nbytes=cost.sent[:, 0])
 
 
 def _column_events(column: _EventColumn, is_kept: Bools) -> Iterator[tuple[int, TraceEvent]]:

@@ -16,8 +16,9 @@ from typing import TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
+from psgdsim.base.arrays.spans import span_progress
 from psgdsim.sim.network.fluid import TIME_TOLERANCE
-from psgdsim.sim.network.link_stats import AnalyticTraffic, span_progress
+from psgdsim.sim.network.link_stats import AnalyticTraffic
 from psgdsim.sim.network.max_min import Floats, Ints, fair_levels
 from psgdsim.sim.network.processor_sharing import UNLIMITED_RATE
 from psgdsim.sim.network.ring_model import Gaps, RingTiming, transfer_between

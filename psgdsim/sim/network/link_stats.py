@@ -28,12 +28,6 @@ def num_bins_for(num_links: int) -> int:
     return max(MIN_BINS, min(MAX_BINS, even))
 
 
-def span_progress(time: float | Floats, starts: Floats, ends: Floats) -> Floats:
-    """Return the share of each span that has passed at a time; for a span without length, that is all or nothing."""
-    progress = np.where(time >= ends, 1.0, 0.0)
-    return np.divide(time - starts, ends - starts, out=progress, where=(starts < time) & (time < ends))
-
-
 class AnalyticTraffic(NamedTuple):
     """The traffic of a collective whose messages are not simulated.
 

@@ -18,8 +18,9 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from psgdsim.base.arrays.spans import span_progress
 from psgdsim.sim.network.fluid import TIME_TOLERANCE
-from psgdsim.sim.network.link_stats import AnalyticTraffic, span_progress
+from psgdsim.sim.network.link_stats import AnalyticTraffic
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import FlowPath, uncontended_rate
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from dataclasses import replace
 
 import pytest
 
 import psgdsim
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.timeline_budget import TIMELINE_EVENTS
 from psgdsim.core.trace import TraceEvent
 from psgdsim.report.explain.critical_path import CriticalPath
@@ -146,6 +148,53 @@ def test_equal_links_share_the_blame_for_one_collective(tmp_path):
 def test_explain_names_what_has_stopped_the_workers(keys, cause, execution, tmp_path):
     explanation = psgdsim.explain(psgdsim.run(ONE_LONG_STEP | keys | {"execution": execution}, out=tmp_path))
     assert shares(explanation)[cause] * explanation.seconds == pytest.approx(3, abs=0.1)
+    assert marked_edges(explanation, cause) == pytest.approx([2, 5], abs=0.1)
+
+
+def marked_edges(explanation, cause):
+    return [time / 1e9 for *span, name in explanation.marks if name == cause for time in span]
+
+
+def test_an_estimated_ring_sends_until_each_member_ends_and_marks_each_outage(tmp_path):
+    keys = downlink(("1 s", "0 bit/s"), ("2 s", "10 Mbit/s"), ("7 s", "0 bit/s"), ("9 s", "10 Mbit/s"))
+    run = psgdsim.run(ONE_LONG_STEP | keys | {"execution": "estimated"}, out=tmp_path)
+    ends = dict(zip(run.steps["rank"], run.steps["time"], strict=True))
+    assert min(ends.values()) < 8 < max(ends.values())  # the last outage reaches only a few members
+    for rank, events in read_timeline(run.folder).events.items():
+        assert [event.end for event in events if event.kind == "send"] == pytest.approx([ends[rank]], abs=0.01)
+    explanation = psgdsim.explain(run)
+    assert marked_edges(explanation, "outage of link host33.down") == pytest.approx([1, 2, 7, 9], abs=0.01)
+    assert shares(explanation)[EQUAL_LINKS] * explanation.seconds == pytest.approx(2 * 33 / 34 * 3.2, abs=0.03)
+
+
+@pytest.mark.parametrize("start", ["1 s", "5 s", "7 s"])
+def test_an_outage_takes_nothing_from_the_latency_of_an_estimated_ring(start, tmp_path):
+    keys = {"topology": RING["topology"] | {"latency": "10 ms"}, "execution": "estimated"}
+    run = psgdsim.run(ONE_LONG_STEP | keys | fault("cut", links="host20.down", at=start), out=tmp_path)
+    seconds = shares(psgdsim.explain(run))["latency of messages"] * run.summary["time_s"]
+    assert seconds == pytest.approx(2 * 33 * 0.01, abs=0.03)
+
+
+@pytest.mark.parametrize("rate", ["0 bit/s", "1 Mbit/s"])
+def test_disturbed_gossip_shows_the_messages_of_the_exact_run(rate, tmp_path):
+    keys = downlink(("2 s", rate), ("5 s", "10 Mbit/s"))
+
+    def arrivals(execution):
+        gossip = {"strategy": {"kind": "d_psgd"}, "execution": execution}
+        run = psgdsim.run(ONE_LONG_STEP | keys | gossip, out=tmp_path / execution)
+        assert ("group clock" in run.summary["ways"]) == (execution == "estimated")
+        events = read_timeline(run.folder).events[33]
+        return {(event.kind, event.peer): event.end for event in events if event.peer >= 0}
+
+    assert arrivals("estimated") == pytest.approx(arrivals("exact"), abs=0.05)
+
+
+@pytest.mark.parametrize("category", [{"cat": "Send"}, {}], ids=["unknown", "missing"])
+def test_an_event_of_no_known_kind_is_refused(category, tmp_path):
+    event = {"ph": "X", "pid": 0, "name": "sum", "ts": 0, "dur": 1} | category
+    (tmp_path / "trace.json").write_text(json.dumps({"otherData": {}, "traceEvents": [event]}), encoding="utf-8")
+    with pytest.raises(PsgdsimError, match=r"trace.json: .*one of compute, .*; got '\w*'.*traceEvents\[0\]"):
+        read_timeline(tmp_path)
 
 
 @pytest.mark.parametrize(

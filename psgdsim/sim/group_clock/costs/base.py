@@ -54,6 +54,10 @@ class GroupLayout:
         """Return the latest time in each worker's group."""
         return self.broadcast(self.group_max(times))
 
+    def group_argmax(self, per_worker: Floats) -> Ints:
+        """Return the worker with the largest entry in each group."""
+        return np.take_along_axis(self.members, per_worker[self.members].argmax(axis=0)[None], 0).ravel()
+
     def group_max(self, per_worker: Floats) -> Floats:
         """Return the largest entry of each group."""
         # numpy reduces a short last axis slowly, so the longer one comes last.
@@ -66,11 +70,13 @@ class CollectiveTiming(NamedTuple):
     """Each worker's end time in a collective, and the time spent sending or receiving [s].
 
     `transfer` is quick, but may be rough. `transfer_after` gives the exact part after each worker's time.
+    In gossip, `arrivals` has the time of each message.
     """
 
     ends: Floats
     transfer: Floats
     transfer_after: Callable[[Floats], Floats] | None = None
+    arrivals: Floats = np.zeros(0)
 
     def idle_transfer(self, idle_since: Floats, *, is_precise: bool) -> Floats:
         """Return the transfer time of workers that do nothing else from `idle_since` on [s]."""

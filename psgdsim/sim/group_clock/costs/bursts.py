@@ -163,7 +163,8 @@ class BurstCostModel(CollectiveCostModel):
         self.peers[senders] = burst.flows.dst[slowest_first[first]]
         self.peer_seconds[senders] += seconds[slowest_first[first]]
 
-    def _end_times(self, burst: MessageBurst, starts: Floats, arrivals: Floats) -> Floats:
+    def end_times(self, burst: MessageBurst, starts: Floats, arrivals: Floats) -> Floats:
+        """Return when each worker ends a burst, given when each message arrives [s]."""
         ends = starts.copy()
         np.maximum.at(ends, burst.flows.src, arrivals)
         if self.is_dense:
@@ -179,17 +180,18 @@ class BurstCostModel(CollectiveCostModel):
         """Return the collective's timing, given when each worker enters [s]."""
         ends = starts
         for burst in self._bursts:
-            ends = self._end_times(burst, ends, burst.arrivals(ends, burst.windows))
+            arrivals = burst.arrivals(ends, burst.windows)
+            ends = self.end_times(burst, ends, arrivals)
         if self.is_dense:
             transfer_after = partial(self._dense_transfer, starts, ends)
             return CollectiveTiming(ends, transfer_after(starts), transfer_after)
-        return CollectiveTiming(ends, np.minimum(ends - starts, self.groups.broadcast(self.seconds)))
+        return CollectiveTiming(ends, np.minimum(ends - starts, self.groups.broadcast(self.seconds)), arrivals=arrivals)
 
     def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
         """Return each worker's approximate end time under `conditions` [s]."""
         for burst in self._bursts:
             arrivals = burst.rough_model.arrivals(starts[burst.flows.src], conditions)
-            starts = conditions.ready_times(self._end_times(burst, starts, arrivals))
+            starts = conditions.ready_times(self.end_times(burst, starts, arrivals))
         return starts
 
     def _dense_transfer(self, starts: Floats, ends: Floats, since: Floats) -> Floats:
@@ -210,7 +212,7 @@ class BurstCostModel(CollectiveCostModel):
         sent = np.zeros_like(self.sent)
         for burst in self._bursts:
             sent += burst.sent * (starts < stops)[:, None]
-            starts = self._end_times(burst, starts, burst.arrivals(starts, burst.windows and burst.windows.idle_copy()))
+            starts = self.end_times(burst, starts, burst.arrivals(starts, burst.windows and burst.windows.idle_copy()))
         return sent
 
 

@@ -342,9 +342,9 @@ class ChunkedRingCost(_RecurrenceRingCost):
 
     def _grouped_timing(self, starts: Floats) -> CollectiveTiming:
         if self._longest_paths:
-            ends, transfer, _ = self._closed_form(starts)
+            ends, transfer, *_ = self._closed_form(starts)
         else:
-            ends, transfer, _ = self._phase_by_phase(starts, self._phase_times(starts))
+            ends, transfer, *_ = self._phase_by_phase(starts, self._phase_times(starts))
         laps = np.maximum(starts.max(axis=0) + self._min_duration - ends, 0.0)
         return CollectiveTiming(ends + laps, transfer + laps)
 
@@ -354,7 +354,7 @@ class ChunkedRingCost(_RecurrenceRingCost):
         lost = np.zeros(1)
         if self._windows is not None:
             lost = self._windows.extra_delay(starts, self._hop_nbits, self._delay, self._solo_bit_time)
-        ends, transfer, _ = self._grouped_timing(starts + lost)
+        ends, transfer, *_ = self._grouped_timing(starts + lost)
         timing = CollectiveTiming(ends, transfer + lost)
         return self._by_worker(starts, timing, lambda: phase_gaps(self._phase_times(starts + lost)))
 

@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.base.arrays.spans import RankSpans
 from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.sim.group_clock.conditions import CollectiveConditions
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming, GroupLayout, LinkDemand
@@ -35,7 +36,6 @@ from psgdsim.sim.group_clock.costs.traffic import (
 )
 from psgdsim.sim.group_clock.costs.windows import CongestionWindows
 from psgdsim.sim.group_clock.load import LinkLoad
-from psgdsim.sim.group_clock.spans import RankSpans
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.ring_model import predecessor_values
