@@ -1,15 +1,18 @@
-"""What delays messages, on the group clock's timeline and in explanations."""
+"""What delays messages, on a simulation's timeline and in explanations."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from psgdsim.base.errors import plural
+
 if TYPE_CHECKING:
     from psgdsim.base.arrays.spans import Floats
 
 FREEZE: Final = "freeze"
 SLOWDOWN: Final = "slowdown"
+RANDOM_DELAYS: Final = "jitter or loss"
 
 
 class DelayCauses(NamedTuple):
@@ -17,7 +20,7 @@ class DelayCauses(NamedTuple):
 
     Example:
         >>> print(DelayCauses(frozen_ranks=[3], slow_links=["a.up", "b.up"]))
-        freeze of rank 3, slowdown of several links
+        freeze of rank 3, slowdown of links a.up and b.up
     """
 
     frozen_ranks: Sequence[int] = ()
@@ -34,7 +37,7 @@ class DelayCauses(NamedTuple):
             _name_with_owner("outage", "link", self.down_links),
             _name_with_owner(SLOWDOWN, "link", self.slow_links),
             f"{SLOWDOWN} by background traffic" if self.has_background else "",
-            "jitter or loss" if self.has_random_delays else "",
+            RANDOM_DELAYS if self.has_random_delays else "",
         ]
         return ", ".join(filter(None, names))
 
@@ -47,7 +50,7 @@ class CollectiveDelay(NamedTuple):
 
 
 def delay_name(tag: str, causes: str) -> str:
-    """Return the name of a collective's `delay` event."""
+    """Return the name of the `delay` event of a message or a collective."""
     return f"{tag}: {causes}"
 
 
@@ -58,6 +61,6 @@ def split_delay_name(name: str) -> tuple[str, str]:
 
 
 def _name_with_owner(cause: str, noun: str, owners: Sequence[object]) -> str:
-    if len(owners) > 1:
+    if len(owners) > 2:
         return f"{cause} of several {noun}s"
-    return f"{cause} of {noun} {owners[0]}" if owners else ""
+    return f"{cause} of {plural(noun, len(owners))} {' and '.join(map(str, owners))}" if owners else ""

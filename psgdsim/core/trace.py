@@ -19,6 +19,7 @@ from psgdsim.base.io.row_file import RowFile, RowLink
 from psgdsim.base.io.row_series import LINK_KEY, chain_rows
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.core.columns import ACTIVITIES, Activity, StepMeasurements, recorded_columns, step_row
+from psgdsim.core.delay_causes import RANDOM_DELAYS, delay_name
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.timeline_budget import RecentEvents, TimelineBudget
 
@@ -64,6 +65,7 @@ class TraceEvent(NamedTuple):
     A collective without single messages has two events on each member, which begin at the last entry: a `send` of all
     the member's bytes over the member's slowest route, and a `receive` without a peer that lasts until the member has
     finished. Each `delay` marks a part of that time that disturbances have added, on one member of the group.
+    A single message's random `delay` is with its sender.
 
     Attributes:
         kind: `compute`, `encode`, `send`, `receive`, `pause`, `fault`, `change` or `delay`.
@@ -272,6 +274,10 @@ class RankLog:
         else:
             self.budget.is_overrun |= is_kept
         self.dropped_events += 1
+
+    def add_random_delay(self, tag: str, seconds: float, peer: int) -> None:
+        """Record that jitter or loss holds back a message from now on."""
+        self.add_event("delay", delay_name(tag, RANDOM_DELAYS), self.clock(), end=self.clock() + seconds, peer=peer)
 
     def count_sent(self, nbytes: int, payload_nbytes: int, *, copies: int = 0) -> None:
         """Count the bytes that this rank sends: whole frames, their tensors, and the copies that the network makes."""

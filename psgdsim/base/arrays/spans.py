@@ -39,17 +39,17 @@ def spread_over_spans(
     """Divide amounts of time among merged spans by their lengths, and yield each span's starts and ends.
 
     An amount's parts lie between its entries of `begins` and `ends`, and do not overlap. As far as that allows, each
-    part ends with its span.
+    part ends with its span, or begins with a span that is still open at the end.
 
     Example:
         >>> parts = spread_over_spans(np.array([3.0]), [(1, 3), (6, 99)], np.array([0.0]), np.array([10.0]))
         >>> [(start.item(), end.item()) for start, end in parts]
-        [(2.0, 3.0), (8.0, 10.0)]
+        [(2.0, 3.0), (6.0, 8.0)]
     """
     firsts, lasts = np.clip(np.transpose(spans)[..., None], begins, ends)
     lengths = lasts - firsts + 1e-30
-    for part, last in zip(amounts * lengths / lengths.sum(axis=0), lasts, strict=True):
-        starts = np.clip(last - part, begins, ends - amounts)
+    for part, (first, last) in zip(amounts * lengths / lengths.sum(axis=0), spans, strict=True):
+        starts = np.clip(np.where(last > ends, first, last - part), begins, ends - amounts)
         yield starts, starts + part
         begins = starts + part
         amounts = amounts - part

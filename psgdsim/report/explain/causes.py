@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from itertools import groupby, pairwise
+from itertools import chain, groupby, pairwise
 from operator import itemgetter
 from typing import Final, NamedTuple
 
@@ -188,10 +188,15 @@ def split_by_cause(
     """Split a piece of a critical path by cause; real mode has no known network, but may have a relay's machine."""
     spans = ((max(start, piece.start), min(end, piece.end), name) for start, end, name in piece.delays)
     delays = [CauseInterval(start, end, BottleneckCause(name)) for start, end, name in spans if start < end]
-    if not delays:
-        return _split_undisturbed(piece, network, relay)
-    undisturbed = piece._replace(end=piece.end - sum(delay.end - delay.start for delay in delays))
-    return _interrupted(_split_undisturbed(undisturbed, network, relay), delays)
+    if piece.ties:  # equal links keep equal parts, wherever the delays fall
+        shortened = piece._replace(end=piece.end - sum(delay.end - delay.start for delay in delays))
+        return _interrupted(_split_undisturbed(shortened, network, relay), delays)
+    if delays and delays[0].start == piece.start and delays[0].end < piece.end:  # the latency follows this delay
+        return chain(delays[:1], split_by_cause(piece._replace(start=delays[0].end), network, relay))
+    parts = list(_split_undisturbed(piece, network, relay))
+    for start, end, cause in delays:
+        parts = [each for part in parts for each in split_overlaps(part, [(start, end)], cause.kind)]
+    return iter(parts)
 
 
 def _interrupted(parts: Iterable[CauseInterval], delays: Sequence[CauseInterval]) -> Iterator[CauseInterval]:

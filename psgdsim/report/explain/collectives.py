@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from psgdsim.core.delay_causes import split_delay_name
 from psgdsim.core.trace import LATENCY_EVENT, TraceEvent
 from psgdsim.report.explain.segments import TICK, DelaySpan, PathSegment, to_nanoseconds
 
@@ -47,17 +46,13 @@ class WholeCollectives:
         self._of_member: dict[tuple[str, int, int], GroupCollective] = {}  # by tag, start and rank
 
         for _, event in by_kind["delay"]:
-            self._add_delay(event)
+            span, tag = DelaySpan.with_tag(event)
+            self._delays[tag, event.step, event.peer].append(span)
         for rank, event in by_kind["receive"]:
             if event.peer < 0:
                 self._add_member(rank, event)
         for rank, event in by_kind["send"]:
             self._add_send(rank, event)
-
-    def _add_delay(self, event: TraceEvent) -> None:
-        tag, causes = split_delay_name(event.name)
-        span = DelaySpan(to_nanoseconds(event.start), to_nanoseconds(event.end), causes)
-        self._delays[tag, event.step, event.peer].append(span)
 
     def _add_member(self, rank: int, receive: TraceEvent) -> None:
         key = receive.name, to_nanoseconds(receive.start)

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from psgdsim.core.trace import LATENCY_EVENT, TraceEvent
 from psgdsim.report.explain.collectives import GroupCollective, WholeCollectives
-from psgdsim.report.explain.segments import TICK, WORK_KINDS, PathSegment, to_nanoseconds
+from psgdsim.report.explain.segments import TICK, WORK_KINDS, DelaySpan, PathSegment, to_nanoseconds
 
 UNRECORDED: Final = "waiting for processes that were lost with their timelines"
 """The name of the time before a message whose sender has left no events."""
@@ -85,10 +85,14 @@ class CriticalPath:
             lambda: _RankTimeline(()), {rank: _RankTimeline(rank_events) for rank, rank_events in events.items()}
         )
         self._send_starts: defaultdict[tuple[int, int, str], list[int]] = defaultdict(list)
+        self._delays: dict[tuple[int, int, str, int], DelaySpan] = {}  # by sender, receiver, tag and start
         for rank, rank_events in events.items():
             for event in rank_events:
                 if event.kind == "send":
                     self._send_starts[rank, event.peer, event.name].append(to_nanoseconds(event.start))
+                elif event.kind == "delay":
+                    span, tag = DelaySpan.with_tag(event)
+                    self._delays[rank, event.peer, tag, span.start] = span
         for starts in self._send_starts.values():
             starts.sort()
         self._collectives = WholeCollectives(events)
@@ -138,11 +142,11 @@ class CriticalPath:
         if event.kind == "send" and collective is not None:
             return self._collectives.with_ties(collective.sends[rank], event.name)
         if event.kind == "send":
-            return PathSegment(start, end, rank, event, event.peer)
+            return self._with_delays(PathSegment(start, end, rank, event, event.peer), slot)
         if event.kind == "receive" and collective is not None:
             return self._collective_segment(collective, rank, slot)
         if event.kind == "receive":
-            return self._message_segment(rank, slot)
+            return self._with_delays(self._message_segment(rank, slot), slot)
         if event.kind in WORK_KINDS:
             start = self._ranks[rank].compute_start(slot)
         elif event.kind == "fault":
@@ -158,6 +162,12 @@ class CriticalPath:
             return self._collectives.with_ties(slowest, slot.event.name)
         hops = slot.event._replace(kind="pause", name=LATENCY_EVENT)
         return PathSegment(slowest.end, slot.end, slowest.rank, hops, delays=collective.delays)
+
+    def _with_delays(self, message: PathSegment, slot: _TimedEvent) -> PathSegment:
+        """Return a single message with its random delays: as a multicast, and on the way to its one receiver."""
+        tag = slot.event.name
+        keys = {(message.rank, -1, tag, message.start), (message.rank, message.dst, tag, slot.start)}
+        return message._replace(delays=sorted(self._delays[key] for key in keys if key in self._delays))
 
     def _message_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         """Return a message's segment, starting at the send; for a multicast, at the send to the relay."""

@@ -16,7 +16,7 @@ from statistics import fmean as mean
 from statistics import median
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, join_with_and, plural
+from psgdsim.base.errors import PsgdsimError, format_count, join_with_and, plural
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.delay_causes import SLOWDOWN, DelayCauses
@@ -177,7 +177,7 @@ class Explanation(DisplayableResult):
         return os.fspath(self.folder)
 
     def _display_blocks(self) -> Iterator[DisplayBlock]:
-        length = self.extent() if self.later_rounds else f"{self.rounds} steps in {self.seconds:.4g} s"
+        length = self.extent() if self.later_rounds else f"{format_count(self.rounds, 'step')} in {self.seconds:.4g} s"
         yield f"{self.subject}: {length}" if self.subject else length
         yield from self.tables()
         if any(IN_TURN in bound.what for bound in self.bounds[:MAX_ROWS]):
@@ -266,7 +266,8 @@ def explain(record: RunTrace) -> Explanation:
         intervals = [each for part in intervals for each in causes.split_overlaps(part, recoveries, causes.RECOVERY)]
     pause = _final_pause(record, last)
     intervals += pause
-    names = _name_causes(intervals, _slow_ranks(record, path))
+    is_sample = len(record.events) < record.servers.start and any(piece.ties for piece in path)
+    names = _name_causes(intervals, _slow_ranks(record, path), is_sample=is_sample)
     advice = {name: _cause_advice(record, cause, name) for cause, name in names.items()}
     total, rounds = Counter[str](), defaultdict[int, Counter[str]](Counter)
     for start, end, cause in intervals:
@@ -423,7 +424,7 @@ def _slow_ranks(record: RunTrace, path: Iterable[PathSegment]) -> dict[str, _Gra
 
 
 def _name_causes(
-    intervals: Iterable[causes.CauseInterval], slow: Mapping[str, _GradientTimes]
+    intervals: Iterable[causes.CauseInterval], slow: Mapping[str, _GradientTimes], *, is_sample: bool
 ) -> dict[causes.BottleneckCause, str]:
     """Name each cause; ranks or links with similar shares of the same cause get one common name."""
     kinds = defaultdict[str, Counter[causes.BottleneckCause]](Counter)
@@ -438,14 +439,14 @@ def _name_causes(
         alone = [cause for cause, time in times.items() if time >= least or len(times) == 1]
         others = [cause for cause, _ in times.most_common() if cause not in alone]
         for group in filter(None, (*([cause] for cause in alone), others)):
-            name = _format_cause(kind, [cause.owner for cause in group])
+            name = _format_cause(kind, [cause.owner for cause in group], is_sample=is_sample)
             if kind == causes.GRADIENTS:
                 name += f", {_GradientTimes.total(slow[cause.owner] for cause in group)}"
             names |= dict.fromkeys(group, name)
     return names
 
 
-def _format_cause(kind: str, owners: Sequence[str]) -> str:
+def _format_cause(kind: str, owners: Sequence[str], *, is_sample: bool) -> str:
     label = _NAMES.get(kind, kind)
     if not any(owners):
         return label
@@ -453,6 +454,8 @@ def _format_cause(kind: str, owners: Sequence[str]) -> str:
         return f"{label} on {owners[0]}"
     if kind == causes.LINK:
         names = sorted(owners, key=lambda name: (len(name), name))  # host2 before host10
+        if is_sample and len(names) > MAX_NAMED:  # a timeline of some workers cannot tell how many links are alike
+            return f"links {', '.join(names[: MAX_NAMED - 1])} and others, alike"
         return f"{plural(label, len(names))} {_format_names(names)}"
     ranks = sorted((owner.removeprefix("rank ") for owner in owners), key=int)
     who = (

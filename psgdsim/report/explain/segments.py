@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from psgdsim.core.delay_causes import split_delay_name
 from psgdsim.core.trace import TraceEvent
 
 TICK: Final = 1
@@ -15,11 +16,17 @@ WORK_KINDS: Final = frozenset({"compute", "encode"})
 
 
 class DelaySpan(NamedTuple):
-    """A part of a whole collective's time [ns] that disturbances have added, with their name."""
+    """A part of a message's time [ns] that disturbances have added, with their name."""
 
     start: int
     end: int
     causes: str
+
+    @staticmethod
+    def with_tag(event: TraceEvent) -> tuple[DelaySpan, str]:
+        """Return the span of a `delay` event, and the tag of the delayed messages."""
+        tag, causes = split_delay_name(event.name)
+        return DelaySpan(to_nanoseconds(event.start), to_nanoseconds(event.end), causes), tag
 
 
 class PathSegment(NamedTuple):
@@ -33,7 +40,7 @@ class PathSegment(NamedTuple):
         dst: the receiver of a message; -1 for a multicast or if this is not a message.
         copying: for a multicast, the time that the receiver spent meanwhile receiving this and other copies [ns].
         ties: for a whole collective, the sends that take about as long as this one, which is among them.
-        delays: for a whole collective, the delays of the rank's group, ascending.
+        delays: the delays of a message, or of a whole collective in the rank's group, ascending.
     """
 
     start: int

@@ -171,7 +171,7 @@ class _DelaySource(NamedTuple):
 
 
 class MessageDelays:
-    """The extra delays of messages caused by jitter and packet loss."""
+    """The extra delays of messages caused by jitter and packet loss; `has_any` says whether there can be one."""
 
     def __init__(self, changes: Sequence[NetworkChange], virtual: VirtualTopology, seed: int) -> None:
         self._virtual = virtual
@@ -184,11 +184,7 @@ class MessageDelays:
         ]
         self._samplers = cache(self._make_samplers)
         self._loss_window = cache(self._find_loss_window)
-
-    @property
-    def has_any(self) -> bool:
-        """Whether any message can be delayed."""
-        return bool(self._sources)
+        self.has_any = bool(self._sources)
 
     def __call__(self, src: int, dst: int, nbytes: int) -> float:
         """Draw the delay of one message between two ranks, or a rank and the relay [s]."""

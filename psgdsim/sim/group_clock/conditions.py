@@ -148,10 +148,6 @@ class CollectiveConditions:
         np.minimum.at(first, freezes.position, freezes.start)
         return first
 
-    def frozen_since(self, times: Floats) -> Floats:
-        """Return `times` [s], moved back to the start of the freeze for each worker that is frozen then."""
-        return np.minimum(times, self.first_freeze(times, times))
-
     def _freezes_before(self, time: float) -> FreezeSpans | None:
         if self._find_freezes and self._freezes and self._freezes.known_until <= time:
             self._freezes = self._find_freezes(time)

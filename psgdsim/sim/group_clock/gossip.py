@@ -11,6 +11,7 @@ from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.arrays.spans import RankSpans
 from psgdsim.base.types import Payload
 from psgdsim.core.collectives.neighbours import GossipGraph, GossipNeighbourhood
+from psgdsim.core.delay_causes import RANDOM_DELAYS, delay_name
 from psgdsim.core.node import Message, Node
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
 from psgdsim.sim.group_clock.costs.base import CollectiveTiming
@@ -36,19 +37,22 @@ class _Exchange(InFlightCollective):
     cost: GossipCostModel
 
     def _disturbed_timing(self) -> CollectiveTiming:
-        burst, usual = self.cost.burst, self._base_timing.arrivals
-        sent_at = self._starts[burst.flows.src]
+        burst, usual = self.cost.bursts[0], self._base_timing.arrivals
+        sent_at = self.starts[burst.flows.src]
         undisturbed = burst.rough_model.arrivals(sent_at, self._conditions.undisturbed(self._state))
-        delay = burst.rough_model.arrivals(sent_at, self._conditions) - undisturbed
+        self._departures = burst.rough_model.after_jitter(sent_at, self._conditions.delays)
+        delay = burst.rough_model.carry(self._departures, self._conditions) - undisturbed
         arrivals = usual + scale_gains(delay, usual - sent_at, undisturbed - sent_at)
-        ends = self.cost.end_times(burst, self._starts, arrivals)
-        return CollectiveTiming(ends, ends - self._starts, arrivals=arrivals)
+        ends = self.cost.end_times(burst, self.starts, arrivals)
+        return CollectiveTiming(ends, ends - self.starts, arrivals=arrivals)
 
     def record_messages(self, tag: str) -> RankSpans:
         """Put the messages on the timeline and on the links, and return their spans."""
-        burst, arrivals = self.cost.burst, self.solo_timing.arrivals
-        pairs = burst.flows.src, burst.flows.dst
-        sent_at = self._starts[burst.flows.src]
+        burst, arrivals = self.cost.bursts[0], self.solo_timing.arrivals
+        pairs = src, dst = burst.flows.src, burst.flows.dst
+        sent_at = self.starts[src]
+        if self._conditions.delays is not None:
+            self._cluster.timeline.add("delay", delay_name(tag, RANDOM_DELAYS), src, sent_at, self._departures, dst)
         self._cluster.timeline.add_messages(tag, pairs, sent_at, arrivals, int(burst.sent[:, 0].sum()) // len(sent_at))
         busy = self.load_until(float(arrivals.max())).busy
         self._cluster.usage.add_messages(burst, sent_at + burst.flows.delay, arrivals, busy)

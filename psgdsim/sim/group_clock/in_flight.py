@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import replace
-from functools import cached_property
 
 import numpy as np
 
@@ -30,6 +29,7 @@ class InFlightCollective:
 
     Attributes:
         cost: the cost model for the current state of the links.
+        starts: when each worker can begin, which for a frozen one is its thaw [s].
         solo_timing: the timing without competing collectives.
         is_estimate: whether an effect outside the cost model has changed the timing.
     """
@@ -51,8 +51,8 @@ class InFlightCollective:
         )
         self.cost = self._cost_at(self._begin)
         self._conditions = cluster.conditions(ranks, float(starts.min()))
-        self._starts = self._conditions.ready_times(starts)
-        self._base_timing = self.cost.timing(self._starts)
+        self.starts = self._conditions.ready_times(starts)
+        self._base_timing = self.cost.timing(self.starts)
         self.is_estimate = self._is_disturbed(self._base_timing.ends)
         self.solo_timing = self._disturbed_timing() if self.is_estimate else self._base_timing
         for source in cluster.links.background:
@@ -60,20 +60,17 @@ class InFlightCollective:
 
     def _is_disturbed(self, ends: Floats) -> bool:
         conditions = self._conditions
-        return conditions.delays is not None or not conditions.are_undisturbed(self._state, self._starts, ends)
-
-    @cached_property
-    def _undisturbed_ends(self) -> Floats:
-        return self.cost.rough_ends(self._starts, CollectiveConditions.undisturbed(self._state))
+        return conditions.delays is not None or not conditions.are_undisturbed(self._state, self.starts, ends)
 
     def _disturbed_timing(self) -> CollectiveTiming:
-        delay = self.cost.rough_ends(self._starts, self._conditions) - self._undisturbed_ends
-        begins = self.cost.groups.latest_in_group(self._starts)
-        delay = scale_gains(delay, self._base_timing.ends - begins, self._undisturbed_ends - begins)
+        undisturbed = self.cost.rough_ends(self.starts, CollectiveConditions.undisturbed(self._state))
+        delay = self.cost.rough_ends(self.starts, self._conditions) - undisturbed
+        begins = self.cost.groups.latest_in_group(self.starts)
+        delay = scale_gains(delay, self._base_timing.ends - begins, undisturbed - begins)
         return self._add_delay(self._base_timing, delay)
 
     def _add_delay(self, timing: CollectiveTiming, delay: Floats) -> CollectiveTiming:
-        ends = np.maximum(timing.ends + delay, self._starts)
+        ends = np.maximum(timing.ends + delay, self.starts)
         return CollectiveTiming(ends, np.maximum(timing.transfer + ends - timing.ends, 0.0))
 
     def contended_timing(self, delay: Floats | None) -> CollectiveTiming:
@@ -86,13 +83,13 @@ class InFlightCollective:
             return delayed
         # The delayed collective lasts into further states of the links.
         groups = self.cost.groups
-        seconds = groups.latest_in_group(self.solo_timing.ends) - groups.latest_in_group(self._starts)
+        seconds = groups.latest_in_group(self.solo_timing.ends) - groups.latest_in_group(self.starts)
         self._conditions.stretch = 1 + np.divide(delay, seconds, out=np.zeros_like(delay), where=seconds > 0)
         return self._disturbed_timing()
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
         """As `CollectiveCostModel.sent_before`; a worker stopped while frozen has sent nothing since freezing."""
-        return self.cost.sent_before(starts, self._conditions.frozen_since(stops))
+        return self.cost.sent_before(starts, np.minimum(stops, self._conditions.first_freeze(stops, stops)))
 
     # --- records ----------------------------------------------------------------------------------------------
 
@@ -114,7 +111,7 @@ class InFlightCollective:
         progress = np.multiply(paces, np.diff([self._begin, *(each.start for each in intervals[1:]), end])) + 1e-30
         return replace(self.cost.load, busy=np.minimum(np.average(busy, 0, progress), end - self._begin))
 
-    def record(self, tag: str, starts: Floats, ends: Floats) -> None:
+    def record(self, tag: str, ends: Floats) -> None:
         """Put the collective on the timeline, with its delay against the best state of the links that it has met."""
         cost, delay = self.cost, CollectiveDelay()
         timeline = self._cluster.timeline
@@ -122,15 +119,15 @@ class InFlightCollective:
             intervals = self._conditions.intervals_between(self._begin, float(ends.max()))
             best = max(intervals, key=lambda each: (self._pace_and_busy(each.state)[0], -each.state.latency.sum()))
             best_time = max(best.start, self._begin)
-            cost, delay = self._cost_at(best_time), self._delay_against(best_time, starts, ends)
-        timeline.add_collective(tag, self._ranks, cost, starts, ends, delay)
+            cost, delay = self._cost_at(best_time), self._delay_against(best_time, ends)
+        timeline.add_collective(tag, self._ranks, cost, self.starts, ends, delay)
 
-    def _delay_against(self, best_time: float, starts: Floats, ends: Floats) -> CollectiveDelay:
+    def _delay_against(self, best_time: float, ends: Floats) -> CollectiveDelay:
         """Return the time that disturbances have added, placed where they have happened."""
         conditions, latest = self._conditions, self.cost.groups.group_max
         usual = self._cluster.links.cost_state_at(best_time)
-        intervals = list(conditions.intervals_between(float(self._starts.min()), float(ends.max())))
-        freezes = conditions.freezes_between(starts, ends)
+        intervals = list(conditions.intervals_between(float(self.starts.min()), float(ends.max())))
+        freezes = conditions.freezes_between(self.starts, ends)
         causes = self._network_causes(usual, {each.state for each in intervals})._replace(
             frozen_ranks=np.unique(self._ranks[freezes.position]).tolist(),
             has_random_delays=conditions.delays is not None,
@@ -138,11 +135,11 @@ class InFlightCollective:
         spans = [(start, end) for start, end, state in intervals if any(self._network_causes(usual, [state]))]
         spans = merge_spans([*spans, *zip(freezes.start, freezes.end, strict=True)]) or [(0.0, np.inf)]
 
-        seconds = latest(self._base_timing.ends) - latest(self._starts)
+        seconds = latest(self._base_timing.ends) - latest(self.starts)
         seconds *= self._cost_at(best_time).seconds / np.maximum(self.cost.seconds, 1e-30)
         seconds *= 1.0 if conditions.stretch is None else latest(conditions.stretch)
-        delay = np.maximum(latest(ends) - latest(starts) - seconds, 0.0) * any(causes)
-        return CollectiveDelay(str(causes), list(spread_over_spans(delay, spans, latest(starts), latest(ends))))
+        delay = np.maximum(latest(ends) - latest(self.starts) - seconds, 0.0) * any(causes)
+        return CollectiveDelay(str(causes), list(spread_over_spans(delay, spans, latest(self.starts), latest(ends))))
 
     def _network_causes(self, usual: NetworkState, states: Collection[NetworkState]) -> DelayCauses:
         is_used = self.cost.load.nbits > 0

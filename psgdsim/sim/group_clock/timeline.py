@@ -1,7 +1,7 @@
 """The timeline as columns: each computation, and each collective as one message of each member.
 
-Of very many workers in collectives, the timeline shows a sample and those that any shown worker has waited for.
-The critical path is then complete.
+Of very many workers in collectives, the timeline shows a sample, some with faults, and those that any shown worker
+has waited for. The critical path is then complete.
 """
 
 from __future__ import annotations
@@ -84,9 +84,9 @@ class GroupTimeline:
         num_shown = MAX_SHOWN if self._is_sampled else len(column.ranks)
         self.budget.num_events += num_shown * (1 if column.cost is None else 2)
 
-    def add(self, kind: str, name: str, ranks: Ints, starts: Floats, ends: Floats) -> None:
+    def add(self, kind: str, name: str, ranks: Ints, starts: Floats, ends: Floats, peers: Ints | int = -1) -> None:
         """Record an event for each rank, omitting events of zero duration."""
-        self._add(_EventColumn(kind, name, self.step, ranks, starts, ends))
+        self._add(_EventColumn(kind, name, self.step, ranks, starts, ends, peers))
 
     def add_collective(
         self, tag: str, ranks: Ints, cost: CollectiveCostModel, starts: Floats, ends: Floats, delay: CollectiveDelay
@@ -155,6 +155,7 @@ class GroupTimeline:
         """Yield the shown events with their ranks; a worker is shown up to the last time that it was awaited."""
         num = self._experiment.num_ranks
         is_shown = np.arange(num) % (num // NUM_SAMPLED + 1 if self._is_sampled else 1) == 0
+        is_shown[[ranks[0] for ranks, *_ in self._faults[:NUM_SAMPLED] if ranks]] = True
         stops = np.full(num, math.inf)
         for column in reversed(self._columns):
             if column.kind == _STOP:

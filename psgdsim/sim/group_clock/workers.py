@@ -198,15 +198,16 @@ class WorkerClocks:
         timing = await self.carry(collective, starts)
         entry.end = cluster.env.now
         self._transfers.append(timing)
-        collective.record(tag, starts, timing.ends)
+        collective.record(tag, timing.ends)
         return timing.ends
 
     async def carry(self, collective: InFlightCollective, starts: Floats) -> CollectiveTiming:
         """Wait for a collective, and count its bytes; the caller records its times."""
-        cost = collective.cost
-        self._exactness.check(cost, starts, collective.solo_timing.ends)
+        cost, solo_ends = collective.cost, collective.solo_timing.ends
+        self._exactness.check(cost, starts, solo_ends)
         self._step_collectives.append(cost)
-        timing = collective.contended_timing(await self.fabric.carry(cost, starts, collective.solo_timing.ends))
+        await self.wait_until(collective.starts)  # a collective competes for no link while it waits for a thaw
+        timing = collective.contended_timing(await self.fabric.carry(cost, collective.starts, solo_ends))
         if collective.is_estimate:
             self._cluster.on_estimate(None)
             await self.wait_until(timing.ends)

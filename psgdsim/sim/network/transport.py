@@ -161,7 +161,10 @@ class SimTransport:
         """Put a message on the network after any extra delay."""
         self._register(transfer)
         delays = [] if self._delay is None else [self._delay(transfer.src, end, transfer.nbytes) for end in ends]
-        self._start_after(max(delays, default=0.0), transfer, begin)
+        if delay := max(delays, default=0.0):
+            peer = -1 if transfer.is_group and transfer.src != RELAY else ends[0]
+            self._nodes[transfer.message.src].log.add_random_delay(transfer.message.tag, delay, peer)
+        self._start_after(delay, transfer, begin)
         return transfer.event
 
     def _start_after(self, delay: float, transfer: InFlightMessage, begin: Callable[[], DeliveryEvent]) -> None:

@@ -275,3 +275,44 @@ def test_a_run_that_could_not_use_its_estimates_is_explained_to_its_end(tmp_path
     assert run.summary["engine"] == "event-driven"
     assert read_timeline(run.folder).is_cut
     assert psgdsim.explain(run).later_rounds == 0
+
+
+def test_a_freeze_counts_once_if_two_collectives_wait_for_it(tmp_path):
+    scenario = RING | {
+        "world_size": 36,
+        "max_steps": 1,
+        "model": {"kind": "sized", "parameters": 10_740_000, "layers": 6},
+        "data": {"kind": "none"},
+        "strategy": {"kind": "all_reduce", "shard": {"group": 6, "stage": 3}},
+        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+        "compute": {"kind": "constant", "time": "100 ms"},
+    }
+    healthy = psgdsim.run(scenario, out=tmp_path / "healthy").summary["time_s"]
+    explanation = psgdsim.explain(psgdsim.run(scenario | fault("freeze", rank=5, at="700 ms"), out=tmp_path / "run"))
+    assert explanation.seconds == pytest.approx(healthy + 3, abs=0.05)
+    assert marked_edges(explanation, "freeze of rank 5") == pytest.approx([0.7, 3.7], abs=0.05)
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"world_size": 4},
+        {"world_size": 1, "strategy": {"kind": "parameter_server", "sync": "async"}},
+        {"world_size": 2, "strategy": {"kind": "d_psgd"}, "topology": RING["topology"] | {"multicast": "relay"}},
+        {"strategy": {"kind": "d_psgd"}, "execution": "estimated"},
+    ],
+    ids=["ring", "async", "relay", "estimated gossip"],
+)
+def test_explain_gives_jitter_the_time_that_it_adds(keys, tmp_path):
+    scenario = ONE_LONG_STEP | {"compute": {"kind": "constant", "time": "10 ms"}} | keys
+    jitter = {"changes": [{"kind": "jitter", "mean": "100 ms", "distribution": "uniform"}]}
+    healthy = psgdsim.run(scenario, out=tmp_path / "healthy").summary["time_s"]
+    explanation = psgdsim.explain(psgdsim.run(scenario | jitter, out=tmp_path / "run"))
+    assert shares(explanation)["jitter or loss"] == pytest.approx(1 - healthy / explanation.seconds, rel=0.2)
+
+
+def test_a_sampled_timeline_has_the_frozen_worker_and_does_not_count_equal_links(tmp_path):
+    keys = {"world_size": 200, "execution": "estimated"} | fault("freeze", rank=101)
+    run = psgdsim.run(ONE_LONG_STEP | keys, out=tmp_path)
+    assert "rank 101" in [label.get_text() for label in run.plot("timeline").figure.axes[0].get_yticklabels()]
+    assert psgdsim.explain(run).bounds[0].what.endswith("and others, alike")

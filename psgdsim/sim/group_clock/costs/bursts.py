@@ -129,7 +129,7 @@ class BurstCostModel(CollectiveCostModel):
     """
 
     def __init__(self, groups: GroupLayout, bursts: Sequence[MessageBurst], *, is_dense: bool = False) -> None:
-        self._bursts = bursts
+        self.bursts = bursts
         self.is_dense = is_dense
         self.groups = groups
         self.sent = np.sum([burst.sent for burst in bursts], axis=0)
@@ -149,12 +149,12 @@ class BurstCostModel(CollectiveCostModel):
 
     def _link_demand(self) -> LinkDemand:
         """Divide each link's load among the groups, in proportion to each group's flows on the link."""
-        group = np.concatenate([self.groups.group_of[burst.flows.src[burst.flows.flow]] for burst in self._bursts])
-        link = np.concatenate([burst.flows.link for burst in self._bursts])
+        group = np.concatenate([self.groups.group_of[burst.flows.src[burst.flows.flow]] for burst in self.bursts])
+        link = np.concatenate([burst.flows.link for burst in self.bursts])
         pairs, counts = np.unique(group * len(self.load.busy) + link, return_counts=True)
         groups, links = np.divmod(pairs, len(self.load.busy))
         busy = self.load.busy[links] * counts / np.bincount(link)[links]
-        return LinkDemand(groups, links, busy, sum(float(burst.nbits.mean()) for burst in self._bursts))
+        return LinkDemand(groups, links, busy, sum(float(burst.nbits.mean()) for burst in self.bursts))
 
     def _add_peers(self, burst: MessageBurst) -> None:
         seconds = burst.flows.delay + burst.contended_seconds
@@ -174,12 +174,12 @@ class BurstCostModel(CollectiveCostModel):
 
     def is_exact(self, _starts: Floats, /) -> bool:
         """Return whether the model gives the same times as simulated messages."""
-        return self.is_dense and all(burst.is_even for burst in self._bursts)
+        return self.is_dense and all(burst.is_even for burst in self.bursts)
 
     def timing(self, starts: Floats) -> CollectiveTiming:
         """Return the collective's timing, given when each worker enters [s]."""
         ends = starts
-        for burst in self._bursts:
+        for burst in self.bursts:
             arrivals = burst.arrivals(ends, burst.windows)
             ends = self.end_times(burst, ends, arrivals)
         if self.is_dense:
@@ -189,7 +189,7 @@ class BurstCostModel(CollectiveCostModel):
 
     def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
         """Return each worker's approximate end time under `conditions` [s]."""
-        for burst in self._bursts:
+        for burst in self.bursts:
             arrivals = burst.rough_model.arrivals(starts[burst.flows.src], conditions)
             starts = conditions.ready_times(self.end_times(burst, starts, arrivals))
         return starts
@@ -199,7 +199,7 @@ class BurstCostModel(CollectiveCostModel):
         since = np.clip(since, starts, ends)
         group = self.groups.group_of
         entries = np.sort(starts[self.groups.members.T])
-        gaps = np.maximum(np.diff(entries, prepend=entries[:, :1]) - self.seconds[:, None] / len(self._bursts), 0.0)
+        gaps = np.maximum(np.diff(entries, prepend=entries[:, :1]) - self.seconds[:, None] / len(self.bursts), 0.0)
         # Complex numbers sort by their real parts first, so one search finds the next entry in each worker's group.
         keys = np.arange(len(entries))[:, None] + 1j * entries
         later = np.searchsorted(keys.ravel(), group + 1j * np.minimum(since, entries[group, -1]))
@@ -210,7 +210,7 @@ class BurstCostModel(CollectiveCostModel):
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
         """Return `sent`, counting only messages begun before the sender's time in `stops` [s]."""
         sent = np.zeros_like(self.sent)
-        for burst in self._bursts:
+        for burst in self.bursts:
             sent += burst.sent * (starts < stops)[:, None]
             starts = self.end_times(burst, starts, burst.arrivals(starts, burst.windows and burst.windows.idle_copy()))
         return sent
@@ -221,9 +221,4 @@ class GossipCostModel(BurstCostModel):
 
     def is_exact(self, _starts: Floats, /) -> bool:
         """Return whether no message can delay another sender's, even if the two are of different steps."""
-        return self.burst.is_even and not self.burst.flows.cpu
-
-    @property
-    def burst(self) -> MessageBurst:
-        """The messages."""
-        return self._bursts[0]
+        return self.bursts[0].is_even and not self.bursts[0].flows.cpu

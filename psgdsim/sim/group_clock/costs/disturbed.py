@@ -65,12 +65,19 @@ class RoughMessages:
         """Return a time for each message that changes with both latency and bandwidth [s]."""
         return self.delay(state) + self.seconds(state)
 
+    def after_jitter(self, begins: Floats, delays: RandomDelays | None) -> Floats:
+        """Return the times [s] with newly drawn random delays."""
+        return begins if delays is None else begins + delays.draw(self.effects(delays).pools, 1)[0]
+
     def arrivals(self, begins: Floats, conditions: CollectiveConditions, shares: Floats | float = 1.0) -> Floats:
         """Return when `shares` of the messages arrive [s]; each keeps its initial latency and window."""
+        return self.carry(self.after_jitter(begins, conditions.delays), conditions, shares)
+
+    def carry(self, begins: Floats, conditions: CollectiveConditions, shares: Floats | float = 1.0) -> Floats:
+        """Return `arrivals` for times that already include the random delays."""
         minimum = conditions.values_at(begins, self.window_seconds)
-        if (delays := conditions.delays) is not None:
-            begins = begins + delays.draw(self.effects(delays).pools, 1)[0]
-            minimum = np.maximum(minimum, self.loss_seconds(delays))
+        if conditions.delays is not None:
+            minimum = np.maximum(minimum, self.loss_seconds(conditions.delays))
         factor = shares if conditions.stretch is None else shares * conditions.stretch[self.flows.src]
         enters = begins + conditions.values_at(begins, self.delay)
         return conditions.finish_times(enters, lambda state: factor * np.maximum(self.seconds(state), minimum))
@@ -114,9 +121,9 @@ class QueuedMessages(RoughMessages):
         num_cut = np.bincount(self._queue, flows.are_cut_in(state)[flows.flow[self._is_queued]])
         return np.where(2 * num_cut > np.bincount(self._queue), np.inf, np.bincount(self._queue, work))
 
-    def arrivals(self, begins: Floats, conditions: CollectiveConditions, shares: Floats | float = 1.0) -> Floats:
+    def carry(self, begins: Floats, conditions: CollectiveConditions, shares: Floats | float = 1.0) -> Floats:
         """Return when each message arrives [s]."""
-        arrivals = super().arrivals(begins, conditions, shares)
+        arrivals = super().carry(begins, conditions, shares)
         if self.flows.are_disjoint or not len(self._queues):
             return arrivals
         flow = self.flows.flow[self._is_queued]
