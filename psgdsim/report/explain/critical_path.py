@@ -115,10 +115,11 @@ class CriticalPath:
                 time = before
                 continue
             piece = self._least_blamed([self._event_segment(rank, slot) for slot in latest])
-            start = max(0, min(piece.start, time - 1))
-            self._blamed_time[piece.is_message, piece.rank] += time - start
-            yield piece._replace(start=start, end=time)
-            time = start
+            for part in filter(None, (piece, piece.previous)):
+                start = max(0, min(part.start, time - 1))
+                self._blamed_time[part.is_message, part.rank] += time - start
+                yield part._replace(start=start, end=time)
+                time = start
             if self._ranks[piece.rank].first_start <= time + TICK:
                 rank = piece.rank
             elif (waited := self._unrecorded_wait(rank, time)) is not None:
@@ -161,7 +162,9 @@ class CriticalPath:
         if slowest.end >= slot.end - TICK:
             return self._collectives.with_ties(slowest, slot.event.name)
         hops = slot.event._replace(kind="pause", name=LATENCY_EVENT)
-        return PathSegment(slowest.end, slot.end, slowest.rank, hops, delays=collective.delays)
+        has_escaped = bool(collective.delays) and collective.member_ends[slowest.rank] < slowest.end
+        previous = self._collectives.with_ties(slowest, slot.event.name) if has_escaped else None
+        return PathSegment(slowest.end, slot.end, slowest.rank, hops, delays=collective.delays, previous=previous)
 
     def _with_delays(self, message: PathSegment, slot: _TimedEvent) -> PathSegment:
         """Return a single message with its random delays: as a multicast, and on the way to its one receiver."""

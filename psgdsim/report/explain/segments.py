@@ -41,6 +41,7 @@ class PathSegment(NamedTuple):
         copying: for a multicast, the time that the receiver spent meanwhile receiving this and other copies [ns].
         ties: for a whole collective, the sends that take about as long as this one, which is among them.
         delays: the delays of a message, or of a whole collective in the rank's group, ascending.
+        previous: the segment before this one, if no event ends where this one begins.
     """
 
     start: int
@@ -51,6 +52,7 @@ class PathSegment(NamedTuple):
     copying: int = 0
     ties: Sequence[PathSegment] = ()
     delays: Sequence[DelaySpan] = ()
+    previous: PathSegment | None = None
 
     @property
     def is_message(self) -> bool:

@@ -35,6 +35,7 @@ class _Exchange(InFlightCollective):
     """One step's messages, each with its own delay."""
 
     cost: GossipCostModel
+    _departures: Floats  # after the random delays [s]; set if the exchange is disturbed
 
     def _disturbed_timing(self) -> CollectiveTiming:
         burst, usual = self.cost.bursts[0], self._base_timing.arrivals

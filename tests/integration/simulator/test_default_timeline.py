@@ -249,6 +249,16 @@ def test_a_quick_groups_send_does_not_tie_with_a_slow_groups():
     assert {send.rank for send in segment.ties} == {0, 1}
 
 
+def test_the_path_has_no_gap_if_the_slowest_sender_escapes_a_delay():
+    delays = [TraceEvent("delay", "sum: outage", 2, 5, 1), TraceEvent("delay", "sum: latency", 6, 7, 1)]
+    events = {
+        0: [TraceEvent("receive", "sum", 0, 4, 1), TraceEvent("send", "sum", 0, 4, 1, peer=1), *delays],
+        1: [TraceEvent("receive", "sum", 0, 7, 1), TraceEvent("send", "sum", 0, 1, 1, peer=0)],
+    }
+    path = CriticalPath(events).ending_at(1, 7)
+    assert [(piece.event.name, piece.end / 1e9) for piece in path] == [("sum", 6), ("latency", 7)]
+
+
 def test_the_stored_timeline_tells_the_groups_of_a_collective_apart(tmp_path):
     keys = {"world_size": 36, "max_steps": 1, "strategy": {"kind": "all_reduce", "shard": {"group": 4}}}
     events = read_timeline(psgdsim.run(RING | SIZED | keys, out=tmp_path).folder).events
