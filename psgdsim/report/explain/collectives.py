@@ -86,3 +86,25 @@ class WholeCollectives:
         margin = TIED_DURATION * max(0, send.end - send.start - delayed)
         others = (other for group in self._groups[tag, send.start].values() for other in group.sends.values())
         return send._replace(ties=[other for other in others if abs(other.end - send.end) <= margin])
+
+
+class RingStreams:
+    """The chunked rings in which each member sends one long message, and all then wait for the latency of the hops."""
+
+    def __init__(self, events: Mapping[int, Sequence[TraceEvent]]) -> None:
+        pauses = ((rank, event) for rank, each in events.items() for event in each if event.kind == "pause")
+        self._ends = {(rank, to_nanoseconds(pause.start)) for rank, pause in pauses if pause.name == LATENCY_EVENT}
+        self._sends = defaultdict[tuple[str, int], list[PathSegment]](list)  # by tag and start
+        for rank in sorted({rank for rank, _ in self._ends}):
+            for event in events[rank]:
+                if event.kind == "send":
+                    send = PathSegment(to_nanoseconds(event.start), to_nanoseconds(event.end), rank, event, event.peer)
+                    self._sends[event.name, send.start].append(send)
+
+    def tied_with(self, message: PathSegment, tag: str) -> list[PathSegment]:
+        """Return the streams that take about as long as a ring's slowest; any other message has only itself."""
+        if (message.rank, message.end) not in self._ends:
+            return [message]
+        earliest = message.end - TIED_DURATION * (message.end - message.start)
+        streams = (send for send in self._sends[tag, message.start] if (send.rank, message.end) in self._ends)
+        return [send for send in streams if send.end >= earliest] or [message]

@@ -15,7 +15,7 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from psgdsim.core.trace import LATENCY_EVENT, TraceEvent
-from psgdsim.report.explain.collectives import GroupCollective, WholeCollectives
+from psgdsim.report.explain.collectives import GroupCollective, RingStreams, WholeCollectives
 from psgdsim.report.explain.segments import TICK, WORK_KINDS, DelaySpan, PathSegment, to_nanoseconds
 
 UNRECORDED: Final = "waiting for processes that were lost with their timelines"
@@ -96,6 +96,7 @@ class CriticalPath:
         for starts in self._send_starts.values():
             starts.sort()
         self._collectives = WholeCollectives(events)
+        self._streams = RingStreams(events)
         self._blamed_time: defaultdict[tuple[bool, int], int] = defaultdict(int)
 
     def ending_at(self, rank: int, time: float) -> list[PathSegment]:
@@ -143,11 +144,11 @@ class CriticalPath:
         if event.kind == "send" and collective is not None:
             return self._collectives.with_ties(collective.sends[rank], event.name)
         if event.kind == "send":
-            return self._with_delays(PathSegment(start, end, rank, event, event.peer), slot)
+            return self._blamed_message(PathSegment(start, end, rank, event, event.peer), slot)
         if event.kind == "receive" and collective is not None:
             return self._collective_segment(collective, rank, slot)
         if event.kind == "receive":
-            return self._with_delays(self._message_segment(rank, slot), slot)
+            return self._blamed_message(self._message_segment(rank, slot), slot)
         if event.kind in WORK_KINDS:
             start = self._ranks[rank].compute_start(slot)
         elif event.kind == "fault":
@@ -166,9 +167,10 @@ class CriticalPath:
         previous = self._collectives.with_ties(slowest, slot.event.name) if has_escaped else None
         return PathSegment(slowest.end, slot.end, slowest.rank, hops, delays=collective.delays, previous=previous)
 
-    def _with_delays(self, message: PathSegment, slot: _TimedEvent) -> PathSegment:
-        """Return a single message with its random delays: as a multicast, and on the way to its one receiver."""
+    def _blamed_message(self, message: PathSegment, slot: _TimedEvent) -> PathSegment:
+        """Return a single message or a tied one, with its random delays as a multicast and to its one receiver."""
         tag = slot.event.name
+        message = self._least_blamed(self._streams.tied_with(message, tag))
         keys = {(message.rank, -1, tag, message.start), (message.rank, message.dst, tag, slot.start)}
         return message._replace(delays=sorted(self._delays[key] for key in keys if key in self._delays))
 

@@ -287,6 +287,14 @@ def test_a_run_that_could_not_use_its_estimates_is_explained_to_its_end(tmp_path
     assert psgdsim.explain(run).later_rounds == 0
 
 
+def test_a_shard_with_one_more_value_does_not_single_out_a_link(tmp_path):
+    keys = {"max_steps": 3, "strategy": {"kind": "all_reduce", "shard": {"stage": 3}}, "execution": "exact"}
+    keys |= {"model": {"kind": "sized", "parameters": 60_042, "layers": 6}} | fault("freeze", rank=5, at="1 ms")
+    keys |= {"topology": RING["topology"] | {"latency": "1 ms"}}
+    found = shares(psgdsim.explain(psgdsim.run(RING | SIZED | keys, out=tmp_path)))
+    assert [name for name in found if name.startswith("link")] == ["links host0.up, host1.up and 6 more, alike"]
+
+
 def test_a_freeze_counts_once_if_two_collectives_wait_for_it(tmp_path):
     scenario = RING | {
         "world_size": 36,
