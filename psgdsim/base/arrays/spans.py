@@ -61,6 +61,54 @@ def span_progress(time: float | Floats, starts: Floats, ends: Floats) -> Floats:
     return np.divide(time - starts, ends - starts, out=progress, where=(starts < time) & (time < ends))
 
 
+def cumulative_amount(spans: Sequence[tuple[float, float, float]]) -> tuple[Floats, Floats]:
+    """Return times and the total amount up to each, given spans (start, end, amount) that each have an even rate.
+
+    Example:
+        >>> np.interp([1, 2, 9], *cumulative_amount([(0, 2, 4), (1, 2, 1)])).tolist()
+        [2.0, 5.0, 5.0]
+    """
+    starts, ends, amounts = np.array(spans or [(0, 0, 0)], float).T
+    rates = np.divide(amounts, ends - starts, out=np.zeros_like(amounts), where=ends > starts)
+    times, indices = np.unique([*starts, *ends], return_inverse=True)
+    total_rates = np.bincount(indices, [*rates, *-rates]).cumsum()
+    return times, np.append(0.0, np.cumsum(total_rates[:-1] * np.diff(times)))
+
+
+def divide_work(expected: Floats, *limits: Floats) -> Floats:
+    """Return the share of each job (columns) that is done in each span (rows); a job's shares add up to 1.
+
+    If the `expected` shares do not complete a job, they rise towards each of the ascending `limits` in turn.
+
+    Example:
+        >>> divide_work(np.array([[0.25], [0.0], [0.0]]), np.array([[0.25], [1.0], [0.0]])).round(9).tolist()
+        [[0.25], [0.75], [0.0]]
+    """
+    shares = expected + 1e-30
+    for limit in limits:
+        room = np.maximum(limit - shares, 0.0)
+        shares = shares + room * np.clip((1 - shares.sum(axis=0)) / (room.sum(axis=0) + 1e-30), 0.0, 1.0)
+    return np.asarray(shares / shares.sum(axis=0))
+
+
+def spill_over(amounts: Floats, capacities: Floats) -> Floats:
+    """Move what exceeds a span's capacity to the next spans (rows) with room, or else to earlier ones.
+
+    Each column keeps its sum, even if that exceeds all its capacities.
+
+    Example:
+        >>> spill_over(np.array([[0.0], [4.0], [0.0], [1.0]]), np.array([[2.0], [2.0], [0.0], [2.0]])).ravel().tolist()
+        [1.0, 2.0, 0.0, 2.0]
+    """
+    kept = amounts.copy()
+    excess = np.zeros(amounts.shape[1])
+    for row in [*range(len(kept)), *reversed(range(len(kept)))]:
+        offered = kept[row] + excess
+        kept[row] = np.minimum(offered, capacities[row])
+        excess = offered - kept[row]
+    return np.asarray(kept * (1 + excess / (kept.sum(axis=0) + 1e-30)))
+
+
 class RankSpans(NamedTuple):
     """Spans of time [s] that may overlap, each with its rank."""
 

@@ -18,7 +18,7 @@ from psgdsim.scenario.disturbances.changes import BackgroundLoad
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.disturbances.link_changes import MAX_BACKGROUND
 from psgdsim.sim.group_clock.load import LinkLoad
-from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.network.max_min import Bools, Floats
 from psgdsim.sim.network.network import SimNetwork
 
 NUM_GAPS: Final = 2**13
@@ -43,7 +43,8 @@ class BackgroundSource:
         gaps = np.array([change.gap(generator) for _ in range(NUM_GAPS)])
         self._mean_gap = float(gaps.mean())
         self._irregularity = float(gaps.var()) / self._mean_gap**2
-        path = network.path(*map(network.topology.hosts.index, (change.src, change.dst)))
+        self._src, self._dst = map(network.topology.hosts.index, (change.src, change.dst))
+        path = network.path(self._src, self._dst)
         self.links = np.array(path.links)
         self._penalty = path.penalty
         self._coefficients = np.array(path.coefficients)
@@ -97,6 +98,10 @@ class BackgroundSource:
         added = _smooth_min(settled - initial, arriving)
         shares: Floats = np.divide(initial + added, rivals, out=np.zeros_like(rivals), where=rivals > 0)
         return shares
+
+    def can_send(self, bandwidth: Floats, partitions: tuple[Bools, ...]) -> bool:
+        """Return whether the source's links are up, and no partition separates its hosts."""
+        return bool(bandwidth[self.links].all()) and all(side[self._src] == side[self._dst] for side in partitions)
 
     def load_per_second(self, bandwidth: Floats) -> LinkLoad:
         """Return the source's load per second on all links, given each link's bandwidth [bit/s]."""

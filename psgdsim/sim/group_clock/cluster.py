@@ -73,7 +73,10 @@ class GroupClockCluster:
         self.counters = RankCounters(
             num, 1 if experiment.trace == "off" else num, ColumnLog(experiment.num_ranks, archive)
         )
-        self.usage = GroupLinkStats([link.name for link in self.topology.links])
+        self.usage = GroupLinkStats(
+            [link.name for link in self.topology.links], has_queues=experiment.scenario.network.model != "ideal"
+        )
+        self._background_until = 0.0
         self.timeline = GroupTimeline(experiment, self.outages, self.slowdowns, self.links.cuts)
 
     def reset(self, ranks: Ints, time: float) -> CostCache:
@@ -98,11 +101,13 @@ class GroupClockCluster:
         return min(queue.next_step(after) for queue in self._fault_queues)
 
     def count_background(self, end: float) -> None:
-        """Add the background traffic up to a time [s] to the statistics of the links."""
-        for source in self.links.background:
-            if (stop := min(source.end, end)) > source.start:
-                load = source.load_per_second(self.links.nominal.bandwidth)
-                self.usage.add(load, source.start, stop, stop - source.start)
+        """Add the background traffic up to a time [s] to the statistics, before the links' states are pruned."""
+        while self.links.background and self._background_until < end:
+            start, until, state = self.links.interval_at(self._background_until)
+            self._background_until = until = min(until, end)
+            for source, _ in state.background:
+                if source.can_send(state.bandwidth, state.partitions):
+                    self.usage.add(source.load_per_second(state.bandwidth), start, until, until - start)
 
     def conditions(self, ranks: Ints, since: float) -> CollectiveConditions:
         """Return the conditions that affect the collectives of `ranks` from the time `since` on [s]."""

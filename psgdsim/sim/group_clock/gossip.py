@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
-from psgdsim.base.arrays.spans import RankSpans
+from psgdsim.base.arrays.spans import RankSpans, divide_work
 from psgdsim.base.types import Payload
 from psgdsim.core.collectives.neighbours import GossipGraph, GossipNeighbourhood
 from psgdsim.core.delay_causes import RANDOM_DELAYS, delay_name
@@ -38,11 +39,11 @@ class _Exchange(InFlightCollective):
     _departures: Floats  # after the random delays [s]; set if the exchange is disturbed
 
     def _disturbed_timing(self) -> CollectiveTiming:
-        burst, usual = self.cost.bursts[0], self._base_timing.arrivals
+        burst, usual = self.cost.bursts[0], self.base_timing.arrivals
         sent_at = self.starts[burst.flows.src]
-        undisturbed = burst.rough_model.arrivals(sent_at, self._conditions.undisturbed(self._state))
-        self._departures = burst.rough_model.after_jitter(sent_at, self._conditions.delays)
-        delay = burst.rough_model.carry(self._departures, self._conditions) - undisturbed
+        undisturbed = burst.rough_model.arrivals(sent_at, self.conditions.undisturbed(self.state))
+        self._departures = burst.rough_model.after_jitter(sent_at, self.conditions.delays)
+        delay = burst.rough_model.carry(self._departures, self.conditions) - undisturbed
         arrivals = usual + scale_gains(delay, usual - sent_at, undisturbed - sent_at)
         ends = self.cost.end_times(burst, self.starts, arrivals)
         return CollectiveTiming(ends, ends - self.starts, arrivals=arrivals)
@@ -51,13 +52,28 @@ class _Exchange(InFlightCollective):
         """Put the messages on the timeline and on the links, and return their spans."""
         burst, arrivals = self.cost.bursts[0], self.solo_timing.arrivals
         pairs = src, dst = burst.flows.src, burst.flows.dst
-        sent_at = self.starts[src]
-        if self._conditions.delays is not None:
-            self._cluster.timeline.add("delay", delay_name(tag, RANDOM_DELAYS), src, sent_at, self._departures, dst)
-        self._cluster.timeline.add_messages(tag, pairs, sent_at, arrivals, int(burst.sent[:, 0].sum()) // len(sent_at))
-        busy = self.load_until(float(arrivals.max())).busy
-        self._cluster.usage.add_messages(burst, sent_at + burst.flows.delay, arrivals, busy)
+        sent_at = departures = self.starts[src]
+        if self.conditions.delays is not None:
+            departures = self._departures
+            self.cluster.timeline.add("delay", delay_name(tag, RANDOM_DELAYS), src, sent_at, departures, dst)
+        self.cluster.timeline.add_messages(tag, pairs, sent_at, arrivals, int(burst.sent[:, 0].sum()) // len(sent_at))
+        self._record_on_links(departures + burst.flows.delay, arrivals)
         return RankSpans.of_messages(pairs, sent_at, arrivals)
+
+    def _record_on_links(self, enters: Floats, arrivals: Floats) -> None:
+        """Count each message's bits by its speed in each state of the links that it meets."""
+        burst = self.cost.bursts[0]
+        intervals = list(self.conditions.intervals_between(enters.min(), arrivals.max()))
+        edges = np.clip([[0.0], *([each.end] for each in intervals)], enters, arrivals)
+        shares = np.ones((1, 1))
+        if len(intervals) > 1:
+            lengths = np.diff(edges, axis=0)
+            shared = np.array([burst.flows.shared_seconds_in(each.state, burst.nbits) for each in intervals])
+            alone = np.array([burst.rough_model.seconds(each.state) for each in intervals])
+            shares = divide_work(lengths / (shared + 1e-30), lengths / (alone + 1e-30))
+        for interval, share, spans in zip(intervals, shares, pairwise(edges), strict=True):
+            self.cluster.usage.add_messages(burst, share, spans, interval.state.bandwidth)
+        self.cluster.usage.count_queues(burst.load)
 
 
 class GroupNeighbourhood(GossipNeighbourhood):

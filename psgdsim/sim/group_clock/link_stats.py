@@ -1,4 +1,4 @@
-"""Link statistics from the loads of whole collectives; each load is spread evenly from start to end."""
+"""Link statistics from the loads of collectives; each load, or part of one, is spread evenly over its span."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from typing import Final
 
 import numpy as np
 
-from psgdsim.base.arrays.spans import span_progress
+from psgdsim.base.arrays.spans import span_progress, spill_over
+from psgdsim.base.units import ROUNDING
 from psgdsim.core.trace import LinkBin, LinkReport
 from psgdsim.sim.group_clock.costs.bursts import MessageBurst
 from psgdsim.sim.group_clock.load import LinkLoad
@@ -22,9 +23,10 @@ MAX_LOADS: Final = 32
 
 
 class GroupLinkStats:
-    """The traffic of the links in `names`."""
+    """The traffic of the links in `names`; without `has_queues`, they carry any number of messages at full speed."""
 
-    def __init__(self, names: Sequence[str]) -> None:
+    def __init__(self, names: Sequence[str], *, has_queues: bool) -> None:
+        self._has_queues = has_queues
         self._names = names
         self._width = FIRST_WIDTH
         self._bins = np.zeros((num_bins_for(len(names)), 2, len(names)))  # bits and busy seconds
@@ -39,20 +41,23 @@ class GroupLinkStats:
         if len(spans) > MAX_SPANS or len(self._spans) > MAX_LOADS:
             self._flush()
 
-    def add_messages(self, burst: MessageBurst, enters: Floats, arrivals: Floats, busy: Floats) -> None:
-        """Count messages that are on their links at different times, and keep each link `busy` in total [s]."""
-        factors = busy / np.maximum(burst.load.busy, 1e-30)
+    def add_messages(
+        self, burst: MessageBurst, shares: Floats, spans: tuple[Floats, Floats], bandwidth: Floats
+    ) -> None:
+        """Count a share of each message between its two times [s], on links of a `bandwidth` [bit/s]."""
+        enters, arrivals = spans
         self._widen_bins(float(arrivals.max()))
         first = max(0, math.ceil(min(enters.min(), arrivals.min()) / self._width) - 1)
         counted = np.zeros_like(enters)
         for index in range(first, max(1, math.ceil(arrivals.max() / self._width))):
-            progress = span_progress((index + 1) * self._width, enters, arrivals)
+            progress = shares * span_progress((index + 1) * self._width, enters, arrivals)
             load = burst.flows.load(burst.nbits * (progress - counted), burst.flows.solo_bit_time)
-            self._bins[index] += [load.nbits, load.busy * factors]
+            busy = load.busy_at(bandwidth, burst.flows.state.bandwidth)
+            self._bins[index] += [load.nbits, np.where(bandwidth > 0, busy, 0.0)]
             counted = progress
-        self._count_queues(burst.load, 1.0)
 
-    def _count_queues(self, load: LinkLoad, amount: float) -> None:
+    def count_queues(self, load: LinkLoad, amount: float = 1.0) -> None:
+        """Count only the waiting messages of a load."""
         self._occupied += amount * load.occupied
         self._peak_messages = np.maximum(self._peak_messages, load.peak_messages)
 
@@ -64,7 +69,7 @@ class GroupLinkStats:
             shares = np.diff((span_progress(edges, starts, ends) * amounts).sum(axis=1), prepend=0.0)
             touched = np.flatnonzero(shares)
             self._bins[touched] += shares[touched, None, None] * np.array([load.nbits, load.busy])
-            self._count_queues(load, amounts.sum())
+            self.count_queues(load, amounts.sum())
         self._spans.clear()
 
     def _widen_bins(self, time: float) -> None:
@@ -78,13 +83,13 @@ class GroupLinkStats:
             self._bins[: len(merged)] = merged
             self._width *= factor
 
-    def reports(self, end: float, *, has_queues: bool) -> list[LinkReport]:
+    def reports(self, end: float) -> list[LinkReport]:
         """Return the totals of each link in a run that ends at a time [s]."""
         self._flush()
         elapsed = end or 1.0
         nbits, busy = np.maximum(self._bins.sum(axis=0), 0.0)
         columns = [map(round, (nbits / 8).tolist()), (busy / elapsed).tolist()]
-        if has_queues:
+        if self._has_queues:
             columns += [(self._occupied / elapsed).tolist(), map(round, self._peak_messages.tolist())]
         return list(map(LinkReport, self._names, *columns))
 
@@ -96,5 +101,15 @@ class GroupLinkStats:
         links = np.sort(busiest)
         names = [self._names[link] for link in links]
         num = max(1, math.ceil(end / self._width))
-        readings = np.cumsum(self._bins[:num, :, links], axis=0).swapaxes(1, 2)
-        return BinnedUsage.from_readings(readings, self._width, end).rows(names)
+        bins = self._bins[:num, :, links]
+        if self._has_queues:
+            bins = _within_capacity(bins, np.minimum(end - self._width * np.arange(num)[:, None], self._width))
+        return BinnedUsage.from_readings(np.cumsum(bins, axis=0).swapaxes(1, 2), self._width, end).rows(names)
+
+
+def _within_capacity(bins: Floats, lengths: Floats) -> Floats:
+    """Level the bins that overlapping loads have overfilled; an idle bin gets nothing, as its link may be down."""
+    nbits, busy = bins.swapaxes(0, 1)
+    capacities = np.divide(nbits * lengths, busy, out=nbits.copy(), where=busy > ROUNDING * lengths)
+    factors: Floats = np.divide(spill_over(nbits, capacities), nbits, out=np.ones_like(nbits), where=nbits > 0)
+    return bins * factors[:, None]

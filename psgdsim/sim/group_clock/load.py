@@ -26,6 +26,17 @@ class LinkLoad:
     occupied: Floats
     peak_messages: Floats
 
+    def busy_at(self, bandwidth: Floats, assumed: Floats) -> Floats:
+        """Return `busy` at other bandwidths than the `assumed` ones [bit/s]; infinite on a used link that is down."""
+        with np.errstate(divide="ignore", invalid="ignore"):
+            wire_bits = np.where(np.isinf(assumed), self.nbits, self.busy * assumed)
+            return np.where(wire_bits > 0, wire_bits / bandwidth, 0.0)
+
+    def part(self, shares: Floats, busy: Floats) -> LinkLoad:
+        """Return a share of each link's load, where the whole load would take `busy` [s]."""
+        busy = np.where(busy < np.inf, busy, 0.0)
+        return LinkLoad(shares * self.nbits, shares * busy, shares * self.occupied, self.peak_messages)
+
     @staticmethod
     def sequential(loads: Sequence[LinkLoad]) -> LinkLoad:
         """Return the combined load of transfers that run one after the other."""

@@ -215,7 +215,7 @@ class GroupClockRun:
             outcome.links, outcome.link_bins = self._servers[0].link_results()
         elif keeps_series:
             cluster.count_background(end)
-            outcome.links = cluster.usage.reports(end, has_queues=experiment.scenario.network.model != "ideal")
+            outcome.links = cluster.usage.reports(end)
             outcome.link_bins = cluster.usage.bins(end)
         if experiment.may_restart or self._restarts.policy.records:
             outcome.restarts = self._restarts.policy.records

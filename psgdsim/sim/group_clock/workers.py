@@ -18,6 +18,7 @@ from psgdsim.base.types import PyTree
 from psgdsim.core.columns import ACTIVITIES, Activity
 from psgdsim.core.node import Kernel
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
+from psgdsim.sim.group_clock.collective_records import record_on_links, record_on_timeline
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming
 from psgdsim.sim.group_clock.costs.cache import CostCache
 from psgdsim.sim.group_clock.exactness import ExactnessChecker
@@ -34,12 +35,11 @@ MAX_OPEN_COLLECTIVES: Final = 256
 
 @dataclass(eq=False)
 class _OpenCollective:
-    """A collective that a fault may still cut short: entry times, span on the links [s], and counted sizes."""
+    """A collective that a fault may still cut short: each worker's entry and end [s], and counted sizes."""
 
     collective: InFlightCollective
     starts: Floats
-    begin: float
-    end: float
+    ends: Floats
     counted: Ints
 
 
@@ -189,16 +189,14 @@ class WorkerClocks:
         self, starts: Floats, find_cost: Callable[[CostCache], CollectiveCostModel], tag: str
     ) -> Floats:
         """Run a collective that the workers enter at `starts`, and return each worker's end time [s]."""
-        cluster = self._cluster
-        collective = InFlightCollective(cluster, self.ranks, self.costs, find_cost, starts)
-        end = float(collective.solo_timing.ends.max())
-        entry = _OpenCollective(collective, starts, cluster.env.now, end, collective.cost.sent)
+        collective = InFlightCollective(self._cluster, self.ranks, self.costs, find_cost, starts)
+        entry = _OpenCollective(collective, starts, collective.solo_timing.ends, collective.cost.sent)
         self._open_collectives.append(entry)
 
         timing = await self.carry(collective, starts)
-        entry.end = cluster.env.now
+        entry.ends = timing.ends
         self._transfers.append(timing)
-        collective.record(tag, timing.ends)
+        record_on_timeline(collective, tag, timing.ends)
         return timing.ends
 
     async def carry(self, collective: InFlightCollective, starts: Floats) -> CollectiveTiming:
@@ -254,10 +252,10 @@ class WorkerClocks:
             if span.samples is not None:
                 cluster.gradient_times.put_back(self.ranks[span.begins > self.stops])
         for entry in self._open_collectives:
-            if entry.end > self.stops.min():
+            if (end := entry.ends.max()) > self.stops.min():
                 # A worker that has stopped never enters, and so holds up those that continue.
-                starts = np.where(entry.starts > self.stops, 2 * entry.end, entry.starts)
-                before = entry.collective.sent_before(starts, np.minimum(self.stops, entry.end))
+                starts = np.where(entry.starts > self.stops, 2 * end, entry.starts)
+                before = entry.collective.sent_before(starts, np.minimum(self.stops, end))
                 cluster.counters.sent[self.ranks] += before - entry.counted
                 entry.counted = before
         idle = self.stops - self.step_starts - self._seconds[:_TRANSFER].sum(axis=0)
@@ -272,11 +270,9 @@ class WorkerClocks:
             if entry.counted is not entry.collective.cost.sent:
                 share = min(
                     entry.counted.sum() / entry.collective.cost.sent.sum(),
-                    np.interp(stop, [entry.starts.min(), entry.end], [0, 1]),
+                    np.interp(stop, [entry.starts.min(), entry.ends.max()], [0, 1]),
                 )
-            self._cluster.usage.add(
-                entry.collective.load_until(entry.end), min(entry.begin, stop), min(entry.end, stop), share
-            )
+            record_on_links(entry.collective, entry.ends, stop, share)
         del self._open_collectives[:num]
 
     def close(self) -> None:

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.sim.group_clock.conditions import CollectiveConditions
+from psgdsim.sim.group_clock.costs.flows import FlowArrays
 from psgdsim.sim.group_clock.load import LinkLoad
 from psgdsim.sim.network.max_min import Floats, Ints
 
@@ -103,6 +104,7 @@ class CollectiveCostModel(ABC):
         seconds: the time of each group if all members enter together.
         demand: the link time for which the collective competes with other collectives.
         load: the collective's load on the links.
+        flow_sets: the flows that make that load.
         is_dense: whether each member sends to all others.
         has_shared_rounds: whether members change peers, so that an early member may slow a late member's links.
         is_fragile: whether the times are far off if members enter while others are in the previous collective.
@@ -115,6 +117,7 @@ class CollectiveCostModel(ABC):
     seconds: Floats
     demand: LinkDemand
     load: LinkLoad
+    flow_sets: Sequence[FlowArrays]
     is_dense = False
     has_shared_rounds = False
     is_fragile = False

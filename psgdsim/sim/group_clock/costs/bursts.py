@@ -134,6 +134,7 @@ class BurstCostModel(CollectiveCostModel):
         self.groups = groups
         self.sent = np.sum([burst.sent for burst in bursts], axis=0)
         self.load = LinkLoad.sequential([burst.load for burst in bursts])
+        self.flow_sets = [burst.flows for burst in bursts]
         num = len(self.sent)
         self.peers = np.roll(np.arange(num), -1)
         self.peer_seconds = np.zeros(num)

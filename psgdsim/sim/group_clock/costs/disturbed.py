@@ -49,9 +49,7 @@ class RoughMessages:
         self.seconds: TimesByState = lru_cache(NUM_CACHED_STATES)(self._find_seconds)
 
     def _find_seconds(self, state: NetworkState) -> Floats:
-        flows = self.flows
-        work = flows.work_in(state, self._nbits)
-        return flows.seconds_in(state, flows.sum_per_link(work)[flows.link] if flows.has_sharing else work)
+        return self.flows.shared_seconds_in(state, self._nbits)
 
     def _find_effects(self, delays: RandomDelays) -> DelayEffects:
         return delays.effects_on(self.flows, self._nbits / 8 / self._num_turns)

@@ -72,6 +72,7 @@ class _BaseRingCost(CollectiveCostModel):
         self.groups = groups
         self.sent = groups.by_worker(self._sent)
         self.load = flows.load(self._hop_nbits, bit_time)
+        self.flow_sets = [flows]
         self.demand = LinkDemand(
             group=groups.group_of[flows.src[flows.flow]],
             link=flows.link,

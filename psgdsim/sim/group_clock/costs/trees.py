@@ -116,6 +116,7 @@ class ScheduledCostModel(CollectiveCostModel):
         seconds = np.bincount(traffic.flow, times.arrivals - times.enters)
         peak = np.max([traffic.count_per_link(messages) for messages in rounds], axis=0)
         self.load = replace(flows.load(nbits, seconds / nbits), peak_messages=peak.astype(float))
+        self.flow_sets = [flows]
         group = self.groups.group_of[flows.src[flows.flow]]
         self.demand = _aggregate_demand(
             group, flows.link, flows.cost * nbits[flows.flow], float(nbits.sum()) / len(self.sent)
@@ -258,6 +259,7 @@ class LeaderRingCost(CollectiveCostModel):
         self.sent[self._leaders] += ring.sent
         self.seconds = up.seconds + ring.seconds + down.seconds
         self.load = LinkLoad.sequential([up.load, ring.load, down.load])
+        self.flow_sets = [*up.flow_sets, *ring.flow_sets, *down.flow_sets]
         self.demand = _merge_demands([up.demand, ring.demand, down.demand])
         self.peers = self._with_leader_values(up.peers, self._leaders[ring.peers])
         self.peer_seconds = self._with_leader_values(up.peer_seconds, ring.peer_seconds)
