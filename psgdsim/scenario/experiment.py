@@ -84,6 +84,7 @@ class Experiment:
         assumptions: lines that say how the times of a large model were found.
         batch_time_reason: how the compute time was counted from the model's size; None if it was not.
         timeline_events: the budget of a simulation's default timeline.
+        fills_timeline: whether a model without values also uses all of that budget, and not only its first steps.
     """
 
     scenario: Scenario
@@ -99,6 +100,7 @@ class Experiment:
     assumptions: tuple[Diagnostic, ...] = ()
     batch_time_reason: BatchTimeReason | None = None
     timeline_events: int = TIMELINE_EVENTS
+    fills_timeline: bool = False
 
     @property
     def compute_rows(self) -> float:
@@ -172,7 +174,7 @@ class Experiment:
         """The most steps at the start whose events are recorded; the budget of events may end them sooner."""
         if self.scenario.trace not in (None, "full"):
             return 0
-        if self.scenario.trace == "full" or self.task.model.facts.has_values:
+        if self.scenario.trace == "full" or self.task.model.facts.has_values or self.fills_timeline:
             return math.inf
         num = max(TIMELINE_STEPS, 2 * self.strategy.steps.period)
         if not self.strategy.is_lock_step:  # a server may count a step for each worker

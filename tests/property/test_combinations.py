@@ -13,6 +13,7 @@ import re
 import shutil
 import signal
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +34,9 @@ from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
 from psgdsim.base.output.diagnostics import SILENCE_VARIABLE
 from psgdsim.base.system import budget
 from psgdsim.cli import main
+from psgdsim.core.delay_causes import RANDOM_DELAYS
 from psgdsim.report.explain import what_if
+from psgdsim.report.explain.tcp_limits import TCP_WINDOW
 from psgdsim.runs.results import personal
 from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.retiming import is_timing_independent
@@ -142,6 +145,8 @@ def _check_group_clock(case: Case) -> None:
     except (ScenarioError, EngineNotApplicable):
         return
     assert isinstance(quick.error, RankFailed | None), quick.error
+    if scenario.get("network", {}).get("model") != "ideal" and not estimates:
+        assert all(row.utilisation < 1.01 for row in quick.link_bins)
     if not (estimates or scenario.get("faults") or scenario.get("changes")):
         plain = by_messages(scenario, has_shortcuts=True)
         assert quick.time == pytest.approx(plain.time, rel=1e-6)
@@ -297,6 +302,24 @@ def _check_tools(case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     [[row]] = [json.loads(out) for name, _, out in answers if name == "compare"]
     assert row["measures"]["time [s]"]["mean"] == pytest.approx(run.summary["time_s"])
     assert psgdsim.load_run(run.folder).summary == run.summary
+    if has_events:
+        _check_causes(case)
+
+
+def _check_causes(case: Case) -> None:
+    """With jitter and TCP, the causes cover the explained time without gaps; without them, they are not named."""
+    kinds = {change["kind"] for change in case.scenario.get("changes", ())}
+    names = " ".join(bound.what for bound in psgdsim.explain(case.plain).bounds)
+    assert RANDOM_DELAYS not in names or kinds & {"jitter", "loss"}
+    assert TCP_WINDOW not in names or "tcp" in case.scenario.get("network", {})
+    jitter = {"kind": "jitter", "mean": "2 ms"}
+    run = case.run("jitter", changes=[*case.scenario.get("changes", ()), jitter], network={"tcp": "linux"})
+    if run.error is None:
+        explanation = psgdsim.explain(run)
+        assert all(before[1] == after[0] for before, after in pairwise(explanation.marks))
+        assert sum(end - start for start, end, _ in explanation.marks) == pytest.approx(
+            1e9 * explanation.seconds, abs=2
+        )
 
 
 def _check_silencing(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

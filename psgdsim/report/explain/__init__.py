@@ -1,7 +1,7 @@
 """The bottlenecks of a run, and predictions for other settings.
 
 `records` reads a run's timeline, or simulates one. `critical_path` finds the events that the run waited for,
-`causes` attributes the events to links, ranks or codecs, and `explanation` sums the time per cause. `remedies` adds
+`attribution` gives the events their `causes`, such as links, and `explanation` sums the time per cause. `remedies` adds
 advice that fits the scenario. Read `explanation` first.
 """
 

@@ -22,9 +22,11 @@ from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.delay_causes import SLOWDOWN, DelayCauses
 from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
 from psgdsim.report.explain import causes
+from psgdsim.report.explain.attribution import NetworkAttribution, split_by_cause
 from psgdsim.report.explain.critical_path import CriticalPath
 from psgdsim.report.explain.outages import RankFreezes
 from psgdsim.report.explain.segments import PathSegment, to_nanoseconds
+from psgdsim.report.explain.tcp_limits import TCP_WINDOW
 from psgdsim.report.scripts import ScriptWait, waits_table
 from psgdsim.report.units import number_text
 
@@ -58,6 +60,7 @@ _GOALS: Final = {
     causes.MESSAGES: causes.SEND_LESS,
     causes.RELAY_COPIES: causes.RELIEVE_RELAY,
     causes.LATENCY: causes.SEND_LESS_OFTEN,
+    TCP_WINDOW: causes.RELIEVE_TCP,
     causes.CODING: causes.CODE_CHEAPLY,
     causes.RECOVERY: causes.RECOVER_SOONER,
     VOTE_EVENT: causes.VOTE_LESS_OFTEN,
@@ -101,11 +104,12 @@ class RunTrace:
         redundancy: the mean number of workers that compute each sample.
         relay: the machine of the relay, in a real run between machines.
         complete_until: the time up to which a cut trace lacks no step [s]; None to infer that from the events.
+        disturbances: the faults and changes of the whole run, with their ranks; freezes are among the events.
     """
 
     events: Mapping[int, Sequence[TraceEvent]]
     steps: Sequence[StepEnd]
-    network: causes.NetworkAttribution | None
+    network: NetworkAttribution | None
     is_cut: bool = False
     begin: float = 0.0
     end: float = math.inf
@@ -117,6 +121,14 @@ class RunTrace:
     redundancy: float = 1.0
     relay: str | None = None
     complete_until: float | None = None
+    disturbances: Sequence[tuple[int, TraceEvent]] = ()
+
+    def disturbances_after(self, time: float) -> list[TraceEvent]:
+        """Return the faults and changes that begin or end between a time [s] and the run's end."""
+        events = chain((event for _, event in self.disturbances), *self.events.values())
+        last = self.end - ROUNDING
+        disturbances = (event for event in events if event.kind in ("fault", "change"))
+        return [event for event in disturbances if time <= event.start < last or time < event.end < last]
 
     @cached_property
     def freezes(self) -> RankFreezes:
@@ -157,6 +169,7 @@ class Explanation(DisplayableResult):
         waits: the lines of a script that the ranks have waited for, the longest first. If the run has no timeline,
             there are only waits and no bounds.
         other_traffic: a note on any substantial traffic that is in no timeline.
+        later_disturbance: the longest fault or change that begins or ends in the unexplained rounds, in words.
     """
 
     seconds: float
@@ -170,6 +183,7 @@ class Explanation(DisplayableResult):
     is_full: bool = field(default=False, compare=False)
     waits: tuple[ScriptWait, ...] = ()
     other_traffic: str | None = None
+    later_disturbance: str | None = None
 
     def __fspath__(self) -> str:
         if self.folder is None:
@@ -210,6 +224,8 @@ class Explanation(DisplayableResult):
         if not self.is_representative:
             first, later = number_text(self.seconds / self.rounds), number_text(self.later_seconds / self.later_rounds)
             yield f"Later steps take {later} s on average, not {first} s, so the first steps do not explain this run."
+        if self.later_disturbance:
+            yield f"The later steps have faults or changes that are not explained, such as {self.later_disturbance}."
         if self.is_full:
             yield "The timeline has reached its largest size. To explain all steps, shorten the run."
         elif self.folder is None:
@@ -284,7 +300,13 @@ def explain(record: RunTrace) -> Explanation:
         later_rounds=later_rounds,
         later_seconds=later_seconds,
         is_full=record.is_full,
+        later_disturbance=_format_longest(record.disturbances_after(last.time)) if later_rounds else None,
     )
+
+
+def _format_longest(events: Iterable[TraceEvent]) -> str | None:
+    event = max(events, key=lambda event: event.end - event.start, default=None)
+    return event and f'"{event.name}" from {number_text(event.start, 4)} s to {number_text(event.end, 4)} s'
 
 
 def _final_pause(record: RunTrace, last: StepEnd) -> list[causes.CauseInterval]:
@@ -310,7 +332,7 @@ def _split_path(record: RunTrace, path: Iterable[PathSegment]) -> Iterator[cause
 
 def _split_segment(record: RunTrace, piece: PathSegment) -> Iterator[causes.CauseInterval]:
     """Split a segment by cause; a freeze stops a rank's computations, but no message that is on its way."""
-    parts = causes.split_by_cause(piece, record.network, record.relay)
+    parts = split_by_cause(piece, record.network, record.relay)
     if not piece.is_work or not (frozen := record.freezes.spans(piece.rank)):
         return parts
     name = str(DelayCauses(frozen_ranks=[piece.rank]))

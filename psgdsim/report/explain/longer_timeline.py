@@ -19,28 +19,38 @@ from psgdsim.scenario.experiment import Experiment, build
 
 def with_longer_timeline(run: StoredRun, trace: RunTrace) -> RunTrace:
     """Return a trace with more steps; the given one if the same times cannot be simulated without values."""
-    if not trace.complete_until or trace.complete_until >= trace.end or run.summary["engine"] == "time only":
+    if not trace.complete_until or trace.complete_until >= trace.end or "script" in run.summary:
         return trace
-    num_events = sum(event.end <= trace.complete_until for events in trace.events.values() for event in events)
-    share = np.mean(run.steps["time"] <= trace.complete_until) * EXPLAINED_EVENTS / max(TIMELINE_EVENTS, num_events)
-    num_steps = math.ceil(min(1.0, float(share)) * trace.num_steps) or 1
+    if not (num_steps := _num_steps_to_simulate(run, trace, trace.complete_until)):
+        return trace
     try:
         experiment, outcome = _simulate_clock(run, num_steps)
     except Interrupted:
         raise
     except (PsgdsimError, OSError):  # a file or a Python object of the run is gone
         return trace
-    ends = [
-        row["time"] for row in outcome.rows if row["step"] == num_steps and row["rank"] in experiment.counting_ranks
-    ]
     is_same_step = (run.steps["step"] == num_steps) & np.isin(run.steps["rank"], experiment.counting_ranks)
+    ranks = set(run.steps["rank"][is_same_step].tolist())  # a long run may have kept the rows of only one
+    ends = [row["time"] for row in outcome.rows if row["step"] == num_steps and row["rank"] in ranks]
     end = float(run.steps["time"][is_same_step].max(initial=0.0))
     if not math.isclose(max(ends, default=math.inf), end, rel_tol=1e-12):
         return trace
     end = min(trace.end if num_steps == trace.num_steps else end, outcome.timeline_end or 0.0)
     timeline = simulated_timeline(outcome)
-    network = trace.network and trace.network.with_disturbances(timeline.disturbances)
+    network = trace.network and trace.network.for_timeline(timeline)
     return replace(trace, events=timeline.events, network=network, complete_until=end)
+
+
+def _num_steps_to_simulate(run: StoredRun, trace: RunTrace, complete_until: float) -> int:
+    """Return how many steps fit into `EXPLAINED_EVENTS`; 0 for `sized`, unless they reach a further disturbance."""
+    num_events = sum(event.end <= complete_until for events in trace.events.values() for event in events)
+    if run.summary["engine"] == "time only":
+        share = complete_until / trace.end * EXPLAINED_EVENTS / max(1, num_events)
+        if not any(event.start < share * trace.end for event in trace.disturbances_after(complete_until)):
+            return 0
+    else:
+        share = np.mean(run.steps["time"] <= complete_until) * EXPLAINED_EVENTS / max(TIMELINE_EVENTS, num_events)
+    return math.ceil(min(1.0, float(share)) * trace.num_steps) or 1
 
 
 def _simulate_clock(run: StoredRun, num_steps: int) -> tuple[Experiment, Outcome]:
@@ -52,8 +62,8 @@ def _simulate_clock(run: StoredRun, num_steps: int) -> tuple[Experiment, Outcome
     experiment = build(scenario, time.perf_counter)
     # A last step may differ from the others, so one more is simulated unless the run has ended there.
     schedule = replace(experiment.task.schedule, last_step=min(experiment.task.schedule.last_step, num_steps + 1))
-    experiment = replace(experiment, task=replace(experiment.task, schedule=schedule), timeline_events=EXPLAINED_EVENTS)
-    outcome = run_without_values(experiment)
+    experiment = replace(experiment, task=replace(experiment.task, schedule=schedule))
+    outcome = run_without_values(replace(experiment, timeline_events=EXPLAINED_EVENTS, fills_timeline=True))
     if outcome.error is not None:
         raise outcome.error
     return experiment, outcome

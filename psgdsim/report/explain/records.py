@@ -12,11 +12,12 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.compat.summaries import engine_from_way
-from psgdsim.core.trace import TraceEvent
-from psgdsim.report.explain.causes import NetworkAttribution
+from psgdsim.core.network_model import NetworkModel
+from psgdsim.report.explain.attribution import NetworkAttribution
 from psgdsim.report.explain.explanation import RunTrace, StepEnd
 from psgdsim.report.explain.remedies import RemedyAdvisor
-from psgdsim.report.explain.timeline import read_timeline, simulated_timeline
+from psgdsim.report.explain.tcp_limits import TcpSettings
+from psgdsim.report.explain.timeline import StoredTimeline, read_timeline, simulated_timeline
 from psgdsim.runs.preflight import make_workload
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import AS_WRITTEN, non_default_settings, read_identity
@@ -67,7 +68,7 @@ def read_run_trace(run: StoredRun) -> RunTrace:
     steps = [StepEnd(*row) for row in zip(run.steps["rank"].tolist(), run.steps["time"].tolist(), strict=True)]
     if not steps:
         raise PsgdsimError(f"{run.folder}: no step has ended; there is nothing to explain")
-    events, is_cut, complete_until, disturbances = read_timeline(run.folder)
+    events, is_cut, complete_until, disturbances = timeline = read_timeline(run.folder)
     if not events:
         advice = f"run it again with {setting_advice('trace', 'full')}"
         if run.summary["mode"] == "sim" and "script" not in run.summary:
@@ -90,8 +91,8 @@ def read_run_trace(run: StoredRun) -> RunTrace:
             trace = replace(trace, begin=begin, steps=[step for step in steps if step.time >= begin])
         return replace(trace, advice=load_advisor(run).advice, is_full=True, relay=run.summary.get("relay"))
     links = dict(zip(run.links["name"].tolist(), run.links["utilisation"].tolist(), strict=True))
-    network = stored_network(run, links, disturbances)
-    trace = replace(trace, network=network, advice=_make_advisor(run, network).advice)
+    network = stored_network(run, links, timeline)
+    trace = replace(trace, network=network, advice=_make_advisor(run, network).advice, disturbances=disturbances)
     is_full = complete_until is None and _has_full_trace(run)
     return replace(trace, num_steps=run.summary["steps"], is_full=is_full, complete_until=complete_until)
 
@@ -141,18 +142,17 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
         ended_waiting = [warning for warning in outcome.warnings if warning.code == "out-of-time"]
         for warning in dict.fromkeys([*timing_warnings(experiment, outcome), *ended_waiting]):
             logger.warning(warning)
-    events, is_cut, complete_until, disturbances = simulated_timeline(outcome)
+    events, is_cut, complete_until, disturbances = timeline = simulated_timeline(outcome)
     steps = [StepEnd(row["rank"], row["time"]) for row in outcome.rows]
     utilisation = {link.name: link.utilisation for link in outcome.links}
-    links = NetworkAttribution(build_network(changed), utilisation, disturbances)
+    data = changed.model_dump(mode="json")
+    links = NetworkAttribution(build_network(changed), utilisation, _tcp_settings(data), timeline)
     servers = range(experiment.world_size, experiment.num_ranks)
     membership = None if outcome.membership is None else outcome.membership.summary()
     recoveries = _recovery_spans(membership, [restart._asdict() for restart in outcome.restarts or ()])
     num_steps = experiment.num_steps(outcome.rows)
     redundancy = experiment.redundancy
-    advisor = RemedyAdvisor(
-        changed.model_dump(mode="json"), links, outcome.time / max(1, num_steps), redundancy=redundancy
-    )
+    advisor = RemedyAdvisor(data, links, outcome.time / max(1, num_steps), redundancy=redundancy)
     is_full = experiment.scenario.trace == "full"
     record = RunTrace(
         events,
@@ -168,6 +168,7 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
         is_full,
         redundancy,
         complete_until=complete_until,
+        disturbances=disturbances,
     )
     return SimulatedTiming(outcome.time, num_steps, record if events else None, experiment.world_size, membership)
 
@@ -194,7 +195,7 @@ def _scenario_as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, An
 
 
 def stored_network(
-    run: StoredRun, utilisation: Mapping[str, float], disturbances: Iterable[tuple[int, TraceEvent]] = ()
+    run: StoredRun, utilisation: Mapping[str, float], timeline: StoredTimeline | None = None
 ) -> NetworkAttribution | None:
     """Build only the network of a run; None if a required plugin or file is missing."""
     data, num_servers = scenario_data(run.folder), run.summary.get("num_servers", 0)
@@ -203,5 +204,15 @@ def stored_network(
             identity.import_plugins()
         part = read_spec(FAMILIES["topologies"], data["topology"]).build()
         placed = Hosts.model_validate(data.get("hosts", {})).place(part, num_servers)
-        return NetworkAttribution(placed.build(run.summary["world_size"] + num_servers), utilisation, disturbances)
+        return NetworkAttribution(
+            placed.build(run.summary["world_size"] + num_servers), utilisation, _tcp_settings(data), timeline
+        )
     return None
+
+
+def _tcp_settings(data: Mapping[str, Any]) -> TcpSettings:
+    """Read TCP's settings from a scenario, without building other changes, which may need files."""
+    losses = [
+        read_spec(FAMILIES["changes"], each).build() for each in data.get("changes", ()) if each["kind"] == "loss"
+    ]
+    return TcpSettings(NetworkModel.model_validate(data.get("network", {})).tcp_model, losses)

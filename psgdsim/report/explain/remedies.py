@@ -15,14 +15,15 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.units import time_text
+from psgdsim.report.explain.attribution import NetworkAttribution
 from psgdsim.report.explain.causes import (
     COMPUTE_LESS,
     RECOVER_SOONER,
+    RELIEVE_TCP,
     SEND_LESS,
     SEND_LESS_OFTEN,
     SKIP_STRAGGLERS,
     VOTE_LESS_OFTEN,
-    NetworkAttribution,
     advice_text,
 )
 from psgdsim.scenario import Scenario, from_dict
@@ -219,6 +220,13 @@ def _send_less_often(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
         )
 
 
+def _relieve_tcp(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
+    if setup.scenario.network.tcp in ("linux", "gloo"):
+        yield from setup.remedy_if_valid("parallel connections", "network.tcp=nccl")
+    yield from _suggest_codec(setup)
+    yield from _suggest_local_work(setup)
+
+
 def _skip_stragglers(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     parameters = setup.parameters
     if "timeout" in parameters and parameters["timeout"] is None and setup.run.step_seconds:
@@ -325,6 +333,7 @@ def _suggest_fewer_clients(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
 _REMEDIES: Final[dict[str, Callable[[_AdviceContext], Iterator[ScenarioRemedy]]]] = {
     SEND_LESS: _send_less,
     SEND_LESS_OFTEN: _send_less_often,
+    RELIEVE_TCP: _relieve_tcp,
     SKIP_STRAGGLERS: _skip_stragglers,
     COMPUTE_LESS: _compute_less,
     RECOVER_SOONER: _recover_sooner,

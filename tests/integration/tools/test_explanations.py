@@ -146,12 +146,15 @@ def test_a_cut_timeline_says_which_steps_it_explains(tmp_path):
     assert "first" not in str(what_if(run.folder, "trace=full"))
 
 
-def test_the_first_steps_do_not_stand_for_much_longer_ones(tmp_path):
+def test_the_first_steps_do_not_stand_for_much_longer_ones(tmp_path, monkeypatch):
     slow = {"kind": "slow", "rank": 2, "at": "0.5 s", "for": "100 s", "factor": 100}
     scenario = {**SIZED, "max_steps": 30, "faults": [slow], "compute": {"kind": "constant", "time": "5 ms"}}
     run = psgdsim.run(scenario, out=tmp_path / "run")
+    assert "rank 2" in explain(run.folder).bounds[0].what
+    monkeypatch.setattr("psgdsim.report.explain.longer_timeline.EXPLAINED_EVENTS", 1)
     found, changed = explain(run.folder), str(what_if(run.folder, "seed=1"))
     assert found.limit is None
+    assert all('such as "100x slower" from 0.5' in " ".join(text.split()) for text in (str(found), changed))
     assert all("do not explain this run" in text for text in (str(found), changed))
     assert "cause" not in changed
 

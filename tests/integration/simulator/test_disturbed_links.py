@@ -1,0 +1,117 @@
+"""The records and the explanation of links that are down, slow, shared, or held back by TCP."""
+
+from __future__ import annotations
+
+import pytest
+
+import psgdsim
+from psgdsim.core.delay_causes import RANDOM_DELAYS
+from psgdsim.report.explain.tcp_limits import TCP_WINDOW
+
+RING = {
+    "name": "links",
+    "world_size": 36,
+    "batch_size": 1,
+    "max_steps": 1,
+    "model": {"kind": "sized", "parameters": 400_000, "layers": 2},
+    "strategy": {"kind": "all_reduce"},
+    "topology": {"kind": "star", "bandwidth": "5 Mbit/s", "latency": "50 us"},
+    "compute": {"kind": "constant", "time": "1 s"},
+}
+TREE = {"strategy": {"kind": "all_reduce", "algorithm": "tree"}}
+SHARDS = {"strategy": {"kind": "all_reduce", "shard": {"group": 6, "stage": 3}}}
+GOSSIP = {"strategy": {"kind": "d_psgd"}, "execution": "estimated"}
+BACKGROUND = {"changes": [{"kind": "background", "from": "host0", "to": "host33", "rate": "1 Mbit/s", "size": "20 kB"}]}
+
+
+def fault(kind, **target):
+    return {"faults": [{"kind": kind, "at": "2 s", "for": "3 s", **target}]}
+
+
+def downlink(rate):
+    rows = [["2 s", "host33.down", rate], ["5 s", "host33.down", "5 Mbit/s"]]
+    return {"changes": [{"kind": "bandwidth_trace", "rows": rows}]}
+
+
+@pytest.mark.parametrize(
+    ("keys", "rate"),
+    [
+        pytest.param(fault("cut", links="host33.down"), 0, id="cut"),
+        pytest.param(fault("cut", ranks=[33]) | TREE, 0, id="partition"),
+        pytest.param(fault("cut", ranks=[33]) | BACKGROUND, 0, id="background"),
+        pytest.param(downlink("0 bit/s") | SHARDS, 0, id="shards"),
+        pytest.param(downlink("0 bit/s") | GOSSIP, 0, id="gossip"),
+        pytest.param(downlink("1 Mbit/s"), 1e6, id="slow ring"),
+        pytest.param(downlink("1 Mbit/s") | GOSSIP, 1e6, id="slow gossip"),
+    ],
+)
+def test_a_link_on_the_group_clock_carries_what_its_bandwidth_allows(keys, rate, tmp_path):
+    run = psgdsim.run(RING | keys, out=tmp_path)
+    assert "group clock" in run.summary["ways"]
+    series = run.link_series
+    is_link = series["name"] == "host33.down"
+    is_disturbed = is_link & (series["start"] >= 2) & (series["end"] <= 5)
+    rates = 8 * series["nbytes"] / (series["end"] - series["start"])
+    assert rates[is_disturbed].mean() == pytest.approx(rate, rel=0.02)
+    assert series["utilisation"].max() <= 1.001
+    assert series["nbytes"][is_link].sum() == pytest.approx(
+        run.links["nbytes"][run.links["name"] == "host33.down"], abs=1
+    )
+
+
+def test_a_ring_sends_nothing_while_it_waits_for_a_frozen_member(tmp_path):
+    series = psgdsim.run(RING | fault("freeze", rank=33), out=tmp_path).link_series
+    is_frozen = (series["name"] == "host33.up") & (series["start"] >= 2) & (series["end"] <= 5)
+    assert series["utilisation"][is_frozen].max() < 0.03
+
+
+def seconds_by_cause(run):
+    explanation = psgdsim.explain(run)
+    return {bound.what: bound.part * explanation.seconds for bound in explanation.bounds}
+
+
+LONG_LINKS = RING | {"world_size": 4, "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "40 ms"}}
+LOSS = {"changes": [{"kind": "loss", "probability": 1e-3}]}
+LINUX = {"network": {"tcp": "linux"}}
+
+
+def multicast(kind):
+    topology = LONG_LINKS["topology"] | {"multicast": kind}
+    return {"strategy": {"kind": "all_reduce", "algorithm": "broadcast"}, "topology": topology}
+
+
+@pytest.mark.parametrize(("limit", "cause"), [(LOSS, RANDOM_DELAYS), (LINUX, TCP_WINDOW)], ids=["loss", "window"])
+@pytest.mark.parametrize(
+    "keys",
+    [
+        pytest.param({}, id="ring"),
+        pytest.param({"world_size": 1, "strategy": {"kind": "parameter_server", "sync": "async"}}, id="async"),
+        pytest.param({"world_size": 34} | TREE, id="whole tree"),
+        *(pytest.param(multicast(kind), id=kind) for kind in ("unicast", "relay", "native")),
+    ],
+)
+def test_explain_gives_tcp_the_time_that_it_adds(keys, limit, cause, tmp_path):
+    free = psgdsim.run(LONG_LINKS | keys, out=tmp_path / "free")
+    limited = psgdsim.run(LONG_LINKS | keys | limit, out=tmp_path / "limited")
+    added = limited.summary["time_s"] - free.summary["time_s"]
+    found = seconds_by_cause(limited)
+    round_trips = found["latency of messages"] - seconds_by_cause(free)["latency of messages"]
+    assert found[cause] + round_trips == pytest.approx(added, rel=0.05)
+    assert found[cause] > round_trips
+
+
+@pytest.mark.parametrize("keys", [{}, downlink("1 Mbit/s"), TREE], ids=["ring", "slowed", "tree"])
+def test_tcp_is_not_blamed_for_a_full_link(keys, tmp_path):
+    assert TCP_WINDOW not in seconds_by_cause(psgdsim.run(RING | keys | LINUX, out=tmp_path))
+
+
+def test_the_advice_for_tcp_helps_where_more_bandwidth_does_not(tmp_path):
+    run = psgdsim.run(LONG_LINKS | LINUX | {"model": {"kind": "sized", "parameters": 50_000_000}}, out=tmp_path)
+    assert "network.tcp=nccl" in psgdsim.explain(run).limit.advice
+    assert psgdsim.what_if(run, "network.tcp=nccl").seconds < 0.5 * run.summary["time_s"]
+    assert psgdsim.what_if(run, "topology.bandwidth=10 Gbit/s").seconds > 0.99 * run.summary["time_s"]
+
+
+def test_an_outage_after_the_first_steps_of_sized_is_explained(tmp_path):
+    run = psgdsim.run(RING | {"max_steps": 20} | fault("cut", links="host5.up", at="92 s"), out=tmp_path)
+    assert seconds_by_cause(run)["outage of link host5.up"] == pytest.approx(3, abs=0.1)
