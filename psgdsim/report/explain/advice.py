@@ -141,6 +141,7 @@ _KINDS: Final = (
     _bottleneck_kind("The relay limits the speed", causes.RELIEVE_RELAY),
     _bottleneck_kind("Latency limits the speed", causes.SEND_LESS_OFTEN),
     _bottleneck_kind("TCP limits the speed", causes.RELIEVE_TCP),
+    _bottleneck_kind("Jitter or loss limits the speed", causes.AVOID_DELAYS),
     _bottleneck_kind("Slow ranks limit the speed", causes.SKIP_STRAGGLERS),
     _bottleneck_kind("Coding limits the speed", causes.CODE_CHEAPLY),
     _bottleneck_kind("Redundancy limits the speed", causes.COMPUTE_LESS),

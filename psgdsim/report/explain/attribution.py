@@ -93,28 +93,28 @@ class NetworkAttribution:
         if entry > piece.start:
             yield CauseInterval(piece.start, entry, BottleneckCause(LATENCY))
         if piece.ties:
-            yield from self._split_among_ties(piece.ties, entry, piece.end)
+            yield from self._split_among_ties(piece, entry, piece.end)
         elif entry < piece.end:
             parts = [CauseInterval(entry, piece.end, self._bottleneck(route))]
             for name, spans in self._outages.blocking(piece, route):
                 parts = [each for part in parts for each in split_overlaps(part, spans, name)]
             yield from parts
 
-    def _split_among_ties(self, sends: Sequence[PathSegment], start: int, end: int) -> Iterator[CauseInterval]:
+    def _split_among_ties(self, piece: PathSegment, start: int, end: int) -> Iterator[CauseInterval]:
         """Give each bottleneck of a collective's sends an equal part of an interval [ns]."""
-        bottlenecks = list(self._collective_bottlenecks(sends))
+        bottlenecks = list(self._collective_bottlenecks(piece))
         edges = (start + (end - start) * i // len(bottlenecks) for i in range(len(bottlenecks) + 1))
         for cause, (first, last) in zip(bottlenecks, pairwise(edges), strict=True):
             if first < last:
                 yield CauseInterval(first, last, cause)
 
-    def _collective_bottlenecks(self, sends: Sequence[PathSegment]) -> Iterator[BottleneckCause]:
+    def _collective_bottlenecks(self, piece: PathSegment) -> Iterator[BottleneckCause]:
         """Yield each send's bottleneck, and an equally busy one on the way back: a tree's root also receives."""
-        senders = {send.rank for send in sends}
-        for send in sends:
+        senders = {send.rank for send in piece.ties}
+        for send in piece.ties:
             outward = self._bottleneck(self._route_links(send.rank, send.dst))
             yield outward
-            if send.dst not in senders:
+            if piece.has_roots and send.dst not in senders:
                 back = self._bottleneck(self._route_links(send.dst, send.rank))
                 busy = [self._utilisation.get(cause.owner, 0.0) for cause in (outward, back)]
                 if min(busy) > TIED_UTILISATION * max(busy):

@@ -24,6 +24,7 @@ SEND_LESS: Final = "To spend less time on transfers"
 RELIEVE_RELAY: Final = "To wait less for the relay"
 SEND_LESS_OFTEN: Final = "To wait less for latency"
 RELIEVE_TCP: Final = "To wait less for TCP"
+AVOID_DELAYS: Final = "To lose less time to jitter or loss"
 SKIP_STRAGGLERS: Final = "To wait less for slow ranks"
 RECOVER_SOONER: Final = "To recover sooner"
 VOTE_LESS_OFTEN: Final = "To wait less for votes"
@@ -36,6 +37,7 @@ _GENERIC_REMEDIES: Final = {
     RELIEVE_RELAY: "a relay on a host with a faster link, or copies by the senders (topology.multicast=unicast)",
     SEND_LESS_OFTEN: "links with less latency",
     RELIEVE_TCP: "more connections (network.tcp.streams), smaller messages, or links with less latency",
+    AVOID_DELAYS: "fewer messages, or steadier links",
     SKIP_STRAGGLERS: "machines of equal speed",
     RECOVER_SOONER: "machines that return sooner",
     VOTE_LESS_OFTEN: "a nearer coordinator (real.coordinator_latency)",

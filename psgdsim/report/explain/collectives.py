@@ -13,6 +13,9 @@ from psgdsim.report.explain.segments import TICK, DelaySpan, PathSegment, to_nan
 TIED_DURATION: Final = 0.01
 """A collective's sends whose durations are within this fraction of the awaited one's share the blame."""
 
+ROOT_RATIO: Final = 1.5
+"""A member that sends this multiple of another's bytes is a root."""
+
 
 @dataclass
 class GroupCollective:
@@ -84,8 +87,10 @@ class WholeCollectives:
         """Return a member's send with its `ties`, from all groups that have begun together."""
         delayed = sum(delay.end - delay.start for delay in send.delays if send.start < delay.end <= send.end + TICK)
         margin = TIED_DURATION * max(0, send.end - send.start - delayed)
-        others = (other for group in self._groups[tag, send.start].values() for other in group.sends.values())
-        return send._replace(ties=[other for other in others if abs(other.end - send.end) <= margin])
+        others = [other for group in self._groups[tag, send.start].values() for other in group.sends.values()]
+        sizes = [other.event.nbytes for other in others if other.event]
+        ties = [other for other in others if abs(other.end - send.end) <= margin]
+        return send._replace(ties=ties, has_roots=max(sizes, default=0) > ROOT_RATIO * min(sizes, default=0))
 
 
 class RingStreams:

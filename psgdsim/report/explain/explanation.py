@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from psgdsim.base.errors import PsgdsimError, format_count, join_with_and, plural
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.output.wording import cli_or_python, setting_advice
-from psgdsim.core.delay_causes import SLOWDOWN, DelayCauses
+from psgdsim.core.delay_causes import RANDOM_DELAYS, SLOWDOWN, DelayCauses
 from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
 from psgdsim.report.explain import causes
 from psgdsim.report.explain.attribution import NetworkAttribution, split_by_cause
@@ -60,6 +60,7 @@ _GOALS: Final = {
     causes.MESSAGES: causes.SEND_LESS,
     causes.RELAY_COPIES: causes.RELIEVE_RELAY,
     causes.LATENCY: causes.SEND_LESS_OFTEN,
+    RANDOM_DELAYS: causes.AVOID_DELAYS,
     TCP_WINDOW: causes.RELIEVE_TCP,
     causes.CODING: causes.CODE_CHEAPLY,
     causes.RECOVERY: causes.RECOVER_SOONER,

@@ -17,6 +17,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.units import time_text
 from psgdsim.report.explain.attribution import NetworkAttribution
 from psgdsim.report.explain.causes import (
+    AVOID_DELAYS,
     COMPUTE_LESS,
     RECOVER_SOONER,
     RELIEVE_TCP,
@@ -334,6 +335,7 @@ _REMEDIES: Final[dict[str, Callable[[_AdviceContext], Iterator[ScenarioRemedy]]]
     SEND_LESS: _send_less,
     SEND_LESS_OFTEN: _send_less_often,
     RELIEVE_TCP: _relieve_tcp,
+    AVOID_DELAYS: _suggest_local_work,
     SKIP_STRAGGLERS: _skip_stragglers,
     COMPUTE_LESS: _compute_less,
     RECOVER_SOONER: _recover_sooner,

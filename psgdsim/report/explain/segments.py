@@ -40,6 +40,7 @@ class PathSegment(NamedTuple):
         dst: the receiver of a message; -1 for a multicast or if this is not a message.
         copying: for a multicast, the time that the receiver spent meanwhile receiving this and other copies [ns].
         ties: for a whole collective, the sends that take about as long as this one, which is among them.
+        has_roots: whether some members of that collective send much more than others, as in a tree.
         delays: the delays of a message, or of a whole collective in the rank's group, ascending.
         previous: the segment before this one, if no event ends where this one begins.
     """
@@ -51,6 +52,7 @@ class PathSegment(NamedTuple):
     dst: int = -1
     copying: int = 0
     ties: Sequence[PathSegment] = ()
+    has_roots: bool = False
     delays: Sequence[DelaySpan] = ()
     previous: PathSegment | None = None
 

@@ -74,9 +74,17 @@ class TcpLimits:
         assert message.event is not None
         legs = self._legs(message.rank, message.dst, message.event.name)
         needs = _Needs(*np.sum([self._needs(message, route, message.event.nbytes) for route in legs], axis=0))
-        is_bound_by_tcp = needs.links < SATURATION * seconds <= needs.slow_start + max(needs.loss, needs.window)
-        cause = RANDOM_DELAYS if needs.loss > needs.slow_start + needs.window else TCP_WINDOW
+        steady = needs.window if message.ties else max(needs.window, needs.loss)  # a collective's delay has its loss
+        is_bound_by_tcp = needs.links < SATURATION * seconds <= needs.slow_start + steady
+        cause = RANDOM_DELAYS if self._is_loss_tighter(message, needs, seconds) else TCP_WINDOW
         return cause, 1 - needs.links / seconds if is_bound_by_tcp else 0.0
+
+    def _is_loss_tighter(self, message: PathSegment, needs: _Needs, seconds: float) -> bool:
+        """Return whether loss limits the rate for most of the time, so that a larger window would not help."""
+        if not message.ties:
+            return needs.loss > max(needs.window, seconds / 2)
+        delay = sum(span.end - span.start for span in message.delays if RANDOM_DELAYS in span.causes) / 1e9
+        return bool(self._losses) and needs.window > seconds / 2 and delay > (1 - SATURATION) * seconds
 
     def _find_route(self, src: int, dst: int) -> Route:
         """Return the links between two ranks, of which one may be -1 for the relay."""
@@ -98,8 +106,8 @@ class TcpLimits:
         bandwidths = [self._topology.links[link].bandwidth for link in route]
         links = float(np.divide(nbits, bandwidths).max(initial=0.0))
         window, slow_start = self._window_seconds(route, nbytes, links)
-        if message.ties:  # a collective's delays already include its loss, and each round may use new connections
-            return _Needs(links, 0.0, window, slow_start * math.log2(len(self._topology.hosts)))
+        if message.ties:  # each of a collective's rounds may use new connections
+            slow_start *= math.log2(len(self._topology.hosts))
         return _Needs(links, self._bits_during(message, route) / self._loss_rate(route, nbytes), window, slow_start)
 
     def _bits_during(self, message: PathSegment, link_or_route: Hashable) -> float:

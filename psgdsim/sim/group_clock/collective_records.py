@@ -106,12 +106,15 @@ def _delay_against(collective: InFlightCollective, best_time: float, ends: Float
     conditions, starts, latest = collective.conditions, collective.starts, collective.cost.groups.group_max
     usual = collective.cluster.links.cost_state_at(best_time)
     intervals = list(conditions.intervals_between(float(starts.min()), float(ends.max())))
+    intervals = [each for each in intervals if any(_network_causes(collective, usual, [each.state]))]
+    # What has ended before the last entry counts only if nothing else explains the delay.
+    intervals = [each for each in intervals if each.end > latest(starts).min()] or intervals
     freezes = conditions.freezes_between(starts, ends)
-    causes = _network_causes(collective, usual, {each.state for each in intervals})._replace(
+    causes = _network_causes(collective, usual, {usual, *(each.state for each in intervals)})._replace(
         frozen_ranks=np.unique(collective.ranks[freezes.position]).tolist(),
         has_random_delays=conditions.delays is not None,
     )
-    spans = [(start, end) for start, end, state in intervals if any(_network_causes(collective, usual, [state]))]
+    spans = [(start, end) for start, end, _ in intervals]
     spans = merge_spans([*spans, *zip(freezes.start, freezes.end, strict=True)]) or [(0.0, np.inf)]
 
     seconds = latest(collective.base_timing.ends) - latest(starts)

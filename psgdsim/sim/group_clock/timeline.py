@@ -196,7 +196,9 @@ def _collective_columns(column: _EventColumn, cost: CollectiveCostModel) -> Iter
         arrivals = arrivals + is_held_up * groups.broadcast(ends - starts)
     if column.delay.parts:  # the slowest sender may escape the delay, and then cannot show where the hops begin
         yield delays._replace(name=delay_name(column.name, LATENCY_EVENT), starts=arrivals[senders], ends=group_ends)
-        arrivals = np.minimum(arrivals, receives.ends)
+        # Among the members that end early, only the sends that are about as slow as the slowest last to the end.
+        relative = np.round(shares / np.maximum(groups.latest_in_group(shares), 1e-30), 2)
+        arrivals = np.where(arrivals < receives.ends, arrivals, begins + relative * (receives.ends - begins))
     yield receives._replace(kind="send", ends=arrivals, peers=column.ranks[cost.peers], nbytes=cost.sent[:, 0])
 
 

@@ -112,6 +112,31 @@ def test_the_advice_for_tcp_helps_where_more_bandwidth_does_not(tmp_path):
     assert psgdsim.what_if(run, "topology.bandwidth=10 Gbit/s").seconds > 0.99 * run.summary["time_s"]
 
 
+@pytest.mark.parametrize("execution", ["estimated", "exact"])
+def test_loss_on_one_long_link_blames_neither_the_window_nor_other_links(execution, tmp_path):
+    link = {"bandwidth": "100 Gbit/s", "latency": "5 us", "dst": "switch"}
+    links = [link | {"src": f"h{i}"} for i in range(1, 34)]
+    links.append(link | {"src": "h0", "bandwidth": "1 Gbit/s", "latency": "100 ms"})
+    keys = {
+        "world_size": 34,
+        "model": {"kind": "sized", "parameters": 500_000_000},
+        "topology": {"kind": "custom", "hosts": [f"h{i}" for i in range(34)], "switches": ["switch"], "links": links},
+        "changes": [{"kind": "loss", "probability": 1e-6, "links": "h0->switch"}],
+        "execution": execution,
+    }
+    run = psgdsim.run(RING | LINUX | keys, out=tmp_path)
+    on_links = {name: seconds for name, seconds in seconds_by_cause(run).items() if name.startswith("link")}
+    assert all("h0" in name and "alike" not in name for name in on_links)
+    assert sum(on_links.values()) == pytest.approx(run.links["utilisation"].max() * run.summary["time_s"], rel=0.1)
+    assert psgdsim.explain(run).limit.what == RANDOM_DELAYS
+
+
+def test_an_outage_that_is_over_is_not_blamed_in_the_next_step(tmp_path):
+    faults = [*fault("cut", links="host5.up", at="5.5 s")["faults"], *fault("cut", ranks=[9], at="12 s")["faults"]]
+    found = seconds_by_cause(psgdsim.run(RING | {"max_steps": 2, "faults": faults}, out=tmp_path))
+    assert (found["outage of link host5.up"], found["network partition"]) == pytest.approx((3, 3), abs=0.1)
+
+
 def test_an_outage_after_the_first_steps_of_sized_is_explained(tmp_path):
     run = psgdsim.run(RING | {"max_steps": 20} | fault("cut", links="host5.up", at="92 s"), out=tmp_path)
     assert seconds_by_cause(run)["outage of link host5.up"] == pytest.approx(3, abs=0.1)
