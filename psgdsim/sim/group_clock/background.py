@@ -110,7 +110,7 @@ class BackgroundSource:
         peak[self.links] = np.floor(self._coefficients)
         offered = float((self._coefficients * self._rate / self._goodput / bandwidth[self.links]).max())
         nbits[self.links] = peak[self.links] * self._rate / max(offered, 1.0)
-        return LinkLoad(nbits, busy, busy, peak)
+        return LinkLoad(nbits, busy, busy, peak, is_background=True)
 
 
 def _smooth_min(first: Floats, second: Floats) -> Floats:

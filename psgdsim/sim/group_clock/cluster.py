@@ -74,7 +74,9 @@ class GroupClockCluster:
             num, 1 if experiment.trace == "off" else num, ColumnLog(experiment.num_ranks, archive)
         )
         self.usage = GroupLinkStats(
-            [link.name for link in self.topology.links], has_queues=experiment.scenario.network.model != "ideal"
+            [link.name for link in self.topology.links],
+            has_queues=experiment.scenario.network.model != "ideal",
+            has_background=bool(self.links.background),
         )
         self._background_until = 0.0
         self.timeline = GroupTimeline(experiment, self.outages, self.slowdowns, self.links.cuts)

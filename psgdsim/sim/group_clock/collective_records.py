@@ -35,8 +35,10 @@ def _pace(cost: CollectiveCostModel, link_seconds: Floats) -> float:
 def record_on_links(collective: InFlightCollective, ends: Floats, stop: float, amount: float) -> None:
     """Count the share `amount` of a collective's load, up to the workers' `ends` or an earlier `stop` [s]."""
     usage, load = collective.cluster.usage, collective.cost.load
-    begin, end = float(collective.starts.max()), float(ends.max())
+    end = float(ends.max())
     if not (collective.is_estimate and collective.is_disturbed(ends)) or end <= collective.starts.min():
+        # What does not fit after the last entry was sent by the members that came earlier.
+        begin = np.clip(end - load.busy.max(initial=0), collective.starts.min(), collective.starts.max())
         usage.add(load, min(begin, stop), min(end, stop), amount)
         return
     edges, seconds, shares = _link_progress(collective, ends)

@@ -25,11 +25,12 @@ MAX_LOADS: Final = 32
 class GroupLinkStats:
     """The traffic of the links in `names`; without `has_queues`, they carry any number of messages at full speed."""
 
-    def __init__(self, names: Sequence[str], *, has_queues: bool) -> None:
+    def __init__(self, names: Sequence[str], *, has_queues: bool, has_background: bool) -> None:
         self._has_queues = has_queues
         self._names = names
         self._width = FIRST_WIDTH
-        self._bins = np.zeros((num_bins_for(len(names)), 2, len(names)))  # bits and busy seconds
+        # Each bin has the workers' bits and busy seconds, and then those that background traffic offers.
+        self._bins = np.zeros((num_bins_for(len(names)), 4 if has_background else 2, len(names)))
         self._occupied = np.zeros(len(names))
         self._peak_messages = np.zeros(len(names))
         self._spans: dict[LinkLoad, list[tuple[float, float, float]]] = defaultdict(list)
@@ -53,7 +54,7 @@ class GroupLinkStats:
             progress = shares * span_progress((index + 1) * self._width, enters, arrivals)
             load = burst.flows.load(burst.nbits * (progress - counted), burst.flows.solo_bit_time)
             busy = load.busy_at(bandwidth, burst.flows.state.bandwidth)
-            self._bins[index] += [load.nbits, np.where(bandwidth > 0, busy, 0.0)]
+            self._bins[index, :2] += [load.nbits, np.where(bandwidth > 0, busy, 0.0)]
             counted = progress
 
     def count_queues(self, load: LinkLoad, amount: float = 1.0) -> None:
@@ -68,7 +69,9 @@ class GroupLinkStats:
             edges = self._width * np.arange(1, len(self._bins) + 1, dtype=np.float64)[:, None]
             shares = np.diff((span_progress(edges, starts, ends) * amounts).sum(axis=1), prepend=0.0)
             touched = np.flatnonzero(shares)
-            self._bins[touched] += shares[touched, None, None] * np.array([load.nbits, load.busy])
+            self._bins[touched, slice(2, 4) if load.is_background else slice(2)] += shares[
+                touched, None, None
+            ] * np.array([load.nbits, load.busy])
             self.count_queues(load, amounts.sum())
         self._spans.clear()
 
@@ -83,11 +86,25 @@ class GroupLinkStats:
             self._bins[: len(merged)] = merged
             self._width *= factor
 
+    def _lengths(self, end: float) -> Floats:
+        return np.clip(end - self._width * np.arange(len(self._bins), dtype=float)[:, None], 0.0, self._width)
+
+    def _carried(self, end: float) -> Floats:
+        """Return each bin's bits and busy seconds; background sources drop what the workers leave no room for."""
+        self._flush()
+        self._widen_bins(end)
+        own, offered = self._bins[:, :2], self._bins[:, 2:]
+        if not offered.size:
+            return own
+        room = ((self._lengths(end) - own[:, 1]) * (offered[:, 1] > 0)).sum(axis=0)
+        needed = offered[:, 1].sum(axis=0) * self._has_queues
+        shares: Floats = np.divide(room, needed, out=np.ones_like(room), where=needed > 0).clip(0.0, 1.0)
+        return own + shares * offered
+
     def reports(self, end: float) -> list[LinkReport]:
         """Return the totals of each link in a run that ends at a time [s]."""
-        self._flush()
         elapsed = end or 1.0
-        nbits, busy = np.maximum(self._bins.sum(axis=0), 0.0)
+        nbits, busy = np.maximum(self._carried(end).sum(axis=0), 0.0)
         columns = [map(round, (nbits / 8).tolist()), (busy / elapsed).tolist()]
         if self._has_queues:
             columns += [(self._occupied / elapsed).tolist(), map(round, self._peak_messages.tolist())]
@@ -95,15 +112,14 @@ class GroupLinkStats:
 
     def bins(self, end: float) -> list[LinkBin]:
         """Return the time series, ordered by bin; with very many links, only for the busiest links."""
-        self._flush()
-        self._widen_bins(end)
-        busiest = np.argsort(-self._bins[:, 1].sum(axis=0), kind="stable")[: MAX_ROWS // MIN_BINS]
+        carried = self._carried(end)
+        busiest = np.argsort(-carried[:, 1].sum(axis=0), kind="stable")[: MAX_ROWS // MIN_BINS]
         links = np.sort(busiest)
         names = [self._names[link] for link in links]
         num = max(1, math.ceil(end / self._width))
-        bins = self._bins[:num, :, links]
+        bins = carried[:num, :, links]
         if self._has_queues:
-            bins = _within_capacity(bins, np.minimum(end - self._width * np.arange(num)[:, None], self._width))
+            bins = _within_capacity(bins, self._lengths(end)[:num])
         return BinnedUsage.from_readings(np.cumsum(bins, axis=0).swapaxes(1, 2), self._width, end).rows(names)
 
 
@@ -112,4 +128,5 @@ def _within_capacity(bins: Floats, lengths: Floats) -> Floats:
     nbits, busy = bins.swapaxes(0, 1)
     capacities = np.divide(nbits * lengths, busy, out=nbits.copy(), where=busy > ROUNDING * lengths)
     factors: Floats = np.divide(spill_over(nbits, capacities), nbits, out=np.ones_like(nbits), where=nbits > 0)
-    return bins * factors[:, None]
+    # An estimate that is too fast may leave no room; the link then counts as full, and keeps its bytes.
+    return np.stack([nbits * factors, np.minimum(busy * factors, lengths)], axis=1)

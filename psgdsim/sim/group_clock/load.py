@@ -19,12 +19,14 @@ class LinkLoad:
         busy: the time to carry `nbits` at the link's full bandwidth [s].
         occupied: the total time that messages spend on the link [s].
         peak_messages: the number of simultaneous messages on the link.
+        is_background: whether the traffic belongs to no worker.
     """
 
     nbits: Floats
     busy: Floats
     occupied: Floats
     peak_messages: Floats
+    is_background: bool = False
 
     def busy_at(self, bandwidth: Floats, assumed: Floats) -> Floats:
         """Return `busy` at other bandwidths than the `assumed` ones [bit/s]; infinite on a used link that is down."""

@@ -63,7 +63,8 @@ class MessageBurst:
         link = self.flows.link
         imbalance = bundles.imbalance(bundles.bundle_mean(self.load.peak_messages) / flows_per_route)
         self._assign_queues(bundles.bundle_of[link], self._work * (imbalance / bundles.width)[link])
-        self.load = LinkLoad(*map(bundles.bundle_mean, vars(self.load).values()))
+        load, mean = self.load, bundles.bundle_mean
+        self.load = LinkLoad(mean(load.nbits), mean(load.busy), mean(load.occupied), mean(load.peak_messages))
 
     @property
     def sampling_error(self) -> float:
