@@ -39,7 +39,7 @@ from psgdsim.scenario.building.model import build_model, build_partition, inheri
 from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
 from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large_model
 from psgdsim.scenario.checks import build_metric_set, metric_goals
-from psgdsim.scenario.disturbances.changes import NetworkChange
+from psgdsim.scenario.disturbances.changes import NetworkChange, PacketLoss
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.disturbances.faults import Fault, with_faults
 from psgdsim.scenario.fields import Interval
@@ -499,7 +499,8 @@ def _load_changes(scenario: Scenario) -> tuple[NetworkChange, ...]:
         with value_errors_as(ScenarioError, f"changes.{i}."):
             if topology is not None:
                 change.load(topology)
-    return changes
+    tcp = scenario.network.tcp_model
+    return tuple(change.with_tcp(tcp) if isinstance(change, PacketLoss) else change for change in changes)
 
 
 def _load_faults(scenario: Scenario) -> tuple[Fault, ...]:

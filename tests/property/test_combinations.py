@@ -145,8 +145,8 @@ def _check_group_clock(case: Case) -> None:
     except (ScenarioError, EngineNotApplicable):
         return
     assert isinstance(quick.error, RankFailed | None), quick.error
-    if scenario.get("network", {}).get("model") != "ideal" and not estimates:
-        assert all(row.utilisation < 1.01 for row in quick.link_bins)
+    total = sum(link.nbytes for link in quick.links)
+    assert sum(row.nbytes for row in quick.link_bins) == pytest.approx(total, abs=len(quick.links))
     if not (estimates or scenario.get("faults") or scenario.get("changes")):
         plain = by_messages(scenario, has_shortcuts=True)
         assert quick.time == pytest.approx(plain.time, rel=1e-6)

@@ -215,4 +215,5 @@ def _tcp_settings(data: Mapping[str, Any]) -> TcpSettings:
     losses = [
         read_spec(FAMILIES["changes"], each).build() for each in data.get("changes", ()) if each["kind"] == "loss"
     ]
-    return TcpSettings(NetworkModel.model_validate(data.get("network", {})).tcp_model, losses)
+    tcp = NetworkModel.model_validate(data.get("network", {})).tcp_model
+    return TcpSettings(tcp, [loss.with_tcp(tcp) for loss in losses])

@@ -10,12 +10,13 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.units import BANDWIDTH, TIME
+from psgdsim.core.network_model import TcpModel
 from psgdsim.scenario.disturbances.link_rows import links_matching, matching_indices
 from psgdsim.scenario.disturbances.other_names import CHANGE_NAMES
 from psgdsim.topologies.base import Topology
@@ -160,11 +161,17 @@ class PacketLoss(NetworkChange):
         probability: the loss probability per segment and link.
         segment: the segment size [byte].
         timeout: the retransmission timeout [s]; a loss that is not detected otherwise costs this plus a round trip.
+        streams: the parallel connections between two hosts, each with a window of its own.
     """
 
     probability: float
     segment: float
     timeout: float
+    streams: int = 1
+
+    def with_tcp(self, tcp: TcpModel | None) -> PacketLoss:
+        """Return the loss for the connections of a TCP model."""
+        return self if tcp is None else replace(self, streams=tcp.streams)
 
     def check(self, topology: Topology, num_ranks: int) -> None:
         """Raise `ValueError` if a pattern matches no link, or there are too many pairs of hosts."""
@@ -181,10 +188,11 @@ class PacketLoss(NetworkChange):
 
     def window(self, num_links: int) -> float:
         """Return the largest message that is sent in one window [byte]; larger ones are limited to `rate`."""
-        return self.segment * max(FIRST_WINDOW, MATHIS_CONSTANT / math.sqrt(self._path_loss_rate(num_links)))
+        num_segments = max(FIRST_WINDOW, MATHIS_CONSTANT / math.sqrt(self._path_loss_rate(num_links)))
+        return self.streams * self.segment * num_segments
 
     def rate(self, num_links: int, rtt: float) -> float:
-        """Return the highest rate of a connection [bit/s].
+        """Return the highest rate between two hosts [bit/s].
 
         Args:
             num_links: the number of lossy links on the path.
@@ -193,7 +201,7 @@ class PacketLoss(NetworkChange):
         return (
             math.inf
             if rtt == 0
-            else 8 * self.segment / rtt * MATHIS_CONSTANT / math.sqrt(self._path_loss_rate(num_links))
+            else 8 * self.streams * self.segment / rtt * MATHIS_CONSTANT / math.sqrt(self._path_loss_rate(num_links))
         )
 
     def delay(self, num_links: int, rtt: float, nbytes: float, rng: np.random.Generator) -> float:

@@ -18,6 +18,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.compat.checkpoints import CURRENT_CALLS_KEY, CURRENT_COLLECTIVES_KEY, TIMELINE_BUDGET_KEY
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog, RunJournal
+from psgdsim.scenario.disturbances.changes import PacketLoss
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.recovery.rank_values import ResumableBackend, VectorizedResumableBackend
 from psgdsim.sim.recovery.row_archive import RowArchive
@@ -64,6 +65,8 @@ def _timing_signature(experiment: Experiment) -> str:
         parts.append("verdicts")  # ranks wait for them, which moves the later evaluations to other steps
     if faults and _copies_masters(experiment):
         parts.append("master copies")  # releases before 0.11 send none to a worker that joins
+    if any(isinstance(change, PacketLoss) and change.streams > 1 for change in experiment.changes):
+        parts.append("lossy streams")  # releases before 0.22 give them the rate of one connection
     return " ".join(map(str, parts))
 
 

@@ -53,10 +53,31 @@ def test_a_link_on_the_group_clock_carries_what_its_bandwidth_allows(keys, rate,
     is_disturbed = is_link & (series["start"] >= 2) & (series["end"] <= 5)
     rates = 8 * series["nbytes"] / (series["end"] - series["start"])
     assert rates[is_disturbed].mean() == pytest.approx(rate, rel=0.02)
-    assert series["utilisation"].max() <= 1.001
+    assert rates.max() <= 5.005e6
     assert series["nbytes"][is_link].sum() == pytest.approx(
         run.links["nbytes"][run.links["name"] == "host33.down"], abs=1
     )
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"faults": [{"kind": "slow", "rank": 3, "at": "0 s", "factor": 30}]},
+        {"changes": [BACKGROUND["changes"][0] | {"rate": "3 Mbit/s"}]},
+    ],
+    ids=["early members", "background"],
+)
+def test_a_shared_link_is_never_more_than_full(keys, tmp_path):
+    crowded = {
+        "world_size": 68,
+        "hosts": {"ranks_per_host": 2},
+        "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
+    }
+    run = psgdsim.run(RING | crowded | keys, out=tmp_path)
+    assert "group clock" in run.summary["ways"]
+    series = run.link_series
+    rates = 8 * series["nbytes"] / (series["end"] - series["start"])
+    assert rates[series["name"] == "host33.down"].max() == pytest.approx(5e6, rel=0.001)
 
 
 def test_a_ring_sends_nothing_while_it_waits_for_a_frozen_member(tmp_path):
@@ -129,6 +150,16 @@ def test_loss_on_one_long_link_blames_neither_the_window_nor_other_links(executi
     assert all("h0" in name and "alike" not in name for name in on_links)
     assert sum(on_links.values()) == pytest.approx(run.links["utilisation"].max() * run.summary["time_s"], rel=0.1)
     assert psgdsim.explain(run).limit.what == RANDOM_DELAYS
+
+
+@pytest.mark.parametrize("world_size", [2, 34], ids=["messages", "group clock"])
+def test_each_parallel_connection_has_the_rate_of_mathis(world_size, tmp_path):
+    keys = {"world_size": world_size, "model": {"kind": "sized", "parameters": 10**9}}
+    keys |= {"changes": [{"kind": "loss", "probability": 1e-3, "links": "*.up"}]}
+    run = psgdsim.run(LONG_LINKS | keys | {"network": {"tcp": {"window": "3 MiB", "streams": 4}}}, out=tmp_path)
+    rate = 4 * 1460 / 0.08 * (1.5 / 1e-3) ** 0.5
+    assert run.summary["time_s"] == pytest.approx(2 * (1 - 1 / world_size) * 4e9 / rate, rel=0.01)
+    assert psgdsim.explain(run).bounds[0].what == RANDOM_DELAYS
 
 
 def test_an_outage_that_is_over_is_not_blamed_in_the_next_step(tmp_path):
