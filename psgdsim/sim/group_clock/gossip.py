@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from itertools import pairwise
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -11,6 +10,7 @@ import numpy as np
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.arrays.spans import RankSpans, divide_work
 from psgdsim.base.types import Payload
+from psgdsim.base.units import ROUNDING
 from psgdsim.core.collectives.neighbours import GossipGraph, GossipNeighbourhood
 from psgdsim.core.delay_causes import RANDOM_DELAYS, delay_name
 from psgdsim.core.node import Message, Node
@@ -19,6 +19,7 @@ from psgdsim.sim.group_clock.costs.base import CollectiveTiming
 from psgdsim.sim.group_clock.costs.bursts import GossipCostModel
 from psgdsim.sim.group_clock.costs.cache import CostCache
 from psgdsim.sim.group_clock.in_flight import InFlightCollective, scale_gains
+from psgdsim.sim.group_clock.link_states import LinkInterval
 from psgdsim.sim.group_clock.workers import WorkerClocks
 from psgdsim.sim.network.max_min import Floats
 
@@ -65,15 +66,23 @@ class _Exchange(InFlightCollective):
         burst = self.cost.bursts[0]
         intervals = list(self.conditions.intervals_between(enters.min(), arrivals.max()))
         edges = np.clip([[0.0], *([each.end] for each in intervals)], enters, arrivals)
-        shares = np.ones((1, 1))
-        if len(intervals) > 1:
-            lengths = np.diff(edges, axis=0)
-            shared = np.array([burst.flows.shared_seconds_in(each.state, burst.nbits) for each in intervals])
-            alone = np.array([burst.rough_model.seconds(each.state) for each in intervals])
-            shares = divide_work(lengths / (shared + 1e-30), lengths / (alone + 1e-30))
-        for interval, share, spans in zip(intervals, shares, pairwise(edges), strict=True):
-            self.cluster.usage.add_messages(burst, share, spans, interval.state.bandwidth)
+        states = {each.state: i for i, each in enumerate(intervals)}
+        state_of = np.array([states[each.state] for each in intervals])
+        shares = np.ones((1, len(enters))) if len(intervals) == 1 else self._shares(intervals, np.diff(edges, axis=0))
+        rows, messages = np.nonzero(shares > ROUNDING)
+        for state, number in states.items():
+            if (is_met := state_of[rows] == number).any():
+                parts = rows[is_met], messages[is_met]
+                spans = edges[:-1][parts], edges[1:][parts]
+                self.cluster.usage.add_messages(burst, parts[1], shares[parts], spans, state.bandwidth)
         self.cluster.usage.count_queues(burst.load)
+
+    def _shares(self, intervals: list[LinkInterval], lengths: Floats) -> Floats:
+        """Return the share of each message in each interval, given the time that it spends there [s]."""
+        model = self.cost.bursts[0].rough_model
+        shared = np.array([model.shared_seconds(each.state) for each in intervals])
+        alone = np.array([model.seconds(each.state) for each in intervals])
+        return divide_work(lengths / (shared + 1e-30), lengths / (alone + 1e-30))
 
 
 class GroupNeighbourhood(GossipNeighbourhood):

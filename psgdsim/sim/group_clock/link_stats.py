@@ -15,7 +15,7 @@ from psgdsim.core.trace import LinkBin, LinkReport
 from psgdsim.sim.group_clock.costs.bursts import MessageBurst
 from psgdsim.sim.group_clock.load import LinkLoad
 from psgdsim.sim.network.link_stats import FIRST_WIDTH, MAX_ROWS, MIN_BINS, BinnedUsage, num_bins_for
-from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.network.max_min import Floats, Ints
 
 MAX_SPANS: Final = 4096
 MAX_LOADS: Final = 32
@@ -43,16 +43,17 @@ class GroupLinkStats:
             self._flush()
 
     def add_messages(
-        self, burst: MessageBurst, shares: Floats, spans: tuple[Floats, Floats], bandwidth: Floats
+        self, burst: MessageBurst, messages: Ints, shares: Floats, spans: tuple[Floats, Floats], bandwidth: Floats
     ) -> None:
-        """Count a share of each message between its two times [s], on links of a `bandwidth` [bit/s]."""
+        """Count shares of a burst's `messages`, each between two times [s], on links of a `bandwidth` [bit/s]."""
         enters, arrivals = spans
         self._widen_bins(float(arrivals.max()))
         first = max(0, math.ceil(min(enters.min(), arrivals.min()) / self._width) - 1)
         counted = np.zeros_like(enters)
         for index in range(first, max(1, math.ceil(arrivals.max() / self._width))):
             progress = shares * span_progress((index + 1) * self._width, enters, arrivals)
-            load = burst.flows.load(burst.nbits * (progress - counted), burst.flows.solo_bit_time)
+            nbits = burst.nbits * np.bincount(messages, progress - counted, len(burst.nbits))
+            load = burst.flows.load(nbits, burst.flows.solo_bit_time)
             busy = load.busy_at(bandwidth, burst.flows.state.bandwidth)
             self._bins[index, :2] += [load.nbits, np.where(bandwidth > 0, busy, 0.0)]
             counted = progress

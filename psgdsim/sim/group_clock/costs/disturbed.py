@@ -49,7 +49,9 @@ class RoughMessages:
         self.seconds: TimesByState = lru_cache(NUM_CACHED_STATES)(self._find_seconds)
 
     def _find_seconds(self, state: NetworkState) -> Floats:
-        return self.flows.shared_seconds_in(state, self._nbits)
+        flows = self.flows
+        work = flows.work_in(state, self._nbits)
+        return flows.seconds_in(state, flows.sum_per_link(work)[flows.link] if flows.has_sharing else work)
 
     def _find_effects(self, delays: RandomDelays) -> DelayEffects:
         return delays.effects_on(self.flows, self._nbits / 8 / self._num_turns)
@@ -87,6 +89,9 @@ class QueuedMessages(RoughMessages):
     Args:
         queue: the queue of each entry of the flows' matrix.
         work: the time of each entry in its queue, in the state of the flows [s].
+
+    Attributes:
+        shared_seconds: each message's time if it waits for all others on its links; `seconds` is its time alone.
     """
 
     def __init__(self, flows: FlowArrays, nbits: Floats, weight: float, queue: Ints, work: Floats) -> None:
@@ -96,6 +101,7 @@ class QueuedMessages(RoughMessages):
         self._share = work[self._is_queued] / (flows.cost * nbits[flows.flow])[self._is_queued]
         self._queues, self._queue = np.unique(queue[self._is_queued], return_inverse=True)
         self._totals: TimesByState = lru_cache(NUM_CACHED_STATES)(self._find_totals)
+        self.shared_seconds: TimesByState = lru_cache(NUM_CACHED_STATES)(super()._find_seconds)
 
     @staticmethod
     def on_links(flows: FlowArrays, nbits: Floats) -> QueuedMessages:

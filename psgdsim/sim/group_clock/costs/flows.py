@@ -176,11 +176,6 @@ class FlowArrays:
             is_cut |= side[self._src_host] != side[self._dst_host]
         return is_cut
 
-    def shared_seconds_in(self, state: NetworkState, nbits: Floats) -> Floats:
-        """Return each message's time if it waits for all others on its links [s]."""
-        work = self.work_in(state, nbits)
-        return self.seconds_in(state, self.sum_per_link(work)[self.link] if self.has_sharing else work)
-
     def sum_along_routes(self, of_links: Floats) -> Floats:
         """Return the sum of the links' values along each flow's route."""
         crossings = np.floor(self._coefficient)  # the fraction is that of acknowledgements
