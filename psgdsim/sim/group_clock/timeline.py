@@ -65,6 +65,7 @@ class GroupTimeline:
         self._faults: list[tuple[Sequence[int], str, float, float]] = []
         self._fault_times: list[float] = []  # a heap of the starts and ends that no step has passed
         self._columns: list[_EventColumn] = []
+        self._collective_steps: set[int] = set()
         self._recent = RecentEvents[_EventColumn]()
         self._is_sampled = experiment.world_size > MAX_SHOWN and fast_paths.is_symmetric(experiment)
 
@@ -81,7 +82,10 @@ class GroupTimeline:
 
     def _keep(self, column: _EventColumn) -> None:
         self._columns.append(column)
-        num_shown = MAX_SHOWN if self._is_sampled else len(column.ranks)
+        num_shown = len(column.ranks)
+        if self._is_sampled:  # each step with collectives adds about two awaited workers to all earlier steps
+            self._collective_steps.update([column.step] if column.cost else [])
+            num_shown = max(MAX_SHOWN, min(num_shown, 2 * len(self._collective_steps)))
         self.budget.num_events += num_shown * (1 if column.cost is None else 2)
 
     def add(self, kind: str, name: str, ranks: Ints, starts: Floats, ends: Floats, peers: Ints | int = -1) -> None:

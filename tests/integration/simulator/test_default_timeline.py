@@ -102,6 +102,12 @@ def test_a_sample_of_many_workers_has_the_whole_critical_path(strategy, monkeypa
     assert gradients_on_path() == (400, pytest.approx(nanoseconds, rel=1e-6))
 
 
+def test_the_awaited_workers_of_a_long_sample_count_against_the_budget():
+    experiment = build(from_dict(RING | SIZED | {"world_size": 4096, "max_steps": 300}))
+    outcome = run_sim(replace(experiment, timeline_events=100_000, fills_timeline=True))
+    assert 50_000 < sum(len(report.events) for report in outcome.reports) < 120_000
+
+
 @pytest.mark.parametrize("strategy", ["all_reduce", "d_psgd", "parameter_server", "fedavg"])
 def test_explain_finds_the_one_slow_worker_among_many(strategy, tmp_path):
     slow = {"kind": "slow", "rank": 137, "at": "0 s", "factor": 50}
