@@ -207,8 +207,8 @@ def loss(
 
     Messages with more segments than TCP sends at once, 10 or C / sqrt(p), are limited to `segment / RTT * C / sqrt(p)`
     between two hosts, with C = sqrt(3/2) and p the probability of losing a segment on the way (Mathis, Semke, Mahdavi,
-    Ott, "The macroscopic behavior of the TCP congestion avoidance algorithm", CCR 27(3), 1997). Both numbers count
-    once for each of `network.tcp.streams`.
+    Ott, "The macroscopic behavior of the TCP congestion avoidance algorithm", CCR 27(3), 1997). The number of
+    segments and the rate are multiplied by `network.tcp.streams`.
 
     Args:
         probability: probability of losing a segment, per link.

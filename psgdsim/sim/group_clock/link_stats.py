@@ -70,9 +70,8 @@ class GroupLinkStats:
             edges = self._width * np.arange(1, len(self._bins) + 1, dtype=np.float64)[:, None]
             shares = np.diff((span_progress(edges, starts, ends) * amounts).sum(axis=1), prepend=0.0)
             touched = np.flatnonzero(shares)
-            self._bins[touched, slice(2, 4) if load.is_background else slice(2)] += shares[
-                touched, None, None
-            ] * np.array([load.nbits, load.busy])
+            counters = slice(2, 4) if load.is_background else slice(2)
+            self._bins[touched, counters] += shares[touched, None, None] * np.array([load.nbits, load.busy])
             self.count_queues(load, amounts.sum())
         self._spans.clear()
 

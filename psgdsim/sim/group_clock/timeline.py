@@ -82,9 +82,10 @@ class GroupTimeline:
 
     def _keep(self, column: _EventColumn) -> None:
         self._columns.append(column)
+        if column.cost is not None:
+            self._collective_steps.add(column.step)
         num_shown = len(column.ranks)
         if self._is_sampled:  # each step with collectives adds about two awaited workers to all earlier steps
-            self._collective_steps.update([column.step] if column.cost else [])
             num_shown = max(MAX_SHOWN, min(num_shown, 2 * len(self._collective_steps)))
         self.budget.num_events += num_shown * (1 if column.cost is None else 2)
 
