@@ -7,7 +7,7 @@ import math
 import warnings
 import zlib
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Final
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import (
@@ -62,22 +62,6 @@ MANY_NBYTES: Final = 2**31
 """Up to this size of all ranks' models [byte], the event-driven engine gives a PyTorch model the most cores."""
 
 
-class _EventDrivenFallback(NamedTuple):
-    """A run that is left to the event-driven engine.
-
-    Attributes:
-        experiment: the experiment, without a checkpoint that this engine cannot read.
-        obstacle: the scenario key that has ruled out the group clock, if any.
-        abandoned_engine: the faster engine that was tried, if any.
-        failure: the message of that engine's error, if any.
-    """
-
-    experiment: Experiment
-    obstacle: str = ""
-    abandoned_engine: EngineName | None = None
-    failure: str = ""
-
-
 def run_sim(
     experiment: Experiment, progress: ProgressCallback | None = None, journal: RunJournal | None = None
 ) -> Outcome:
@@ -92,9 +76,7 @@ def run_sim(
         The outcome; `error` holds a program's error, if any.
     """
     keep_freed_memory()
-    outcome = _try_faster_engines(experiment, progress, journal)
-    if isinstance(outcome, _EventDrivenFallback):
-        outcome = _run_event_driven(outcome, progress, journal)
+    outcome = _run_fastest_engine(experiment, progress, journal)
     if (host := experiment.task.model.host) is not None and host.device != "cpu":
         outcome.devices = [host.device]
     _add_fault_free_baseline(experiment, outcome)
@@ -133,13 +115,13 @@ def _run_fault_free(experiment: Experiment, outcome: Outcome) -> Outcome | None:
         result = _run_on_group_clock(undisturbed, keeps_series=False)
         if isinstance(result, Outcome):
             return result
-    fault_free = _label_engine("time only", Simulation(undisturbed, values=ShapeBackend()).run(keeps_series=False))
+    fault_free = _label_engine("time only", Simulation(undisturbed, values=ShapeBackend()).run_totals())
     if isinstance(fault_free.error, Interrupted | None):
         return fault_free
     if outcome.membership is not None:  # its history has an estimate, which the summary calls so
         return None
     logger.info("efficiency: the clock of this run depends on its values, so it is trained again without faults")
-    fault_free = _label_engine("event-driven", Simulation(undisturbed).run(keeps_series=False))
+    fault_free = _label_engine("event-driven", Simulation(undisturbed).run_totals())
     if isinstance(fault_free.error, Interrupted | None):
         return fault_free
     message = f"efficiency is unknown, because the same run without faults fails: {format_error(fault_free.error)}"
@@ -147,19 +129,23 @@ def _run_fault_free(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     return None
 
 
-def _try_faster_engines(
+def _run_fastest_engine(
     experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
-) -> Outcome | _EventDrivenFallback:
+) -> Outcome:
     if experiment.task.schedule.last_step == 0:
         return evaluate_only(experiment, journal)
-    if not (experiment.task.model.facts.has_values or processes.is_distributed()):
-        timed = _run_on_group_clock(experiment, progress, journal)
-        return (
-            timed if isinstance(timed, Outcome) else _EventDrivenFallback(_prepare_resume(experiment, journal), timed)
-        )
-    experiment = _prepare_resume(experiment, journal)
     if processes.is_distributed():
-        return _label_engine("vectorized", _run_distributed(experiment, progress, journal))
+        return _label_engine("vectorized", _run_distributed(_prepare_resume(experiment, journal), progress, journal))
+    if experiment.task.model.facts.has_values:
+        return _train(_prepare_resume(experiment, journal), progress, journal)
+    result = _run_on_group_clock(experiment, progress, journal)
+    if isinstance(result, Outcome):
+        return result
+    return _run_event_driven(_prepare_resume(experiment, journal), progress, journal, obstacle=result)
+
+
+def _train(experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None) -> Outcome:
+    """Run a model with values on a faster engine, or else on the event-driven one."""
     failure = ""
     if (engine := _choose_faster_engine(experiment)) is not None:
         result = _try_engine(engine, experiment, progress, journal)
@@ -173,7 +159,9 @@ def _try_faster_engines(
     if saved is not None and (is_vectorized_checkpoint(saved) or arrivals_first.wrote_checkpoint(saved)):
         reason = "the engine that wrote the checkpoint cannot continue this run"
         experiment = _drop_checkpoint(experiment, journal, reason)
-    return _EventDrivenFallback(experiment, abandoned_engine=engine, failure=failure)
+    outcome = _run_event_driven(experiment, progress, journal)
+    _warn_engine_failed(failure, engine, outcome)
+    return outcome
 
 
 def _run_on_group_clock(
@@ -182,6 +170,8 @@ def _run_on_group_clock(
     journal: RunJournal | None = None,
     *,
     keeps_series: bool = True,
+    shapes: ShapeBackend | None = None,
+    is_rough: bool = False,
 ) -> Outcome | str:
     """Run on the group clock; return the outcome, or the scenario key (if any) that rules the clock out."""
     if not fast_paths.GROUP_CLOCK.applies(experiment):
@@ -190,7 +180,8 @@ def _run_on_group_clock(
     if experiment.resumed is not None:
         experiment = _drop_checkpoint(experiment, journal, "the run has no values to restore")
     try:
-        return _label_engine("time only", GroupClockRun(experiment, progress, journal).run(keeps_series=keeps_series))
+        run = GroupClockRun(experiment, progress, journal, shapes=shapes, is_rough=is_rough)
+        return _label_engine("time only", run.run(keeps_series=keeps_series))
     except EngineNotApplicable as declined:
         if journal is not None:
             journal.discard_results()
@@ -198,19 +189,17 @@ def _run_on_group_clock(
 
 
 def _run_event_driven(
-    fallback: _EventDrivenFallback, progress: ProgressCallback | None, journal: RunJournal | None
+    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None, obstacle: str = ""
 ) -> Outcome:
-    """Run the program of every rank, event by event."""
-    experiment = _with_saved_timeline(fallback.experiment, journal)
-    if journal is not None and (line := slow_run_notice(experiment, fallback.obstacle)):
+    """Run the program of every rank, event by event; the key `obstacle` has ruled out the group clock."""
+    experiment = _with_saved_timeline(experiment, journal)
+    if journal is not None and (line := slow_run_notice(experiment, obstacle)):
         logger.info(line)
     if experiment.resumed is not None and has_former_collectives(experiment.resumed.ranks[0]):
         outcome = _resume_former_collectives(experiment, progress, journal)
     else:
         outcome = Simulation(experiment, progress, journal).run()
-    outcome = _label_engine("event-driven" if experiment.task.model.facts.has_values else "time only", outcome)
-    _warn_engine_failed(fallback.failure, fallback.abandoned_engine, outcome)
-    return outcome
+    return _label_engine("event-driven" if experiment.task.model.facts.has_values else "time only", outcome)
 
 
 def _with_saved_timeline(experiment: Experiment, journal: RunJournal | None) -> Experiment:
@@ -315,10 +304,14 @@ def evaluate_only(experiment: Experiment, journal: RunJournal | None) -> Outcome
     return outcome
 
 
-def run_without_values(experiment: Experiment) -> Outcome:
-    """Run the programs on shapes, on the fastest clock; no target is ever reached."""
-    result = _run_on_group_clock(experiment)
-    return result if isinstance(result, Outcome) else Simulation(experiment, values=ShapeBackend()).run()
+def run_without_values(
+    experiment: Experiment, shapes: ShapeBackend | None = None, *, keeps_series: bool = True, is_rough: bool = False
+) -> Outcome:
+    """Run the programs on shapes, on the fastest clock; no target is ever reached. See `StepTimer` for `is_rough`."""
+    result = _run_on_group_clock(experiment, keeps_series=keeps_series, shapes=shapes, is_rough=is_rough)
+    if isinstance(result, Outcome):
+        return result
+    return Simulation(experiment, values=shapes or ShapeBackend()).run(keeps_series=keeps_series)
 
 
 def run_clock(experiment: Experiment) -> Outcome:
@@ -340,9 +333,7 @@ def run_timed(experiment: Experiment) -> Outcome:
     Raises:
         PsgdsimError: the run fails.
     """
-    simulation = Simulation(experiment, values=ShapeBackend())
-    simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
-    outcome = simulation.run()
+    outcome = Simulation(experiment, values=ShapeBackend()).run(keeps_series=False)
     if outcome.error is not None:
         raise outcome.error
     return outcome

@@ -153,14 +153,16 @@ class Simulation:
 
     # --- running ----------------------------------------------------------------------------------------------
 
-    def run(self, *, keeps_series: bool = True) -> Outcome:
-        """Run all programs to the end, or until a program fails.
-
-        Args:
-            keeps_series: whether to keep the rows of all steps and the traffic over time, or only the totals.
-        """
+    def run_totals(self) -> Outcome:
+        """Run, and keep only each rank's last row and the totals."""
         for node in self.nodes:
-            node.log.keeps_rows &= keeps_series
+            node.log.keeps_rows = False
+        return self.run(keeps_series=False)
+
+    def run(self, *, keeps_series: bool = True) -> Outcome:
+        """Run all programs to the end, or until one fails; the links' time series can cost a third of a run."""
+        if not keeps_series:
+            self.cluster.link_stats.series.edge = math.inf
         with reduced_gc(self.experiment.num_ranks), use_fork_pool(self._host) as simulating:
             try:
                 with route_interrupts(self.failure.interrupt):

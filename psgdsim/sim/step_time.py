@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import time
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import Interrupted
 from psgdsim.core.evaluation import MetricSet
 from psgdsim.core.stop_rules import Schedule
@@ -18,10 +16,8 @@ from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, Experiment, build,
 from psgdsim.scenario.schema import NO_EFFECT_KEYS, TIME_KEYS, Scenario
 from psgdsim.sim import fast_paths
 from psgdsim.sim.gc_tuning import reduced_gc
-from psgdsim.sim.group_clock.run import ESTIMATE_WARNING, GroupClockRun
-from psgdsim.sim.run import run_sim
-from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.unsupported import check_sim_support
+from psgdsim.sim.group_clock.run import ESTIMATE_WARNING
+from psgdsim.sim.run import run_sim, run_without_values
 from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.strategies.capabilities import StaggeredExchanges
 
@@ -117,23 +113,14 @@ class StepTimer:
         return SteadyStep(seconds, worker_utilisation(experiment, outcome, seconds), _is_estimated(outcome))
 
     def _run(self, experiment: Experiment, cached: _CachedBuild, window: _TimingWindow) -> Outcome:
-        time_only = replace(experiment, task=cached.task, large=None)
+        time_only = _limit_to_window(replace(experiment, task=cached.task, large=None), window)
         with reduced_gc(experiment.num_ranks):
-            outcome = self._run_without_values(_limit_to_window(time_only, window), cached.shapes)
+            outcome = run_without_values(time_only, cached.shapes, keeps_series=False, is_rough=self._is_rough)
         if experiment.task.model.facts.has_values and not isinstance(outcome.error, Interrupted | None):
             outcome = run_sim(_limit_to_window(experiment, window))
         if outcome.error is not None:
             raise outcome.error
         return outcome
-
-    def _run_without_values(self, experiment: Experiment, shapes: ShapeBackend) -> Outcome:
-        check_sim_support(experiment)
-        if fast_paths.GROUP_CLOCK.applies(experiment):
-            with contextlib.suppress(EngineNotApplicable):
-                return GroupClockRun(experiment, shapes=shapes, is_rough=self._is_rough).run(keeps_series=False)
-        simulation = Simulation(experiment, values=shapes)
-        simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
-        return simulation.run()
 
     def _build_experiment(self, original: Scenario) -> tuple[Experiment, _CachedBuild]:
         scenario = original.model_copy(update=_UNDISTURBED)

@@ -108,10 +108,9 @@ def observe_run(experiment: Experiment, fault_free: ObservedRun | None = None) -
     observed = ObservedRun()
     make_node = partial(_ObservedNode, observed=observed, strategy=experiment.strategy)
     simulation = Simulation(experiment, has_shortcuts=False, make_node=make_node)
-    simulation.cluster.link_stats.series.edge = math.inf  # the links' time series is unused and costs a third of a run
     if fault_free is not None:
         set_time_limit(simulation, TIME_LIMIT_FACTOR * fault_free.outcome.time + experiment.scenario.real.join_timeout)
-    observed.outcome = simulation.run()
+    observed.outcome = simulation.run(keeps_series=False)
     if isinstance(observed.outcome.error, Interrupted):
         raise KeyboardInterrupt  # Hypothesis would shrink any other exception
     return observed

@@ -110,7 +110,7 @@ class RandomSchedules:
                 coroutine outlived the run, or replicas differ. The message names the seed.
         """
         simulation = WatchedSimulation(self.draw(seed, stop), cancel_at)
-        outcome = simulation.run()
+        outcome = simulation.run(keeps_series=False)
         if isinstance(outcome.error, Interrupted):
             raise outcome.error
         problems = simulation.unfinished()

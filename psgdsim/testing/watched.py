@@ -29,7 +29,6 @@ class WatchedSimulation(Simulation):
 
     def __init__(self, experiment: Experiment, cancel_at: float = math.inf) -> None:
         super().__init__(experiment)
-        self.cluster.link_stats.series.edge = math.inf  # the links' time series is unused and costs a third of a run
         set_time_limit(self, TIME_LIMIT)
         self.was_cancelled = False
         if cancel_at < math.inf:

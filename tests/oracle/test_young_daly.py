@@ -32,7 +32,7 @@ def _efficiency(interval: int) -> float:
         "trace": "off",
         "max_time": f"{SECONDS} s",
     }
-    outcome = Simulation(build(from_dict(scenario)), values=ShapeBackend()).run(keeps_series=False)
+    outcome = Simulation(build(from_dict(scenario)), values=ShapeBackend()).run_totals()
     return outcome.rows[-1]["step"] / outcome.time
 
 

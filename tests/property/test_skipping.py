@@ -103,7 +103,7 @@ def test_the_results_are_those_of_simulating_every_event(seed):
 
 def _num_events(**changes: Any) -> int:
     simulation = Simulation(build(from_dict(BASE | {"trace": "off"} | changes)), values=ShapeBackend())
-    assert simulation.run(keeps_series=False).error is None
+    assert simulation.run_totals().error is None
     return next(simulation.env._eid)
 
 

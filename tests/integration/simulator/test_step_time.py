@@ -59,7 +59,7 @@ def test_a_step_takes_what_it_adds_to_a_long_run(override: str) -> None:
 def test_many_workers_take_the_group_clock_and_one_trace(
     monkeypatch: pytest.MonkeyPatch, overrides: list[str], num_bits: float
 ) -> None:
-    monkeypatch.delattr(step_time, "Simulation")
+    monkeypatch.delattr("psgdsim.sim.run.Simulation")
     given = scenario.read(JOB, [*overrides, "world_size=128"])
     timer = StepTimer()
     timer(given)
