@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
 from psgdsim.base.errors import plural
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
+from psgdsim.base.rng import stream
 from psgdsim.base.units import TIME
 from psgdsim.scenario.disturbances.availability import Outage, Outages
 from psgdsim.scenario.disturbances.link_rows import links_matching
@@ -232,6 +233,14 @@ class Fault:
         return self.when.at or min(
             (outages[0].start for outages in (self.outages or {}).values() if outages), default=0.0
         )
+
+    def timed_outages(self, targets: Iterable[int], seed: int, index: int) -> dict[int, Iterator[Outage]]:
+        """Return each target's occurrences, unless a step triggers them; `index` is the fault's place in `faults`."""
+        if self.outages is not None:
+            return {rank: iter(outages) for rank, outages in self.outages.items()}
+        if self.when.at is not None:
+            return {target: iter([Outage(self.when.at, self.when.length)]) for target in targets}
+        return {target: self.when.random_outages(stream(seed, "faults", index, target)) for target in targets}
 
     def load(self, _world_size: int, /) -> Fault:
         """Read the fault's file and return the loaded fault; raise `ValueError` if the file is invalid."""

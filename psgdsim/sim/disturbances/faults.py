@@ -9,7 +9,6 @@ from collections.abc import Callable, Container, Hashable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from psgdsim.base import rng
 from psgdsim.base.units import TIME
 from psgdsim.scenario.disturbances.availability import Outage
 from psgdsim.scenario.disturbances.changes import NO_LINK_EFFECT, LinkEffect
@@ -82,14 +81,11 @@ class SimFaultInjector:
             if not fault.effects:
                 continue
             targets = fault_targets(fault, len(self._cluster.nodes))
-            if fault.outages is not None:
-                for rank, outages in fault.outages.items():
-                    self._schedule_outage(i, rank, iter(outages))
-            elif fault.when.at_step is not None:
+            if fault.when.at_step is not None:
                 self._step_triggers[fault.when.at_step] += [(i, target) for target in targets]
-            else:
-                for target in targets:
-                    self._schedule_fault(i, target)
+                continue
+            for target, outages in fault.timed_outages(targets, self._cluster.experiment.scenario.seed, i).items():
+                self._schedule_outage(i, target, outages)
 
     def _call_after(self, seconds: float, action: Callable[[], None], *, is_loss: bool = False) -> None:
         self._call_at(self._env.now + seconds, action, is_loss=is_loss)
@@ -121,25 +117,16 @@ class SimFaultInjector:
         due = ((step, rank) for step, triggers in self._step_triggers.items() for _, rank in triggers if rank in ranks)
         return min((step for step, rank in due if self._cluster.nodes[rank].step < step), default=math.inf)
 
-    def _schedule_fault(self, i: int, target: int) -> None:
-        """Schedule a fault at a fixed time, or repeatedly at random times."""
-        when = self._faults[i].when
-        is_loss = self._faults[i].may_lose_ranks
-        if when.at is None:
-            generator = rng.stream(self._cluster.experiment.scenario.seed, "faults", i, target)
-            self._schedule_outage(i, target, when.random_outages(generator))
-        else:
-            self._call_after(when.at, lambda: self._apply_fault(i, target, when.length), is_loss=is_loss)
-
     def _schedule_outage(self, i: int, rank: int, outages: Iterator[Outage]) -> None:
-        """Schedule a rank's next outage, from a trace or drawn at random."""
+        """Schedule a rank's next outage."""
         outage = next(outages, None)
         if outage is None:
             return
 
         def fail() -> None:
             self._apply_fault(i, rank, outage.length)
-            self._call_after(outage.length, lambda: self._schedule_outage(i, rank, outages))
+            if self._faults[i].when.at is None:  # a needless event would end a skip of steps
+                self._call_after(outage.length, lambda: self._schedule_outage(i, rank, outages))
 
         self._call_at(outage.start, fail, is_loss=self._faults[i].may_lose_ranks)
 

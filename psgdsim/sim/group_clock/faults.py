@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 import numpy as np
 
-from psgdsim.base import rng
 from psgdsim.base.units import ROUNDING, TIME
 from psgdsim.scenario.disturbances.availability import Outage
 from psgdsim.scenario.disturbances.faults import (
@@ -54,22 +53,13 @@ class _FaultQueue:
         self._upcoming: dict[tuple[int, int], Iterator[Outage]] = {}
         self._at_step: dict[int, list[tuple[int, int]]] = defaultdict(list)
         for source, fault in enumerate(self._faults):
-            if is_relevant(fault):
-                for rank in fault.outages or fault_targets(fault, experiment.world_size):
-                    self._schedule(source, rank, experiment.scenario.seed)
-
-    def _schedule(self, source: int, rank: int, seed: int) -> None:
-        fault = self._faults[source]
-        when = fault.when
-        if fault.outages is not None:
-            self._upcoming[source, rank] = iter(fault.outages.get(rank, ()))
-        elif when.at_step is not None:
-            self._at_step[when.at_step].append((source, rank))
-        elif when.at is not None:
-            self._upcoming[source, rank] = iter([Outage(when.at, when.length)])
-        else:
-            self._upcoming[source, rank] = when.random_outages(rng.stream(seed, "faults", source, rank))
-        self._push_next(source, rank)
+            targets = fault_targets(fault, experiment.world_size)
+            if is_relevant(fault) and fault.when.at_step is not None:
+                self._at_step[fault.when.at_step] += [(source, target) for target in targets]
+            elif is_relevant(fault):
+                for target, outages in fault.timed_outages(targets, experiment.scenario.seed, source).items():
+                    self._upcoming[source, target] = outages
+                    self._push_next(source, target)
 
     def _push_next(self, source: int, rank: int) -> None:
         for outage in itertools.islice(self._upcoming.get((source, rank), ()), 1):
