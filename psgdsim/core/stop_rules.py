@@ -160,6 +160,27 @@ class Schedule:
         return self.is_reached(self.score(judged))
 
 
+class LastStepDecision:
+    """Decides which step ends a run in lock step, at `last_step` or `max_time`; the first rank to ask decides."""
+
+    def __init__(self, schedule: Schedule) -> None:
+        self._schedule = schedule
+        self._passed_step = 0
+        self._final_step = math.inf
+
+    def pass_until(self, step: int) -> None:
+        """Record that a rank ends all steps up to `step` before the time limit."""
+        self._passed_step = max(self._passed_step, step)
+
+    def is_last(self, step: int, now: float) -> bool:
+        """Return whether the run ends with a step that a rank ends at `now` [s]."""
+        if self._passed_step < step < self._final_step:
+            self._passed_step = step
+            if self._schedule.is_end(step, now, None):
+                self._final_step = step
+        return step >= self._final_step
+
+
 class EvaluationTimer:
     """Chooses the steps to evaluate, which depend on the clock if `evaluate.every` is a time.
 

@@ -135,7 +135,7 @@ class StepSkipper:
         return next_step, deadline * (1 - 3 * ROUNDING)
 
     def _pass_until(self, step: int) -> None:
-        self._run.barrier.pass_until(step)
+        self._run.barrier.last_step.pass_until(step)
         self._run.saving.pass_until(step)
 
     async def _skip(self, node: RankProcess, num: int, counts: StepTotals, rows: Sequence[StepRow]) -> None:

@@ -11,7 +11,7 @@ import numpy as np
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import PyTree
 from psgdsim.core.node import snapshot
-from psgdsim.core.stop_rules import EvaluationTimer
+from psgdsim.core.stop_rules import EvaluationTimer, LastStepDecision
 from psgdsim.core.trace import WRITE_EVENT
 from psgdsim.scenario.building.device_memory import state_nbytes
 from psgdsim.sim.group_clock.cluster import GroupClockCluster
@@ -57,8 +57,7 @@ class GroupStepHandler:
         self._schedule = experiment.task.schedule
         self._step_spec = experiment.strategy.steps
         self._standstill = StandstillDetector(experiment)
-        self._decided_step = 0  # the last step for which it is decided whether it ends the run
-        self._final_step = math.inf
+        self._last_step = LastStepDecision(self._schedule)
         is_steady = experiment.compute.is_steady and not cluster.delays.has_any
         self._may_skip = is_steady and self._step_spec.repeats_from is not None
         self._may_skip &= training is None and not self._schedule.has_target
@@ -72,12 +71,7 @@ class GroupStepHandler:
         return times[is_reached] if is_reached.any() and not is_reached.all() else times
 
     def _is_last(self, step: int, times: Floats) -> bool:
-        """Return whether the run ends with a step; the first worker to ask decides for all."""
-        if self._decided_step < step < self._final_step:
-            self._decided_step = step
-            if self._schedule.is_end(step, float(self._times_before_stop(times).min()), None):
-                self._final_step = step
-        return step >= self._final_step
+        return self._last_step.is_last(step, float(self._times_before_stop(times).min()))
 
     def ends_round(self, step: int, times: Floats) -> bool:
         """Return the answer of `Node.is_last`, which is also true where a resumed run had ended before."""

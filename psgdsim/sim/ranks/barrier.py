@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 
 import simpy
 
 from psgdsim.base.errors import StrategyError
 from psgdsim.core.node import check_together
-from psgdsim.core.stop_rules import EvaluationTimer, ServerVerdict, TargetScore
+from psgdsim.core.stop_rules import EvaluationTimer, LastStepDecision, ServerVerdict, TargetScore
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.membership import SimMembership
@@ -49,8 +48,7 @@ class StepBarrier:
         self._ended_ranks: list[int] = []
         self._continues = True
         self._has_reached_target = False
-        self._passed_step = 0  # the last step that is known not to end the run
-        self._final_step = math.inf  # the step that is known to end it
+        self.last_step = LastStepDecision(self._schedule)
         self._verdict = ServerVerdict()
 
     def rewind(self, step: int) -> None:
@@ -96,12 +94,7 @@ class StepBarrier:
         """Return whether the time limit ends the run at a step; in lock step, the first caller decides."""
         if not self._is_lock_step:
             return self._schedule.is_end(step, now, None)
-        if self._passed_step < step < self._final_step:
-            if self._schedule.is_end(step, now, None):
-                self._final_step = step
-            else:
-                self._passed_step = step
-        return step >= self._final_step
+        return self.last_step.is_last(step, now)
 
     def is_evaluation(self, now: float, step: int) -> bool:
         """Return whether the models are evaluated after a step; the first rank to ask decides for all."""
@@ -112,10 +105,6 @@ class StepBarrier:
         if step >= self._schedule.last_step:
             return True
         return self._schedule.has_target and self.is_evaluation(now, step)
-
-    def pass_until(self, step: int) -> None:
-        """Record that a rank ends all steps up to `step` before the time limit."""
-        self._passed_step = max(self._passed_step, step)
 
     async def decide(self, node: RankProcess) -> bool:
         """Return whether a node continues after a step; ranks wait only if an evaluation must be judged first.
