@@ -70,7 +70,8 @@ def _is_written_by_this_job(folder: Path, file: Path | None, changes: Sequence[s
     from psgdsim import scenario
     from psgdsim.real.launchers import torchrun
     from psgdsim.runs.results import backup
-    from psgdsim.runs.results.identity import non_default_settings, read_identity
+    from psgdsim.runs.results.identity import read_identity
+    from psgdsim.scenario.non_defaults import non_default_settings
 
     identity = read_identity(folder) or read_identity(folder / backup.BACKUP_FOLDER)
     if identity is None:

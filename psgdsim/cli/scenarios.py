@@ -88,7 +88,7 @@ def check(
 
 
 def _run_fault_search(file: Path, scenario: Scenario, num_scripts: int) -> None:
-    from psgdsim.runs.results.identity import non_default_settings
+    from psgdsim.scenario.non_defaults import non_default_settings
     from psgdsim.testing.faults import search_faults
 
     errors: list[Exception | None] = []

@@ -13,10 +13,10 @@ from psgdsim.planning.large_models import with_scaled_rank
 from psgdsim.planning.methods import MethodVariant, merge_settings, sweep_variants
 from psgdsim.planning.shortlist import ONE_STEP_BASELINE, is_federated, shortlist_entries
 from psgdsim.planning.sites import island_size
-from psgdsim.runs.results.identity import non_default_settings
 from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.sweep import Setting
 from psgdsim.scenario.yaml.writer import as_yaml

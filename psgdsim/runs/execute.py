@@ -18,7 +18,7 @@ from psgdsim.core.trace import Outcome, ProgressCallback, StatusWatcher
 from psgdsim.runs.folder import RunStart, create_run_folder, discard_run_folder, record_device, write_results
 from psgdsim.runs.preflight import make_workload, refuse_if_ended
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.results.identity import RunIdentity, compute_identity, non_default_settings
+from psgdsim.runs.results.identity import RunIdentity, compute_identity
 from psgdsim.runs.results.provenance import is_older_version
 from psgdsim.runs.results.traffic import COUNTS_LINKS_SINCE
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
@@ -27,6 +27,7 @@ from psgdsim.scenario.building.privacy import noise_depends_on_rounds
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 
 

@@ -43,14 +43,7 @@ from psgdsim.runs.restarts import (
     write_interruptions,
 )
 from psgdsim.runs.results import StoredRun, backup, recovery
-from psgdsim.runs.results.identity import (
-    AS_WRITTEN,
-    CODE_PREFIXES,
-    RunIdentity,
-    compute_identity,
-    non_default_settings,
-    read_identity,
-)
+from psgdsim.runs.results.identity import AS_WRITTEN, CODE_PREFIXES, RunIdentity, compute_identity, read_identity
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
 from psgdsim.runs.results.read import merge_user_objects
@@ -60,6 +53,7 @@ from psgdsim.runs.strategy_workload import check_collectives
 from psgdsim.scenario import PartSpec, Scenario
 from psgdsim.scenario.building.privacy import noise_depends_on_rounds
 from psgdsim.scenario.file_digests import has_changed
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.reading.objects import Data, SourceWithObjects, UserObjects, is_object_kind, scenario_objects

@@ -11,12 +11,10 @@ from collections.abc import Callable, Set
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from pydantic import BaseModel, TypeAdapter
-from pydantic.fields import FieldInfo
-
 from psgdsim.scenario.disturbances.changes import Jitter, PacketLoss
 from psgdsim.scenario.disturbances.faults import DisconnectEffect, Fault, KillEffect, ThrottleEffect
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.schema import Scenario
 from psgdsim.strategies.symmetric import Symmetric, has_built_in_programs
 
@@ -62,24 +60,11 @@ ARRIVALS_FIRST_KEYS: Final = frozenset({
 """Any other key must have its default."""
 
 
-def _sets_only(section: BaseModel, keys: Set[str], prefix: str = "") -> bool:
-    """Return whether only `keys` differ from the defaults; `a` includes all keys `a.b`."""
-    for name, field in type(section).model_fields.items():
-        key = prefix + name
-        value = getattr(section, name)
-        if key in keys or value == _field_default(field):
-            continue
-        has_listed_parts = any(listed.startswith(f"{key}.") for listed in keys)
-        if not (has_listed_parts and _sets_only(value, keys, f"{key}.")):
-            return False
-    return True
-
-
-def _field_default(field: FieldInfo) -> Any:
-    default = field.get_default(call_default_factory=True)
-    if isinstance(default, str):  # that of a quantity is written with its unit
-        return TypeAdapter(field.rebuild_annotation()).validate_python(default)
-    return default
+def _sets_only(settings: Any, keys: Set[str], path: str = "") -> bool:
+    """Return whether nested settings have only the given keys; `a` includes all keys `a.b`."""
+    if path in keys or not isinstance(settings, dict):
+        return path in keys
+    return all(_sets_only(value, keys, f"{path}.{name}".lstrip(".")) for name, value in settings.items())
 
 
 def _has_equal_messages(experiment: Experiment) -> bool:
@@ -342,7 +327,7 @@ ARRIVALS_FIRST: Final = FastPath(
         FastPathCondition(
             "no `faults`, `changes`, `checkpoint.write_rate`, `codec_rate` or `server_rate`; "
             "of `network` only `message_overhead.nbytes`",
-            lambda run: _sets_only(run.scenario, ARRIVALS_FIRST_KEYS),
+            lambda run: _sets_only(non_default_settings(run.scenario), ARRIVALS_FIRST_KEYS),
         ),
         FastPathCondition("no codec on a device", lambda run: not run.times_codec_on_device),
         FastPathCondition("batches and messages of one size", _has_equal_messages),

@@ -20,11 +20,12 @@ from psgdsim.report.explain.tcp_limits import TcpSettings
 from psgdsim.report.explain.timeline import StoredTimeline, read_timeline, simulated_timeline
 from psgdsim.runs.preflight import make_workload
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.results.identity import AS_WRITTEN, non_default_settings, read_identity
+from psgdsim.runs.results.identity import AS_WRITTEN, read_identity
 from psgdsim.runs.results.progress import is_emulated
 from psgdsim.runs.results.summary import redundancy_factor
 from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, build_network
 from psgdsim.scenario.load import read_text
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import SourceWithObjects, UserObjects
 from psgdsim.scenario.reading.overrides import top_level_key

@@ -20,7 +20,7 @@ from psgdsim.runs import preflight
 from psgdsim.runs.console import console
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.results import write_text
-from psgdsim.runs.results.identity import compute_identity, non_default_settings
+from psgdsim.runs.results.identity import compute_identity
 from psgdsim.runs.results.progress import CALIBRATIONS
 from psgdsim.runs.sweeps import baseline, outcome
 from psgdsim.runs.sweeps.executors import use_executor
@@ -29,6 +29,7 @@ from psgdsim.runs.sweeps.run import Settings, lock_folder, parse_axes, sweep_ses
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks, ranks_fit
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, wrap_objects
 from psgdsim.scenario.reading.overrides import Overrides

@@ -15,8 +15,6 @@ from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final
 
-from pydantic import BaseModel
-
 from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.atomic import write_atomically
@@ -26,13 +24,12 @@ from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.real.launchers.torchrun import job_from_env
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.file_digests import content_hash, has_changed
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_plugin
 from psgdsim.scenario.parts.local_code import code_digest, is_local
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, input_files, plugin_folders
 from psgdsim.scenario.reading.objects import object_modules, scenario_objects
 from psgdsim.scenario.reading.user_parts import local_parts
-from psgdsim.scenario.schema import NO_EFFECT_KEYS
-from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_model
 
 FILE: Final = "fingerprint.json"
 
@@ -165,35 +162,6 @@ def device_kinds(devices: Iterable[str]) -> str:
     return ", ".join(
         sorted({re.sub(r"^(\w+)[^(]*", r"\1 ", device).strip() for device in {*devices} - {"", "unknown"}})
     )
-
-
-def non_default_settings(scenario: Scenario) -> dict[str, Any]:
-    """Return a scenario as plain data, omitting default values and keys that have no effect."""
-    settings = _without_defaults(scenario, scenario.model_dump(mode="json"))
-    return {key: value for key, value in settings.items() if key not in NO_EFFECT_KEYS}
-
-
-def _without_defaults(value: Any, data: Any) -> Any:
-    """Return `data`, the plain form of `value`, without the keys that are at their defaults."""
-    if isinstance(value, PartSpec):
-        parameters = {**value.parameters, **({PARTITION: value.partition} if isinstance(value, DataSpec) else {})}
-        return {"kind": value.kind, **_changed_fields(parameters_model(value.part), parameters, data)}
-    if isinstance(value, BaseModel) and isinstance(data, dict):
-        return _changed_fields(type(value), dict(value), data)
-    if isinstance(value, list | tuple) and isinstance(data, list):
-        return [_without_defaults(*pair) for pair in zip(value, data, strict=True)]
-    if isinstance(value, dict) and isinstance(data, dict):
-        return {key: _without_defaults(item, data[key]) for key, item in zip(data, value.values(), strict=True)}
-    return data
-
-
-def _changed_fields(model: type[BaseModel], values: Mapping[str, Any], data: Mapping[str, Any]) -> dict[str, Any]:
-    changed = {}
-    for name, value in sorted(values.items()):  # a later version may declare them in another order
-        default = model.model_fields[name].get_default(call_default_factory=True)
-        if name in data and default not in (value, data[name]):  # a default may be written with its unit
-            changed[name] = _without_defaults(value, data[name])
-    return changed
 
 
 def _json_hash(data: Any) -> str:

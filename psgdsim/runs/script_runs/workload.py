@@ -17,7 +17,6 @@ from psgdsim.base.system.platforms import require_unix
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.emulation import limits
 from psgdsim.runs.folder import RunStart
-from psgdsim.runs.results.identity import non_default_settings
 from psgdsim.runs.results.live import LiveResultsWriter
 from psgdsim.runs.results.summary import summarize
 from psgdsim.runs.script_runs import clock
@@ -30,6 +29,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.fields import RealMode
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.script import execution_settings, script_section
 from psgdsim.scenario.stored import scenario_data

@@ -15,11 +15,12 @@ from typing import Any, Final, NamedTuple
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError, first_line
 from psgdsim.runs.preflight import make_workload
-from psgdsim.runs.results.identity import compute_identity, non_default_settings
+from psgdsim.runs.results.identity import compute_identity
 from psgdsim.runs.reused_run import ReusedRun, values_key
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading.objects import SourceWithObjects
 from psgdsim.scenario.sweep import (
     MAX_SETTINGS,
