@@ -62,9 +62,11 @@ ARRIVALS_FIRST_KEYS: Final = frozenset({
 
 def _sets_only(settings: Any, keys: Set[str], path: str = "") -> bool:
     """Return whether nested settings have only the given keys; `a` includes all keys `a.b`."""
-    if path in keys or not isinstance(settings, dict):
-        return path in keys
-    return all(_sets_only(value, keys, f"{path}.{name}".lstrip(".")) for name, value in settings.items())
+    if not (settings and isinstance(settings, dict)):  # an empty section is there, with its defaults
+        return any(key == path or key.startswith(f"{path}.") for key in keys)
+    return path in keys or all(
+        _sets_only(value, keys, f"{path}.{name}".lstrip(".")) for name, value in settings.items()
+    )
 
 
 def _has_equal_messages(experiment: Experiment) -> bool:

@@ -56,7 +56,7 @@ class ArrivalLoop:
         self._batch_size = experiment.task.global_rows // len(workers)
         self._kernel = experiment.task.gradients
         self._load = self._batch_size / experiment.compute_rows
-        self._kernel_times = [KernelTimes.for_rank(experiment, links.topology, worker) for worker in workers]
+        self._kernel_times = [KernelTimes(experiment, links.topology, worker) for worker in workers]
         self._num_updates = 0
         self._applied: list[tuple[int, int]] = []  # the worker and the staleness of each update of this step
         self._versions = [0] * len(workers)  # of the parameters that each worker has, or is being sent

@@ -54,19 +54,12 @@ class UpdateBatch(NamedTuple):
 
 
 class _UpdateResult(NamedTuple):
-    """The result of one update: the server's state, the worker's state, the loss and the codec's mark."""
+    """The result of one update: the server's state, the worker's state, the loss, the codec's mark, and the payload."""
 
     state: TrainState
     worker_state: AsyncWorkerState
     loss: Array
     mark: Array
-
-
-class _UpdateTrace(NamedTuple):
-    """The trace of one update, with the shapes of the result and of the payload that the worker sends."""
-
-    jaxpr: ClosedJaxpr
-    result: _UpdateResult
     payload: Payload
 
 
@@ -106,11 +99,11 @@ class AsyncUpdateRunner:
 
         self._state: TrainState = task.init.function(0, None)
         row = self._initial_row()
-        trace = self._trace_update(row)
-        is_fixed = self._fixed_leaves(trace)
-        self.payload = trace.payload
-        self._consts = tuple(trace.jaxpr.consts)
-        self._run = jax.jit(_update_loop(_single_update(trace), is_fixed), donate_argnums=1)
+        jaxpr, shapes = self._trace_update(row)
+        is_fixed = self._fixed_leaves(jaxpr, row)
+        self.payload = shapes.payload
+        self._consts = tuple(jaxpr.consts)
+        self._run = jax.jit(_update_loop(jaxpr, jax.tree.structure(shapes), is_fixed), donate_argnums=1)
         self._worker_states = _replicate_state(row, is_fixed, num_workers)
         if saved is not None:
             self._restore(saved)
@@ -217,39 +210,31 @@ class AsyncUpdateRunner:
         unsort = np.argsort(order)
         return steps[unsort], ids[unsort]
 
-    def _trace_update(self, row: AsyncWorkerState) -> _UpdateTrace:
-        """Trace an update from a worker's initial state; raise `EngineNotApplicable` if unfit for a loop."""
-        payload: Payload = None
-
-        def update(*arguments: PyTree) -> _UpdateResult:
-            nonlocal payload
-            result, sent = self._update(*arguments)
-            payload = jax.tree.map(lambda leaf: trees.shape_struct(leaf.shape, leaf.dtype), sent)
-            return result
-
+    def _trace_update(self, row: AsyncWorkerState) -> tuple[ClosedJaxpr, _UpdateResult]:
+        """Return an update's trace and the shapes of its result; raise `EngineNotApplicable` if unfit for a loop."""
         zero = np.int32(0)
         ids = self._order.span(1, 1, 0)[0]
         try:
-            jaxpr, result = jax.make_jaxpr(update, return_shape=True)(self._state, row, zero, ids, zero, zero)
+            jaxpr, result = jax.make_jaxpr(self._update, return_shape=True)(self._state, row, zero, ids, zero, zero)
         except (jax.errors.JAXTypeError, jax.errors.JAXIndexError):
             raise EngineNotApplicable("a kernel reads its values") from None
         keeps_type = trees.type_signature(result.state) == trees.type_signature(self._state)
         if not keeps_type or _tree_shapes(result.worker_state) != _tree_shapes(row):
             raise EngineNotApplicable("an update changes the type of a state")
-        return _UpdateTrace(jaxpr, result, payload)
+        return jaxpr, result
 
-    def _fixed_leaves(self, trace: _UpdateTrace) -> list[bool]:
+    def _fixed_leaves(self, update: ClosedJaxpr, row: AsyncWorkerState) -> list[bool]:
         """Return which leaves of `AsyncWorkerState` no update changes; workers share one copy of each."""
         # Both the arguments and the result begin with the leaves of the server's state, and then those of
         # `AsyncWorkerState`.
         first = len(jax.tree.leaves(self._state))
-        num = len(jax.tree.leaves(trace.result.worker_state))
-        came_from = forwarded_arguments(trace.jaxpr.jaxpr)
+        num = len(jax.tree.leaves(row))
+        came_from = forwarded_arguments(update.jaxpr)
         return [came_from[place] == place for place in range(first, first + num)]
 
     def _update(
         self, state: TrainState, local: AsyncWorkerState, worker: Array, ids: Array, step: Array, server_step: Array
-    ) -> tuple[_UpdateResult, Payload]:
+    ) -> _UpdateResult:
         """Compute and apply one gradient, as the programs of `parameter_server` do.
 
         Args:
@@ -259,9 +244,6 @@ class AsyncUpdateRunner:
             ids: the ids of the samples.
             step: the worker's step.
             server_step: the number of steps that the server has ended.
-
-        Returns:
-            The result of the update, and the payload that the worker sent.
         """
         task = self._task
         [loss], [gradient] = task.gradients.function([local.params], [ids], *task.draws(step))
@@ -279,38 +261,27 @@ class AsyncUpdateRunner:
         if task.optimizer.schedule is not None:  # a schedule counts the server's steps, not single updates
             state = state._replace(step=server_step)
         state = task.apply.function(state, gradient)
-        return _UpdateResult(state, AsyncWorkerState(state.params, encoder, decoder, compensator), loss, mark), payload
+        return _UpdateResult(state, AsyncWorkerState(state.params, encoder, decoder, compensator), loss, mark, payload)
 
 
-def _single_update(trace: _UpdateTrace) -> Callable[..., _UpdateResult]:
-    """Return a traced update as a function `(consts, state, leaves of a row, worker, ...)`."""
-    from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
-
-    result_structure: TreeDef = jax.tree.structure(trace.result)
-
-    def update(consts: Sequence[Array], state: TrainState, row: list[Array], *others: Array) -> _UpdateResult:
-        arguments = jax.tree.leaves((state, row, *others))
-        function = jaxpr_as_fun(ClosedJaxpr(trace.jaxpr.jaxpr, consts))
-        result: _UpdateResult = result_structure.unflatten(function(*arguments))
-        return result
-
-    return update
-
-
-def _update_loop(update: Callable[..., _UpdateResult], is_fixed: Sequence[bool]) -> Callable[..., PyTree]:
+def _update_loop(update: ClosedJaxpr, result_tree: TreeDef, is_fixed: Sequence[bool]) -> Callable[..., PyTree]:
     """Return a function that takes a padded batch of updates and applies the first `num`.
 
     Args:
-        update: a single update; see `_single_update`.
+        update: the trace of a single update.
+        result_tree: the structure of its `_UpdateResult`.
         is_fixed: for each leaf of `AsyncWorkerState`, whether all workers share one copy that never changes.
     """
+    from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
 
     def apply_batch(consts: Sequence[Array], carry: _Carry, inputs: list[Array], num: Array) -> PyTree:
+        apply = jaxpr_as_fun(ClosedJaxpr(update.jaxpr, consts))
+
         def body(i: Array, loop: PyTree) -> PyTree:
             (state, stacks), losses, marks = loop
             worker, *others = [column[i] for column in inputs]
             row = [stack if is_shared else stack[worker] for stack, is_shared in zip(stacks, is_fixed, strict=True)]
-            updated = update(consts, state, row, worker, *others)
+            updated = result_tree.unflatten(apply(*jax.tree.leaves(state), *row, worker, *others))
             leaves = zip(stacks, jax.tree.leaves(updated.worker_state), is_fixed, strict=True)
             stacks = [stack if is_shared else stack.at[worker].set(leaf) for stack, leaf, is_shared in leaves]
             return (updated.state, stacks), losses.at[i].set(updated.loss), marks.at[i].set(updated.mark)

@@ -63,7 +63,7 @@ class GroupClockCluster:
         self.topology = experiment.topology.build(experiment.num_ranks)
         self.links = NetworkTimeline(experiment, self.topology)
         self.speeds = np.array([self.topology.speed(rank) for rank in range(num)])
-        self.kernel_times = KernelTimes.for_rank(experiment, self.topology, 0)
+        self.kernel_times = KernelTimes(experiment, self.topology, 0)
         self.gradient_times = GradientTimeSampler(experiment)
         self.outages = OutageSchedule(experiment)
         self.slowdowns = SlowdownSchedule(experiment)

@@ -83,7 +83,7 @@ class GroupServerNode(LockStepNode):
         self._cluster = cluster
         self._now = 0.0
         self._log = RankLog(self.rank, lambda: self._now, max_events=0, keeps_rows=False)
-        self._kernel_times = KernelTimes.for_rank(experiment, cluster.topology, self.rank)
+        self._kernel_times = KernelTimes(experiment, cluster.topology, self.rank)
         self._sizes = FrameSizeCache()
         links = ServerLinks.for_experiment(experiment, cluster.topology)
         self._network = _GeneralNetwork(experiment) if links is None else ServerNetwork(links)

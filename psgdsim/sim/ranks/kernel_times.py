@@ -9,56 +9,25 @@ from psgdsim.base import rng
 from psgdsim.base.arrays.trees import tree_nbytes
 from psgdsim.base.types import PyTree
 from psgdsim.core.codec_times import codec_seconds
-from psgdsim.core.compute_times import DurationSampler
-from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.node import Kernel
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.topologies.base import Topology
 
 
 class KernelTimes:
-    """The times of the kernels of one rank.
+    """The times of the kernels of one rank."""
 
-    Args:
-        draw: the compute model's function that draws the time of a gradient.
-        rank_rows: the batch size that this time refers to.
-        speed: the relative speed of the rank's machine; 1 for the machine that the compute model describes.
-        codec_rate: a codec's throughput in bytes per second; None if codecs take no time.
-        update_rate: the same for sums and updates.
-        codec_device: the device on which codecs take time, if there is no `codec_rate`.
-    """
-
-    def __init__(
-        self,
-        draw: DurationSampler,
-        *,
-        rank_rows: float,
-        speed: float,
-        codec_rate: float | None,
-        update_rate: float | None = None,
-        codec_device: Accelerator | None = None,
-    ) -> None:
-        self._draw = draw
-        self._rank_rows = rank_rows
-        self._speed = speed
-        self._codec_rate = codec_rate
-        self._update_rate = update_rate
-        self._codec_device = codec_device
+    def __init__(self, experiment: Experiment, topology: Topology, rank: int) -> None:
+        scenario = experiment.scenario
+        self._draw = experiment.compute.start(rank, rng.stream(scenario.seed, "compute", rank))
+        self._rank_rows = experiment.compute_rows  # the batch size that a drawn time refers to
+        self._speed = topology.speed(rank)
+        self._codec_rate = scenario.codec_rate
+        self._update_rate = scenario.server_rate if rank >= experiment.world_size else None
+        self._codec_device = experiment.codec_device
         self._amount = 0.0  # of the last gradient, as from `measure`
         self._gradient_seconds = 0.0  # its time [s], of which the kernels that continue it take their shares
         self._unused_draws: list[float] = []  # a time that was drawn, but not used yet [s]
-
-    @staticmethod
-    def for_rank(experiment: Experiment, topology: Topology, rank: int) -> KernelTimes:
-        """Return the times of a rank of an experiment."""
-        return KernelTimes(
-            experiment.compute.start(rank, rng.stream(experiment.scenario.seed, "compute", rank)),
-            rank_rows=experiment.compute_rows,
-            speed=topology.speed(rank),
-            codec_rate=experiment.scenario.codec_rate,
-            update_rate=experiment.scenario.server_rate if rank >= experiment.world_size else None,
-            codec_device=experiment.codec_device,
-        )
 
     def is_free(self, kernel: Kernel) -> bool:
         """Whether a kernel takes no time."""
@@ -77,7 +46,7 @@ class KernelTimes:
         """Return a call's amount of work and, in a computation of several kernels, the call's share of the time.
 
         The amount is in seconds for a codec on a device, in bytes for other codecs and for an update, and otherwise in
-        batches of `rank_rows` samples.
+        batches of `Experiment.compute_rows` samples.
         """
         if kernel.kind == "codec" and self._codec_device is not None:
             if kernel.timed == ():

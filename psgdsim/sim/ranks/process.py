@@ -52,7 +52,7 @@ class RankProcess(Node):
         self.is_returning = False
         self.fate = ""
         self.host = cluster.topology.host_of(rank)
-        self.times = KernelTimes.for_rank(experiment, cluster.topology, rank)
+        self.times = KernelTimes(experiment, cluster.topology, rank)
         self.processor = SimCpu(env)
         self.mailbox = OrderedInbox(env, rank)
         self.jobs: dict[SimJob, None] = {}

@@ -61,6 +61,7 @@ class ResumableBackend:
         self._num_saved_calls = 0
         self._saved_checksum = None
         self._saved_tensors: dict[ResultKey, Array] = {}
+        self._deferred = {tuple(key) for key in (saved or {}).get("deferred", ())}  # only vectorized ranks defer
         if saved is not None:
             self._num_saved_calls = saved["num_calls"]
             self._saved_checksum = saved["course"]
@@ -173,17 +174,6 @@ class VectorizedResumableBackend(ResumableBackend):
     """
 
     _values: VectorizedBackend
-
-    def __init__(
-        self,
-        values: VectorizedBackend,
-        shapes: ShapeBackend,
-        saved: Mapping[str, Any] | None,
-        changed: set[ResumableBackend],
-        file: RowFile | None,
-    ) -> None:
-        super().__init__(values, shapes, saved, changed, file)
-        self._deferred = set() if saved is None else {tuple(key) for key in saved["deferred"]}
 
     def _compute(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         if _is_per_rank(kernel, arguments):

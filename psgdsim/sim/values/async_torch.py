@@ -184,12 +184,8 @@ class _AsyncCall:
 
     def _compute(self, arguments: Arguments) -> list[Array]:
         kernel = self._kernel
-        result = NotImplemented
-        if kernel.is_concurrent and kernel.on_host is not None:
-            result = kernel.on_host(*arguments)
-        if result is NotImplemented:
-            result = kernel.function(*arguments)
-        results = jax.tree.leaves(result)
+        function = kernel.call_on_host if kernel.is_concurrent else kernel.function
+        results = jax.tree.leaves(function(*arguments))
         if kernel.kind == "gradient":
             jax.block_until_ready(results[:1])  # type: ignore[no-untyped-call]
         make_read_only(results)

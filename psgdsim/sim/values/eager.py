@@ -93,10 +93,8 @@ class KernelCallCache:
         num_kept = 0 if kernel.kind == "gradient" else NUM_RETAINED
         self._retained: deque[list[Leaf]] = deque(maxlen=num_kept)
         self._num_unused: dict[TreeDef, int] = {}
-        self._on_host = None
-        if kernel.is_concurrent and jax.default_backend() == "cpu":
-            # For a collective's slices and additions, numpy takes less time than the dispatch of a compiled function.
-            self._on_host = kernel.on_host
+        # For a collective's slices and additions, numpy takes less time than the dispatch of a compiled function.
+        self._is_on_host = kernel.is_concurrent and kernel.on_host is not None and jax.default_backend() == "cpu"
 
     def result(self, arguments: Arguments) -> PyTree:
         """Return the cached result of an identical call if still alive, otherwise run the kernel."""
@@ -163,14 +161,9 @@ class KernelCallCache:
 
     def _run(self, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef]:
         """Run the kernel; return the result's leaves, with handles for arrays, and the result's structure."""
-        arguments = tree.unflatten(list(map(leaf_array, leaves)))
-        result = NotImplemented
-        if self._on_host is not None:
-            result = self._on_host(*arguments)
-        if result is NotImplemented:
-            result = self._kernel.function(*arguments)
-        results, result_tree = jax.tree_util.tree_flatten(result)
-        if self._on_host is not None:
+        function = self._kernel.call_on_host if self._is_on_host else self._kernel.function
+        results, result_tree = jax.tree_util.tree_flatten(function(*tree.unflatten(list(map(leaf_array, leaves)))))
+        if self._is_on_host:
             make_read_only(results)
         return list(map(leaf_handle, results)), result_tree
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import itertools
+from dataclasses import replace
 
 import numpy as np
-from fault_cases import only, simulate
+from fault_cases import BASE, only, simulate
 
 from psgdsim.core.node import Kernel
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
 from psgdsim.sim.ranks.kernel_times import KernelTimes
 
 WHOLE = Kernel("whole", lambda: 0, "gradient", rows=lambda: 4)
@@ -20,7 +23,10 @@ APPLY = Kernel("apply", lambda: 0)
 def kernel_times(codec_rate=None):
     """Times of a machine of double speed: a batch of 2 rows takes 10 s, then 20 s, 30 s, ..., at single speed."""
     draws = itertools.count(1)
-    return KernelTimes(lambda _now, load: 10.0 * next(draws) * load, rank_rows=2, speed=2.0, codec_rate=codec_rate)
+    experiment = build(from_dict(BASE | {"codec_rate": codec_rate}))
+    compute = replace(experiment.compute, start=lambda *_: lambda _now, load: 10.0 * next(draws) * load)
+    topology = replace(experiment.topology.build(4), speeds=(2.0,) * 4)
+    return KernelTimes(replace(experiment, compute=compute), topology, 0)
 
 
 def seconds(times, kernel, *arguments, result=None):
@@ -42,7 +48,7 @@ def test_kernels_of_one_computation_share_one_draw():
 def test_codec_time_follows_the_larger_of_input_and_output():
     encode = Kernel("encode", lambda: 0, "codec")
     assert kernel_times().is_free(encode)
-    times = kernel_times(codec_rate=100.0)
+    times = kernel_times(codec_rate="100 B/s")
     assert not times.is_free(encode)
     assert seconds(times, encode, np.zeros(50, np.float32), result=np.zeros(10, np.float32)) == 1.0
     assert times.is_free(APPLY)
