@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from jax.extend.core import Jaxpr, JaxprEqn, Literal, Var
+
+_JIT_NAMES: Final = ("jit", "pjit")
+"""The names that versions of jax give to the call of a jitted function."""
 
 
 def iter_equations(jaxpr: Any) -> Iterator[Any]:
@@ -17,6 +23,54 @@ def iter_equations(jaxpr: Any) -> Iterator[Any]:
             yield equation
         for inner in nested:
             yield from iter_equations(inner)
+
+
+def inner_jaxpr(equation: JaxprEqn) -> Jaxpr | None:
+    """Return the jitted function that an equation calls; None for any other operation."""
+    if equation.primitive.name not in _JIT_NAMES:
+        return None
+    jaxpr: Jaxpr = equation.params["jaxpr"].jaxpr
+    return jaxpr
+
+
+def drop_literals(atoms: Sequence[Var | Literal]) -> list[Var]:
+    """Return the variables among operands; the others are literals, which cannot be hashed."""
+    from jax.extend.core import Literal
+
+    return [atom for atom in atoms if not isinstance(atom, Literal)]
+
+
+def used_arguments(jaxpr: Jaxpr) -> list[bool]:
+    """Return which arguments the result depends on, following nested jitted functions."""
+    live = set(drop_literals(jaxpr.outvars))
+    for equation in reversed(jaxpr.eqns):
+        if live.isdisjoint(equation.outvars) and not equation.effects:
+            continue
+        inputs = equation.invars
+        inner = inner_jaxpr(equation)
+        if inner is not None:
+            inputs = [var for var, is_used in zip(inputs, used_arguments(inner), strict=True) if is_used]
+        live.update(drop_literals(inputs))
+    return [var in live for var in jaxpr.invars]
+
+
+def forwarded_arguments(jaxpr: Jaxpr) -> list[int | None]:
+    """Return the argument that each result forwards, also through nested jits; None for a computed result."""
+    from jax.extend.core import Literal
+
+    origins: dict[Var, int | None] = {var: i for i, var in enumerate(jaxpr.invars)}
+
+    def find(atom: Var | Literal) -> int | None:
+        return None if isinstance(atom, Literal) else origins.get(atom)
+
+    for equation in jaxpr.eqns:
+        inner = inner_jaxpr(equation)
+        if inner is None:
+            continue
+        for var, place in zip(equation.outvars, forwarded_arguments(inner), strict=True):
+            if place is not None:
+                origins[var] = find(equation.invars[place])
+    return [find(var) for var in jaxpr.outvars]
 
 
 def multiplications_by_arg(jaxpr: Any, sizes: list[int]) -> dict[int, int]:

@@ -12,11 +12,11 @@ from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params, Payload, PyTree
+from psgdsim.base.xla.jaxprs import forwarded_arguments
 from psgdsim.core.task import Task, TrainState
 from psgdsim.sim.arrivals_first.losses import SavedLosses
 from psgdsim.sim.network.max_min import Ints
 from psgdsim.sim.values.handles import TreeDef
-from psgdsim.sim.values.tracing import forwarded_arguments
 from psgdsim.strategies.async_updates import AsyncUpdates
 
 if TYPE_CHECKING:

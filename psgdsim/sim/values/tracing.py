@@ -6,19 +6,17 @@ import dataclasses
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
+from psgdsim.base.xla.jaxprs import drop_literals, forwarded_arguments, inner_jaxpr, used_arguments
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values.handles import DType, Leaf, TreeDef, Value, is_array, replace_leaves
 
 if TYPE_CHECKING:
-    from jax.extend.core import Jaxpr, JaxprEqn, Literal, Var
-
-_JIT_NAMES: Final = ("jit", "pjit")
-"""The names that versions of jax give to the call of a jitted function."""
+    from jax.extend.core import Jaxpr, JaxprEqn
 
 Leaves = Sequence[Leaf]
 
@@ -135,7 +133,7 @@ def _trace_dynamic(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple
     if not kernel.is_weighted_sum:
         _check_numbers(closed.jaxpr, [place for place, i in enumerate(dynamic) if not is_array(leaves[i])])
     avals, out_tree = jax.tree.flatten(shapes)
-    used = [place for place, is_used in enumerate(_used_arguments(closed.jaxpr)) if is_used]
+    used = [place for place, is_used in enumerate(used_arguments(closed.jaxpr)) if is_used]
 
     def program(consts: Leaves, data: Leaves) -> list[Array]:
         # The result does not depend on the unused arguments, so zeros stand in for them.
@@ -162,34 +160,19 @@ def _trace_dynamic(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple
     )
 
 
-def _inner_jaxpr(equation: JaxprEqn) -> Jaxpr | None:
-    """Return the jitted function that an equation calls; None for any other operation."""
-    if equation.primitive.name not in _JIT_NAMES:
-        return None
-    jaxpr: Jaxpr = equation.params["jaxpr"].jaxpr
-    return jaxpr
-
-
 def _check_numbers(jaxpr: Jaxpr, places: Sequence[int]) -> None:
     """Raise unless plain numbers go directly to jitted functions, because Python's arithmetic differs from jax's."""
     numbers = {jaxpr.invars[place] for place in places}
     for equation in jaxpr.eqns:
-        if _inner_jaxpr(equation) is None and not numbers.isdisjoint(_drop_literals(equation.invars)):
+        if inner_jaxpr(equation) is None and not numbers.isdisjoint(drop_literals(equation.invars)):
             raise _UntraceableError
-
-
-def _drop_literals(atoms: Sequence[Var | Literal]) -> list[Var]:
-    """Return the variables among operands; the others are literals, which cannot be hashed."""
-    from jax.extend.core import Literal
-
-    return [atom for atom in atoms if not isinstance(atom, Literal)]
 
 
 def _work_nbytes(jaxpr: Jaxpr) -> int:
     """Return the total size of all intermediate results, also inside nested jitted functions [byte]."""
     total = 0
     for equation in jaxpr.eqns:
-        inner = _inner_jaxpr(equation)
+        inner = inner_jaxpr(equation)
         if inner is None:
             total += results_nbytes(equation)
         else:
@@ -200,39 +183,6 @@ def _work_nbytes(jaxpr: Jaxpr) -> int:
 def results_nbytes(equation: JaxprEqn) -> int:
     """Return the size of the arrays that an operation returns [byte]."""
     return sum(array_nbytes(var.aval) for var in equation.outvars if hasattr(var.aval, "dtype"))
-
-
-def _used_arguments(jaxpr: Jaxpr) -> list[bool]:
-    """Return which arguments the result depends on, following nested jitted functions."""
-    live = set(_drop_literals(jaxpr.outvars))
-    for equation in reversed(jaxpr.eqns):
-        if live.isdisjoint(equation.outvars) and not equation.effects:
-            continue
-        inputs = equation.invars
-        inner = _inner_jaxpr(equation)
-        if inner is not None:
-            inputs = [var for var, is_used in zip(inputs, _used_arguments(inner), strict=True) if is_used]
-        live.update(_drop_literals(inputs))
-    return [var in live for var in jaxpr.invars]
-
-
-def forwarded_arguments(jaxpr: Jaxpr) -> list[int | None]:
-    """Return the argument that each result forwards, also through nested jits; None for a computed result."""
-    from jax.extend.core import Literal
-
-    origins: dict[Var, int | None] = {var: i for i, var in enumerate(jaxpr.invars)}
-
-    def find(atom: Var | Literal) -> int | None:
-        return None if isinstance(atom, Literal) else origins.get(atom)
-
-    for equation in jaxpr.eqns:
-        inner = _inner_jaxpr(equation)
-        if inner is None:
-            continue
-        for var, place in zip(equation.outvars, forwarded_arguments(inner), strict=True):
-            if place is not None:
-                origins[var] = find(equation.invars[place])
-    return [find(var) for var in jaxpr.outvars]
 
 
 def _cache_key(leaf: Leaf) -> object:
