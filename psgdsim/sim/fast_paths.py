@@ -7,7 +7,7 @@ so. All code that chooses a fast path calls `FastPath.applies`, so this table is
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -60,13 +60,14 @@ ARRIVALS_FIRST_KEYS: Final = frozenset({
 """Any other key must have its default."""
 
 
-def _sets_only(settings: Any, keys: Set[str], path: str = "") -> bool:
+def _sets_only(settings: Mapping[str, Any], keys: Set[str], prefix: str = "") -> bool:
     """Return whether nested settings have only the given keys; `a` includes all keys `a.b`."""
-    if not (settings and isinstance(settings, dict)):  # an empty section is there, with its defaults
-        return any(key == path or key.startswith(f"{path}.") for key in keys)
-    return path in keys or all(
-        _sets_only(value, keys, f"{path}.{name}".lstrip(".")) for name, value in settings.items()
-    )
+    for name, value in settings.items():
+        key = prefix + name
+        has_listed_parts = isinstance(value, dict) and any(listed.startswith(f"{key}.") for listed in keys)
+        if key not in keys and not (has_listed_parts and _sets_only(value, keys, f"{key}.")):
+            return False
+    return True
 
 
 def _has_equal_messages(experiment: Experiment) -> bool:
