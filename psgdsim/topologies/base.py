@@ -130,6 +130,16 @@ class Topology:
         return min((self.links[link].bandwidth for link in route), default=math.inf)
 
 
+def route_between_hosts(topology: Topology, src: int, dst: int) -> tuple[int, ...]:
+    """Return the links between two hosts, of which one may be -1 for the relay."""
+    return topology.relay_route(max(src, dst), dst < 0) if min(src, dst) < 0 else topology.route(src, dst)
+
+
+def route_between_ranks(topology: Topology, src: int, dst: int) -> tuple[int, ...]:
+    """Return the links between two ranks, of which one may be -1 for the relay."""
+    return route_between_hosts(topology, *(rank if rank < 0 else topology.host_of(rank) for rank in (src, dst)))
+
+
 @dataclass(frozen=True)
 class TopologyPart:
     """The result of a topology factory; builds a `Topology` once the number of hosts is known.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 from typing import Final, NamedTuple
 
 from psgdsim.base.arrays.spans import cumulative_amount
@@ -16,7 +16,7 @@ from psgdsim.core.trace import TraceEvent
 from psgdsim.report.explain.segments import PathSegment, to_nanoseconds
 from psgdsim.scenario.disturbances.changes import PacketLoss
 from psgdsim.scenario.disturbances.link_rows import links_matching
-from psgdsim.topologies.base import Topology
+from psgdsim.topologies.base import Topology, route_between_ranks
 
 Route = tuple[int, ...]
 _Message = tuple[int, int, TraceEvent]  # with its sender and receiver
@@ -51,7 +51,7 @@ class TcpLimits:
         self._topology = topology
         self._tcp = settings.model or TcpModel()
         self._losses = [(loss, frozenset(links_matching("links", loss.links, topology))) for loss in settings.losses]
-        self._route = cache(self._find_route)
+        self._route = cache(partial(route_between_ranks, topology))
         messages = list(_messages(events))
         self._multicast_tags = {event.name for _, dst, event in messages if dst < 0}
         self._receivers = {(src, event.name): dst for src, dst, event in messages if dst >= 0}
@@ -85,13 +85,6 @@ class TcpLimits:
             return needs.loss > max(needs.window, seconds / 2)
         delay = sum(span.end - span.start for span in message.delays if RANDOM_DELAYS in span.causes) / 1e9
         return bool(self._losses) and needs.window > seconds / 2 and delay > (1 - SATURATION) * seconds
-
-    def _find_route(self, src: int, dst: int) -> Route:
-        """Return the links between two ranks, of which one may be -1 for the relay."""
-        topology = self._topology
-        if min(src, dst) < 0:
-            return topology.relay_route(topology.host_of(max(src, dst)), dst < 0)
-        return topology.route(topology.host_of(src), topology.host_of(dst))
 
     def _legs(self, src: int, dst: int, tag: str) -> list[Route]:
         """Return the routes of the connections that carry a message in turn; `dst` is -1 for a multicast's send."""

@@ -27,8 +27,8 @@ from psgdsim.scenario.disturbances.link_rows import links_matching
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.disturbance_log import DisturbanceLog
 from psgdsim.sim.network.network import SimNetwork
-from psgdsim.sim.network.virtual_links import RELAY, VirtualTopology, route_between
-from psgdsim.topologies.base import Topology
+from psgdsim.sim.network.virtual_links import VirtualTopology
+from psgdsim.topologies.base import Topology, route_between_ranks
 
 MAX_BACKGROUND: Final = 64
 """The maximum number of messages in flight per source of background traffic."""
@@ -198,13 +198,13 @@ class MessageDelays:
 
     def _find_loss_window(self, src: int, dst: int) -> float:
         """Return the smallest TCP window that packet loss allows between two ranks [byte]; infinite without loss."""
-        changes = self._changes_on(self._route_links(src, dst))
+        changes = self._changes_on(route_between_ranks(self._topology, src, dst))
         windows = (change.window(num) for _, change, num in changes if isinstance(change, PacketLoss))
         return min(windows, default=math.inf)
 
     def _make_samplers(self, src: int, dst: int) -> list[Callable[[int], float]]:
         """Return a function `nbytes -> delay [s]` for each change on the route between two ranks."""
-        route = self._route_links(src, dst)
+        route = route_between_ranks(self._topology, src, dst)
         rtt = 2 * self._topology.latency(route)
         # Each pair has its own stream, so its delays do not depend on the messages of other pairs.
         return [
@@ -215,10 +215,6 @@ class MessageDelays:
     def _changes_on(self, route: LinkIndices) -> list[tuple[int, Jitter | PacketLoss, int]]:
         """Return each change that affects a route, with its index and its number of links on the route."""
         return [(i, change, num) for i, change, links in self._sources if (num := len(links.intersection(route)))]
-
-    def _route_links(self, *ranks: int) -> tuple[int, ...]:
-        hosts = (RELAY if rank == RELAY else self._topology.host_of(rank) for rank in ranks)
-        return route_between(self._topology, *hosts)
 
 
 def _delay_sampler(

@@ -13,7 +13,7 @@ import simpy
 from psgdsim.base.units import TIME
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.transport import SimTransport
-from psgdsim.sim.network.virtual_links import route_between
+from psgdsim.topologies.base import route_between_ranks
 
 
 class _ReconnectWaiter(NamedTuple):
@@ -92,9 +92,7 @@ class PartitionTracker:
 
     def routes(self, rank: int, other: int) -> list[tuple[int, ...]]:
         """Return the routes between two ranks, in both directions."""
-        host = self._hosts[rank]
-        other_host = self._hosts[other]
-        return [route_between(self._network.topology, *ends) for ends in ((host, other_host), (other_host, host))]
+        return [route_between_ranks(self._network.topology, *ends) for ends in ((rank, other), (other, rank))]
 
     def restart_timeouts(self) -> None:
         """Restart the timeouts, because a restarted rank cannot know how long the links have been down."""

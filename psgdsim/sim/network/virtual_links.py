@@ -15,7 +15,7 @@ from psgdsim.scenario.disturbances.changes import PacketLoss
 from psgdsim.scenario.disturbances.faults import Fault
 from psgdsim.scenario.disturbances.link_rows import links_matching
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.topologies.base import Link, Topology
+from psgdsim.topologies.base import Link, Topology, route_between_hosts
 
 RouteEnds = tuple[int, int]
 """A route's ends, hosts by index; -1 is the relay."""
@@ -64,14 +64,7 @@ def all_routes(topology: Topology) -> Iterator[tuple[RouteEnds, tuple[int, ...]]
     for src in hosts:
         relayed = [(src, RELAY), (RELAY, src)] if topology.multicast == "relay" else []
         for ends in [*((src, dst) for dst in hosts if dst != src), *relayed]:
-            yield ends, route_between(topology, *ends)
-
-
-def route_between(topology: Topology, src: int, dst: int) -> tuple[int, ...]:
-    """Return the links between two hosts, or a host and the relay."""
-    if RELAY in (src, dst):
-        return topology.relay_route(max(src, dst), dst == RELAY)
-    return topology.route(src, dst)
+            yield ends, route_between_hosts(topology, *ends)
 
 
 VirtualLinkRule = Callable[[int, int], tuple[int, ...]]
