@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cached_property, lru_cache, partial
-from typing import Final
+from typing import Final, cast
 
 import numpy as np
 
@@ -11,6 +11,7 @@ from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.sim.group_clock.conditions import CollectiveConditions, TimesByState
 from psgdsim.sim.group_clock.costs.base import GroupLayout
 from psgdsim.sim.group_clock.costs.flows import FlowArrays
+from psgdsim.sim.group_clock.costs.windows import CongestionWindows
 from psgdsim.sim.group_clock.delays import DelayEffects, RandomDelays
 from psgdsim.sim.group_clock.link_states import NetworkState
 from psgdsim.sim.network.max_min import Floats, Ints
@@ -145,7 +146,11 @@ class CoarseRing:
     A block of k neighbours counts as one member with the block's slowest hop, and k phases count as one.
     """
 
-    def __init__(self, groups: GroupLayout, flows: FlowArrays, nbits: Floats, num_phases: int) -> None:
+    def __init__(
+        self, groups: GroupLayout, flows: FlowArrays, windows: CongestionWindows | None, nbits: Floats, num_phases: int
+    ) -> None:
+        self._windows = windows
+        self._nbits = nbits
         self._groups = groups
         self._flows = flows
         self._num_phases = num_phases
@@ -195,9 +200,17 @@ class CoarseRing:
         slowest = (hops + delays.means(pools)).argmax(axis=0)
         rows = (slowest + np.arange(-num // 2, num // 2)[:, None]) % len(hops)
         near = np.take_along_axis(hops, rows, axis=0)
-        times = np.zeros_like(near)
-        for drawn in delays.draw(np.take_along_axis(pools, rows[None], axis=1), self._num_strides):
-            arrivals = times + near + drawn
+        latency = np.take_along_axis(self._flows.delay.reshape(hops.shape), rows, axis=0)
+        drawn = delays.draw(np.take_along_axis(pools, rows[None], axis=1), self._num_strides)
+        added = self._sample_seconds(near, latency, drawn) - self._sample_seconds(near, latency, np.zeros_like(drawn))
+        return np.maximum(added / self._num_strides, 0.0)
+
+    def _sample_seconds(self, hops: Floats, latency: Floats, drawn: Floats) -> Floats:
+        """Return the time of small rings [s]; a delay may leave connections idle, which then repeat the slow start."""
+        message = self._nbits, latency, np.maximum(hops - latency, 0.0) / self._nbits
+        windows = self._windows and self._windows.warm_sample(*message)
+        times = np.zeros_like(hops)
+        for delay in drawn:
+            arrivals = times + hops + delay + (windows.extra_delay(times + delay, *message) if windows else 0.0)
             times = np.maximum(arrivals, predecessor_values(arrivals))
-        added: Floats = times.max(axis=0) / self._num_strides - near.max(axis=0)
-        return np.maximum(added, 0.0)
+        return cast(Floats, times.max(axis=0))

@@ -220,7 +220,7 @@ class PlainRingCost(_RecurrenceRingCost):
         self._visit = self._delay + self._nbits.max(axis=0) * self._bit_time
         self._stay = self._delay + self._nbits.mean(axis=0) * self._bit_time
         self.seconds = self._num_phases * self._stay.max(axis=0)
-        self._coarse = CoarseRing(self.groups, hops.flows, self._nbits.mean(axis=0), self._num_phases)
+        self._coarse = CoarseRing(self.groups, hops.flows, hops.windows, self._nbits.mean(axis=0), self._num_phases)
 
     def is_exact(self, _starts: Floats, /) -> bool:
         """Return whether the model gives the same times as simulated messages."""

@@ -65,6 +65,14 @@ class CongestionWindows:
         self.last_used[indices] = subset.last_used
         return lost
 
+    def warm_sample(self, nbits: Floats, delay: Floats, bit_time: Floats) -> CongestionWindows:
+        """Return new connections that have carried such messages until time 0; two open a window fully."""
+        sample = CongestionWindows(self._initial_window, delay.shape, self._cpu)
+        for _ in range(2):
+            sample.extra_delay(np.zeros_like(delay), nbits, delay, bit_time)
+        sample.last_used = np.zeros_like(delay)
+        return sample
+
     def idle_copy(self) -> CongestionWindows:
         """Return the same connections after a long pause."""
         return CongestionWindows(self._initial_window, self.last_used.shape, self._cpu, self._routes)
