@@ -78,7 +78,7 @@ class GroupClockCluster:
             has_queues=experiment.scenario.network.model != "ideal",
             has_background=bool(self.links.background),
         )
-        self._background_until = 0.0
+        self._counted_until = 0.0
         self.timeline = GroupTimeline(experiment, self.outages, self.slowdowns, self.links.cuts)
 
     def reset(self, ranks: Ints, time: float) -> CostCache:
@@ -102,11 +102,13 @@ class GroupClockCluster:
         """Return the next step at whose start a fault is due."""
         return min(queue.next_step(after) for queue in self._fault_queues)
 
-    def count_background(self, end: float) -> None:
-        """Add the background traffic up to a time [s] to the statistics, before the links' states are pruned."""
-        while self.links.background and self._background_until < end:
-            start, until, state = self.links.interval_at(self._background_until)
-            self._background_until = until = min(until, end)
+    def count_link_states(self, end: float) -> None:
+        """Add the outages and the background traffic up to a time [s] to the statistics, before they are pruned."""
+        while self._counted_until < end:
+            start, until, state = self.links.interval_at(self._counted_until)
+            self._counted_until = until = min(until, end)
+            if state.is_down:
+                self.usage.outages.append((start, until, np.flatnonzero(state.bandwidth == 0)))
             for source, _ in state.background:
                 if source.can_send(state.bandwidth, state.partitions):
                     self.usage.add(source.load_per_second(state.bandwidth), start, until, until - start)

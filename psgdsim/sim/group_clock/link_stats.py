@@ -34,6 +34,7 @@ class GroupLinkStats:
         self._occupied = np.zeros(len(names))
         self._peak_messages = np.zeros(len(names))
         self._spans: dict[LinkLoad, list[tuple[float, float, float]]] = defaultdict(list)
+        self.outages: list[tuple[float, float, Ints]] = []  # start [s], end [s] and links
 
     def add(self, load: LinkLoad, start: float, end: float, amount: float = 1.0) -> None:
         """Count a multiple of a load between two times [s]."""
@@ -46,8 +47,8 @@ class GroupLinkStats:
         self, burst: MessageBurst, messages: Ints, shares: Floats, spans: tuple[Floats, Floats], bandwidth: Floats
     ) -> None:
         """Count shares of a burst's `messages`, each between two times [s], on links of a `bandwidth` [bit/s]."""
-        enters, arrivals = spans
-        self._widen_bins(float(arrivals.max()))
+        self._widen_bins(float(spans[1].max()))
+        enters, arrivals = map(self._snap_to_edges, spans)
         first = max(0, math.ceil(min(enters.min(), arrivals.min()) / self._width) - 1)
         counted = np.zeros_like(enters)
         for index in range(first, max(1, math.ceil(arrivals.max() / self._width))):
@@ -67,6 +68,7 @@ class GroupLinkStats:
         for load, spans in self._spans.items():
             starts, ends, amounts = np.array(spans).T
             self._widen_bins(float(ends.max()))
+            starts, ends = map(self._snap_to_edges, (starts, ends))
             edges = self._width * np.arange(1, len(self._bins) + 1, dtype=np.float64)[:, None]
             shares = np.diff((span_progress(edges, starts, ends) * amounts).sum(axis=1), prepend=0.0)
             touched = np.flatnonzero(shares)
@@ -74,6 +76,11 @@ class GroupLinkStats:
             self._bins[touched, counters] += shares[touched, None, None] * np.array([load.nbits, load.busy])
             self.count_queues(load, amounts.sum())
         self._spans.clear()
+
+    def _snap_to_edges(self, times: Floats) -> Floats:
+        """Undo the rounding by which changes come early, or the last bin of an outage would get traffic."""
+        edges = self._width * np.rint(times / self._width)
+        return np.where(np.abs(times - edges) <= 2 * ROUNDING * edges, edges, times)
 
     def _widen_bins(self, time: float) -> None:
         """Double the bin width until the bins cover `time` [s]."""
@@ -88,6 +95,13 @@ class GroupLinkStats:
 
     def _lengths(self, end: float) -> Floats:
         return np.clip(end - self._width * np.arange(len(self._bins), dtype=float)[:, None], 0.0, self._width)
+
+    def _seconds_up(self, end: float) -> Floats:
+        """Return for how long each link is up in each bin [s]."""
+        seconds = self._lengths(end).repeat(len(self._names), axis=1)
+        for start, stop, links in self.outages:
+            seconds[:, links] -= self._lengths(stop) - self._lengths(start)
+        return np.maximum(seconds, 0.0)
 
     def _carried(self, end: float) -> Floats:
         """Return each bin's bits and busy seconds; background sources drop what the workers leave no room for."""
@@ -119,12 +133,12 @@ class GroupLinkStats:
         num = max(1, math.ceil(end / self._width))
         bins = carried[:num, :, links]
         if self._has_queues:
-            bins = _within_capacity(bins, self._lengths(end)[:num])
+            bins = _within_capacity(bins, self._seconds_up(end)[:num, links])
         return BinnedUsage.from_readings(np.cumsum(bins, axis=0).swapaxes(1, 2), self._width, end).rows(names)
 
 
 def _within_capacity(bins: Floats, lengths: Floats) -> Floats:
-    """Level the bins that overlapping loads have overfilled; an idle bin gets nothing, as its link may be down."""
+    """Level the bins that overlapping loads have overfilled; an idle bin gets nothing, as its flows may be cut."""
     nbits, busy = bins.swapaxes(0, 1)
     capacities = np.divide(nbits * lengths, busy, out=nbits.copy(), where=busy > ROUNDING * lengths)
     factors: Floats = np.divide(spill_over(nbits, capacities), nbits, out=np.ones_like(nbits), where=nbits > 0)

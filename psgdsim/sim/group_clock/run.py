@@ -214,7 +214,7 @@ class GroupClockRun:
         if self._servers:
             outcome.links, outcome.link_bins = self._servers[0].link_results()
         elif keeps_series:
-            cluster.count_background(end)
+            cluster.count_link_states(end)
             outcome.links = cluster.usage.reports(end)
             outcome.link_bins = cluster.usage.bins(end)
         if experiment.may_restart or self._restarts.policy.records:

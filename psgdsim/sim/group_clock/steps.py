@@ -155,7 +155,7 @@ class GroupStepHandler:
             self._begin_step(step + 1, times)
             self._members.apply_losses(step + 1, before)
         cluster.slowdowns.forget(float(workers.step_starts.min()))
-        cluster.count_background(min(float(workers.step_starts.min()), before))
+        cluster.count_link_states(min(float(workers.step_starts.min()), before))
         cluster.links.check_and_prune(float(workers.step_starts.min()), before)
 
     def _begin_step(self, step: int, times: Floats) -> None:

@@ -80,6 +80,30 @@ def test_a_shared_link_is_never_more_than_full(keys, tmp_path):
     assert rates[series["name"] == "host33.down"].max() == pytest.approx(5e6, rel=0.001)
 
 
+@pytest.mark.parametrize("end", [5.0, 5.03])
+def test_the_last_bin_of_an_outage_has_only_what_fits_after_it(end, tmp_path):
+    rows = [["1.5 s", "host3.*", "500 kbit/s"], ["4 s", "host3.*", "0 bit/s"], [f"{end} s", "host3.*", "5 Mbit/s"]]
+    keys = {"world_size": 64, "strategy": {"kind": "all_reduce", "algorithm": "halving_doubling"}}
+    run = psgdsim.run(RING | keys | {"changes": [{"kind": "bandwidth_trace", "rows": rows}]}, out=tmp_path)
+    series = run.link_series
+    is_down = (series["name"] == "host3.up") & (series["start"] >= 4) & (series["start"] < end)
+    assert 8 * series["nbytes"][is_down].sum() <= 5.001e6 * (series["end"][is_down].max() - end)
+
+
+def test_an_estimated_ring_repeats_the_slow_start_after_delays(tmp_path):
+    keys = {
+        "world_size": 33,
+        "model": {"kind": "sized", "parameters": 10_000_000},
+        "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "50 ms"},
+        "network": {"tcp": "nccl"},
+        "changes": [{"kind": "jitter", "mean": "90 ms"}],
+    }
+    estimate = psgdsim.run(RING | keys, out=tmp_path / "estimate").summary
+    exact = psgdsim.run(RING | keys | {"execution": "exact"}, out=tmp_path / "exact").summary
+    assert "group clock" in estimate["ways"]
+    assert estimate["time_s"] == pytest.approx(exact["time_s"], rel=0.07)
+
+
 def test_a_ring_sends_nothing_while_it_waits_for_a_frozen_member(tmp_path):
     series = psgdsim.run(RING | fault("freeze", rank=33), out=tmp_path).link_series
     is_frozen = (series["name"] == "host33.up") & (series["start"] >= 2) & (series["end"] <= 5)
