@@ -15,6 +15,7 @@ from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.units import Bandwidth, Duration, Size, since
 from psgdsim.scenario.disturbances.changes import (
     NO_LINK_EFFECT,
+    ETHERNET_SEGMENT,
     BackgroundLoad,
     Jitter,
     LinkEffect,
@@ -196,7 +197,7 @@ def jitter(
 def loss(
     probability: Annotated[float, Field(gt=0, le=0.5)],
     links: Patterns = "*",
-    segment: Annotated[Size, Field(gt=0)] = 1460.0,
+    segment: Annotated[Size, Field(gt=0)] = ETHERNET_SEGMENT,
     timeout: Duration = 0.2,
 ) -> NetworkChange:
     """Lose TCP segments at random; they are sent again, so messages arrive later.
@@ -213,7 +214,7 @@ def loss(
     Args:
         probability: probability of losing a segment, per link.
         links: affected links, by name or pattern.
-        segment: payload of one segment.
+        segment: payload of one segment; the default grows and shrinks with `network.tcp.mtu`.
         timeout: minimum retransmission timeout, in addition to a round trip; 200 ms in Linux.
     """
     return PacketLoss(_as_patterns(links), probability, segment, timeout)

@@ -16,13 +16,16 @@ from typing import Final, NamedTuple
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.units import BANDWIDTH, TIME
-from psgdsim.core.network_model import TcpModel
+from psgdsim.core.network_model import ETHERNET_MTU, TcpModel
 from psgdsim.scenario.disturbances.link_rows import links_matching, matching_indices
 from psgdsim.scenario.disturbances.other_names import CHANGE_NAMES
 from psgdsim.topologies.base import Topology
 
 MATHIS_CONSTANT: Final = math.sqrt(1.5)
 """The constant C of the formula in `loss`, for periodic losses and one acknowledgement per segment."""
+
+ETHERNET_SEGMENT: Final = 1460.0
+"""The payload of a TCP segment in a packet of `ETHERNET_MTU` [byte]."""
 
 FIRST_WINDOW: Final = 10
 """TCP's initial window: this many segments are always sent at once (RFC 6928)."""
@@ -170,8 +173,11 @@ class PacketLoss(NetworkChange):
     streams: int = 1
 
     def with_tcp(self, tcp: TcpModel | None) -> PacketLoss:
-        """Return the loss for the connections of a TCP model."""
-        return self if tcp is None else replace(self, streams=tcp.streams)
+        """Return the loss for the connections of a TCP model, whose `mtu` changes the default segment."""
+        if tcp is None:
+            return self
+        growth = tcp.mtu - ETHERNET_MTU if tcp.mtu and self.segment == ETHERNET_SEGMENT else 0
+        return replace(self, streams=tcp.streams, segment=self.segment + growth)
 
     def check(self, topology: Topology, num_ranks: int) -> None:
         """Raise `ValueError` if a pattern matches no link, or there are too many pairs of hosts."""

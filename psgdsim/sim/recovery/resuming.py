@@ -16,6 +16,7 @@ from typing import Any, Final
 from psgdsim.base.errors import ResumeMismatchError, ScenarioError
 from psgdsim.base.lazy import jax
 from psgdsim.compat.checkpoints import CURRENT_CALLS_KEY, CURRENT_COLLECTIVES_KEY, TIMELINE_BUDGET_KEY
+from psgdsim.core.network_model import ETHERNET_MTU
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog, RunJournal
 from psgdsim.scenario.disturbances.changes import PacketLoss
@@ -65,8 +66,10 @@ def _timing_signature(experiment: Experiment) -> str:
         parts.append("verdicts")  # ranks wait for them, which moves the later evaluations to other steps
     if faults and _copies_masters(experiment):
         parts.append("master copies")  # releases before 0.11 send none to a worker that joins
-    if any(isinstance(change, PacketLoss) and change.streams > 1 for change in experiment.changes):
-        parts.append("lossy streams")  # releases before 0.22 give them the rate of one connection
+    tcp = experiment.scenario.network.tcp_model
+    has_loss = any(isinstance(change, PacketLoss) for change in experiment.changes)
+    if has_loss and tcp is not None and (tcp.streams > 1 or tcp.mtu not in (None, ETHERNET_MTU)):
+        parts.append("lossy streams")  # releases before 0.22 give them the rate of one connection on plain Ethernet
     return " ".join(map(str, parts))
 
 
