@@ -199,6 +199,8 @@ class Explanation(DisplayableResult):
             yield f'"{IN_TURN.capitalize()}" means that different steps wait for different ranks.'
         if any(bound.what.startswith(_NAMES[causes.IDLE]) for bound in self.bounds[:MAX_ROWS]):
             yield "In pauses, a rank neither computes nor sends: it sleeps, handles messages, or waits for a core."
+        if {TCP_WINDOW, RANDOM_DELAYS} <= {bound.what for bound in self.bounds[:MAX_ROWS]}:
+            yield "Jitter or loss may also cause slow starts, because a connection that waits too long starts again."
         yield from self.caveats()
         if self.limit is not None:
             yield self.limit.advice

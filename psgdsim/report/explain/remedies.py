@@ -228,6 +228,13 @@ def _relieve_tcp(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     yield from _suggest_local_work(setup)
 
 
+def _avoid_delays(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
+    has_loss = any(change["kind"] == "loss" for change in setup.run.data.get("changes", ()))
+    if has_loss and setup.scenario.network.tcp in ("none", "unlimited", "linux", "gloo"):
+        yield from setup.remedy_if_valid("parallel connections", "network.tcp=nccl")
+    yield from _suggest_local_work(setup)
+
+
 def _skip_stragglers(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     parameters = setup.parameters
     if "timeout" in parameters and parameters["timeout"] is None and setup.run.step_seconds:
@@ -335,7 +342,7 @@ _REMEDIES: Final[dict[str, Callable[[_AdviceContext], Iterator[ScenarioRemedy]]]
     SEND_LESS: _send_less,
     SEND_LESS_OFTEN: _send_less_often,
     RELIEVE_TCP: _relieve_tcp,
-    AVOID_DELAYS: _suggest_local_work,
+    AVOID_DELAYS: _avoid_delays,
     SKIP_STRAGGLERS: _skip_stragglers,
     COMPUTE_LESS: _compute_less,
     RECOVER_SOONER: _recover_sooner,

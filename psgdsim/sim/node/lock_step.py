@@ -97,7 +97,7 @@ class LockStepNode(Node):
 
 def refuse_message(tag: str) -> NoReturn:
     """Raise for a message that needs the programs of single workers."""
-    raise EngineNotApplicable(f"strategy (its message {tag!r} belongs to no collective with a price)")
+    raise EngineNotApplicable(f"strategy (its message {tag!r} is not part of a collective that is timed as a whole)")
 
 
 async def answer_without_losses(env: VirtualClock, request: MembershipRequest, world_size: int) -> Any:

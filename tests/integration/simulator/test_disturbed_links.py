@@ -80,14 +80,21 @@ def test_a_shared_link_is_never_more_than_full(keys, tmp_path):
     assert rates[series["name"] == "host33.down"].max() == pytest.approx(5e6, rel=0.001)
 
 
-@pytest.mark.parametrize("end", [5.0, 5.03])
+@pytest.mark.parametrize("end", [25.0, 24.9])
 def test_the_last_bin_of_an_outage_has_only_what_fits_after_it(end, tmp_path):
-    rows = [["1.5 s", "host3.*", "500 kbit/s"], ["4 s", "host3.*", "0 bit/s"], [f"{end} s", "host3.*", "5 Mbit/s"]]
-    keys = {"world_size": 64, "strategy": {"kind": "all_reduce", "algorithm": "halving_doubling"}}
-    run = psgdsim.run(RING | keys | {"changes": [{"kind": "bandwidth_trace", "rows": rows}]}, out=tmp_path)
-    series = run.link_series
-    is_down = (series["name"] == "host3.up") & (series["start"] >= 4) & (series["start"] < end)
-    assert 8 * series["nbytes"][is_down].sum() <= 5.001e6 * (series["end"][is_down].max() - end)
+    rows = [["5 s", "host3.*", "100 Mbit/s"], ["20 s", "host3.*", "0 bit/s"], [f"{end} s", "host3.*", "1 Gbit/s"]]
+    keys = {
+        "world_size": 64,
+        "max_steps": 5,
+        "model": {"kind": "sized", "parameters": 25_000_000},
+        "strategy": {"kind": "all_reduce", "algorithm": "halving_doubling"},
+        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+        "compute": {"kind": "constant", "time": "300 ms"},
+        "changes": [{"kind": "bandwidth_trace", "rows": rows}],
+    }
+    series = psgdsim.run(RING | keys, out=tmp_path).link_series
+    is_down = (series["name"] == "host3.up") & (series["start"] >= 20) & (series["start"] < end)
+    assert 8 * series["nbytes"][is_down].sum() <= 1.001e9 * (series["end"][is_down].max() - end)
 
 
 def test_an_estimated_ring_repeats_the_slow_start_after_delays(tmp_path):
@@ -184,6 +191,19 @@ def test_each_parallel_connection_has_the_rate_of_mathis(world_size, tmp_path):
     rate = 4 * 1460 / 0.08 * (1.5 / 1e-3) ** 0.5
     assert run.summary["time_s"] == pytest.approx(2 * (1 - 1 / world_size) * 4e9 / rate, rel=0.01)
     assert psgdsim.explain(run).bounds[0].what == RANDOM_DELAYS
+
+
+def test_jumbo_frames_raise_the_rate_of_mathis(tmp_path):
+    keys = {"world_size": 2, "model": {"kind": "sized", "parameters": 10**9}, "network": {"tcp": {"mtu": 9000}}}
+    run = psgdsim.run(LONG_LINKS | keys | {"changes": [LOSS["changes"][0] | {"links": "*.up"}]}, out=tmp_path)
+    assert run.summary["time_s"] == pytest.approx(4e9 / (8960 / 0.08 * (1.5 / 1e-3) ** 0.5), rel=0.01)
+
+
+@pytest.mark.parametrize("network", [{}, LINUX], ids=["no tcp", "linux"])
+def test_parallel_connections_are_advised_against_loss(network, tmp_path):
+    run = psgdsim.run(LONG_LINKS | LOSS | network, out=tmp_path)
+    assert "network.tcp=nccl" in psgdsim.explain(run).limit.advice
+    assert psgdsim.what_if(run, "network.tcp=nccl").seconds < 0.7 * run.summary["time_s"]
 
 
 def test_an_outage_that_is_over_is_not_blamed_in_the_next_step(tmp_path):
