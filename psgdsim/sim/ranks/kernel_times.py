@@ -22,7 +22,7 @@ class KernelTimes:
         self._draw = experiment.compute.start(rank, rng.stream(scenario.seed, "compute", rank))
         self._rank_rows = experiment.compute_rows  # the batch size that a drawn time refers to
         self._speed = topology.speed(rank)
-        self._codec_rate = scenario.codec_rate
+        self._codec_rate: float | None = scenario.codec_rate
         self._update_rate = scenario.server_rate if rank >= experiment.world_size else None
         self._codec_device = experiment.codec_device
         self._amount = 0.0  # of the last gradient, as from `measure`
