@@ -39,6 +39,13 @@ def test_invalid_strategy_settings_are_refused(kind, settings, message):
         from_dict({**SCENARIO, "strategy": {"kind": kind, **settings}, "codec": {"kind": "cast"}})
 
 
+@pytest.mark.parametrize("delay", [1, 2])
+def test_a_momentum_share_without_a_delay_is_named(delay):
+    strategy = {"kind": "async_diloco", "momentum_delay": delay, "momentum_share": 0.1}
+    keys = [warning.key for warning in warnings_before(build(from_dict({**SCENARIO, "strategy": strategy})))]
+    assert ("strategy.momentum_share" in keys) is (delay == 1)
+
+
 @pytest.mark.parametrize(("hidden", "period", "used"), [([4], 4, 3), ([4], 6, None), ([], 4, None), ([], 3, 2)])
 def test_a_period_that_the_models_fragments_do_not_divide_is_named(hidden, period, used):
     strategy = {"kind": "decoupled_diloco", "period": period, "fragments": 3}
