@@ -14,8 +14,8 @@ from psgdsim.base.lazy import np
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.units import Bandwidth, Duration, Size, since
 from psgdsim.scenario.disturbances.changes import (
-    NO_LINK_EFFECT,
     ETHERNET_SEGMENT,
+    NO_LINK_EFFECT,
     BackgroundLoad,
     Jitter,
     LinkEffect,
