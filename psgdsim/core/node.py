@@ -101,11 +101,6 @@ class Kernel:
     is_reduction: bool = False
     is_pure: bool | None = None
 
-    def call_on_host(self, *arguments: Any) -> Any:
-        """Return the result by `on_host` if that takes these arguments, and otherwise by `function`."""
-        result = NotImplemented if self.on_host is None else self.on_host(*arguments)
-        return self.function(*arguments) if result is NotImplemented else result
-
     @cached_property
     def as_impure(self) -> Kernel | None:
         """This kernel with `is_pure=False`; None if the kernel is declared pure, or is pure by the rule for None."""
@@ -114,6 +109,12 @@ class Kernel:
         if self.is_pure or (self.is_pure is None and is_taken_as_pure):
             return None
         return replace(self, is_pure=False)
+
+
+def call_on_host(kernel: Kernel, *arguments: Any) -> Any:
+    """Return a kernel's result by `on_host` if that takes these arguments, and otherwise by `function`."""
+    result = NotImplemented if kernel.on_host is None else kernel.on_host(*arguments)
+    return kernel.function(*arguments) if result is NotImplemented else result
 
 
 @dataclass(frozen=True)

@@ -13,13 +13,14 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import Final
 
 from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.errors import PsgdsimError, format_error
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
-from psgdsim.core.node import Kernel
+from psgdsim.core.node import Kernel, call_on_host
 from psgdsim.sim.values.eager import EagerBackend, KernelCallCache, make_read_only
 from psgdsim.sim.values.fork_pool import has_thread_local_config
 from psgdsim.sim.values.handles import (
@@ -184,7 +185,7 @@ class _AsyncCall:
 
     def _compute(self, arguments: Arguments) -> list[Array]:
         kernel = self._kernel
-        function = kernel.call_on_host if kernel.is_concurrent else kernel.function
+        function = partial(call_on_host, kernel) if kernel.is_concurrent else kernel.function
         results = jax.tree.leaves(function(*arguments))
         if kernel.kind == "gradient":
             jax.block_until_ready(results[:1])  # type: ignore[no-untyped-call]

@@ -6,6 +6,7 @@ import operator
 import weakref
 from collections import deque
 from collections.abc import Callable, Hashable
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -13,7 +14,7 @@ import numpy as np
 from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
-from psgdsim.core.node import Kernel
+from psgdsim.core.node import Kernel, call_on_host
 from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, leaf_array, leaf_handle, to_numpy
 from psgdsim.sim.values.impure import call_impure
 from psgdsim.sim.values.tracing import trace_kernel
@@ -161,7 +162,7 @@ class KernelCallCache:
 
     def _run(self, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef]:
         """Run the kernel; return the result's leaves, with handles for arrays, and the result's structure."""
-        function = self._kernel.call_on_host if self._is_on_host else self._kernel.function
+        function = partial(call_on_host, self._kernel) if self._is_on_host else self._kernel.function
         results, result_tree = jax.tree_util.tree_flatten(function(*tree.unflatten(list(map(leaf_array, leaves)))))
         if self._is_on_host:
             make_read_only(results)
