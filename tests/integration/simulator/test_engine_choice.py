@@ -23,12 +23,16 @@ from psgdsim.sim.run import run_clock, run_sim
 ENGINES = {"ring": "vectorized", "synchronous server": "vectorized", "asynchronous server": "arrivals first"}
 
 
+class NewerNetwork(NetworkModel):
+    priority: bool = False
+
+
 class NewerScenario(Scenario):
     noise: float = 0.0
 
 
-class NewerNetwork(NetworkModel):
-    priority: bool = False
+class ScenarioWithNewerNetwork(Scenario):
+    network: NewerNetwork = NewerNetwork()
 
 
 @pytest.fixture(autouse=True)
@@ -57,7 +61,7 @@ def test_arrivals_first_lists_the_keys_of_the_network_that_it_models():
     experiment = experiment_of("asynchronous server", network={"message_overhead": {"nbytes": "40 B"}})
     for priority in (False, True):
         network = NewerNetwork.model_construct(**dict(experiment.scenario.network), priority=priority)
-        scenario = experiment.scenario.model_copy(update={"network": network})
+        scenario = ScenarioWithNewerNetwork.model_construct(**{**dict(experiment.scenario), "network": network})
         assert fast_paths.ARRIVALS_FIRST.applies(replace(experiment, scenario=scenario)) is not priority
 
 
