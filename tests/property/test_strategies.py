@@ -117,8 +117,8 @@ def test_a_failure_names_the_seed_that_shows_it_again():
 
 
 def test_interrupt_stops_the_schedule_search_without_counting_as_failure(monkeypatch):
-    def interrupted(simulation):
-        return replace(RUN(simulation), error=Interrupted(15))
+    def interrupted(simulation, **options):
+        return replace(RUN(simulation, **options), error=Interrupted(15))
 
     monkeypatch.setattr(WatchedSimulation, "run", interrupted)
     with pytest.raises(Interrupted):
