@@ -11,6 +11,7 @@ import sys
 from collections import defaultdict
 from typing import Any
 
+from psgdsim.base.errors import Interrupted
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -183,6 +184,9 @@ def print_errors(num_ranks: int, num_jobs: int) -> None:
         choices, scenario = job(seed, num_ranks)
         estimates = []
         quick, plain = by_group_clock(scenario, estimates.append), by_messages(scenario)
+        for outcome in (quick, plain):
+            if isinstance(outcome.error, Interrupted):  # a signal ends only the run, whose time would look wrong
+                raise outcome.error
         nbytes = [sum(report.sent_nbytes for report in outcome.reports) for outcome in (quick, plain)]
         kind = FAMILIES.get(choices["strategy"], "rings") if estimates else "no estimate"
         if abs(quick.time / plain.time - 1) > 0.1:
