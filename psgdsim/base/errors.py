@@ -78,6 +78,10 @@ class ProtocolError(PsgdsimError):
     """The received bytes are not a valid frame, or the frame was not expected at that point."""
 
 
+class ImpureFunctionError(ScenarioError):
+    """A user's function has state or random numbers that a run could not repeat."""
+
+
 class StrategyError(PsgdsimError):
     """A strategy found an error in the exchanged data."""
 

@@ -53,3 +53,11 @@ PersonalParams: TypeAlias = "dict[int, dict[str, Any]]"
 
 WORKER_STATE: Final = ".state"
 """The key in `PersonalParams` of the bytes that a model's own training code keeps between rounds."""
+
+BROADCAST: Final = ".broadcast"
+"""The key in a server's `PersonalParams` of the bytes that a model's own server rule sends to the clients."""
+
+
+def without_worker_state(arrays: dict[str, Any]) -> dict[str, Any]:
+    """Return the parameters among one rank's `PersonalParams`."""
+    return {name: array for name, array in arrays.items() if name not in (WORKER_STATE, BROADCAST)}

@@ -9,7 +9,7 @@ import typer
 
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import FileArgument, OverridesOption
-from psgdsim.cli.sweep import ExecutorOption, JobsOption, RecomputeOld
+from psgdsim.cli.sweep import ExecutorOption, JobsOption, RecomputeOld, Reuse
 
 
 def plan(
@@ -39,6 +39,7 @@ def plan(
     ] = None,
     jobs: JobsOption = None,
     executor: ExecutorOption = "local",
+    reuse: Reuse = True,
     recompute_old: RecomputeOld = False,
 ) -> None:
     """Find the method that reaches a target first.
@@ -63,6 +64,7 @@ def plan(
         out=out,
         jobs=jobs,
         executor=executor,
+        reuse=reuse,
         recompute_old=recompute_old,
         announce=output.print_message,
     )

@@ -17,6 +17,7 @@ JobsOption = Annotated[int | None, typer.Option(min=1, help="Number of runs at t
 ExecutorOption = Annotated[
     str, typer.Option(metavar="local|slurm|dask", help="Where to run: on this machine or a cluster.")
 ]
+Reuse = Annotated[bool, typer.Option(help="Reuse finished runs; with --no-reuse, they move to outdated/.")]
 RecomputeOld = Annotated[
     bool,
     typer.Option("--recompute-old", help="Recompute the runs from before a corrected result; they move to outdated/."),
@@ -41,6 +42,7 @@ def sweep(
         Path | None,
         typer.Option(metavar="FILE", help="Real mode: run on the machines in this file, as many runs at once as fit."),
     ] = None,
+    reuse: Reuse = True,
     recompute_old: RecomputeOld = False,
     baseline: Annotated[
         bool | None,
@@ -63,6 +65,7 @@ def sweep(
         jobs=jobs,
         executor=executor,
         hosts=hosts,
+        reuse=reuse,
         recompute_old=recompute_old,
         baseline=baseline,
         announce=output.print_message,

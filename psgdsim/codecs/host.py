@@ -20,6 +20,7 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.state.serialiser import UnsavableValueError
 from psgdsim.base.state.snapshots import ObjectSnapshotter
 from psgdsim.base.types import Array, Key, Payload, PyTree
+from psgdsim.base.user_code.reach import StatefulAdapter
 from psgdsim.codecs.base import Codec
 
 REQUIRED_METHODS: Final = "encode(self, update) and decode(self, payload, like)"
@@ -69,7 +70,7 @@ def on_host(make: Callable[[], Any], *, arrays: Literal["numpy", "torch"] = "num
     return Codec(adapter.init, adapter.encode, adapter.decode, is_ragged=True, is_on_host=True)
 
 
-class HostFunctions:
+class HostFunctions(StatefulAdapter):
     """An adapter that gives a user's numpy or PyTorch class the functions `init`, `encode` and `decode`."""
 
     def __init__(self, make: Callable[[], Any], *, is_torch: bool) -> None:

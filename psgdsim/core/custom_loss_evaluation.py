@@ -7,12 +7,13 @@ from functools import cached_property
 from typing import Any
 
 from psgdsim.base.lazy import np
-from psgdsim.base.types import Array, Params
+from psgdsim.base.types import BROADCAST, WORKER_STATE, Array, Params, without_worker_state
 from psgdsim.base.xla.jit import cached_jit
 from psgdsim.core.evaluation import MAX_STREAMED_EVAL_ROWS, Evaluator
 from psgdsim.core.metrics.base import EvaluationRow
 from psgdsim.core.metrics.measures import SamplePredictions
-from psgdsim.models.base import UserLoss, batch_key
+from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
+from psgdsim.models.base import ScoredClient, UserLoss, batch_key
 
 
 @dataclass(frozen=True)
@@ -26,6 +27,8 @@ class CustomLossEvaluator(Evaluator):
 
     def _standard_metrics(self, params: Params) -> EvaluationRow:
         data, row = self.dataset, dict.fromkeys(["train_loss", "test_loss", "test_accuracy"])
+        if self._user_loss.is_personal:
+            return row
         splits = ("train", data.train_inputs, data.train_targets), ("test", data.test_inputs, data.test_targets)
         for split, inputs, targets in splits:
             for name, values in self._score_samples(params, inputs, targets, self._evaluated_ids(inputs)).items():
@@ -54,11 +57,26 @@ class CustomLossEvaluator(Evaluator):
         def predict_shard(worker: int, shard: np.ndarray) -> Any:
             if replicas and worker not in replicas:
                 return None
-            return self._predict(self.with_state(replicas[worker]) if replicas else params, shard)
+            return self._predict(self._worker_inputs(worker, params, replicas.get(worker)), shard)
 
         if not self.measures.of_workers:
             return {}
-        return self.measures.score_workers([predict_shard(*pair) for pair in enumerate(self._evaluated_shards)])
+        row = self.measures.score_workers([predict_shard(*pair) for pair in enumerate(self._evaluated_shards)])
+        if self._user_loss.is_personal:  # the server's model has no score of its own
+            row |= {name: row[name + STATISTIC_SUFFIXES[0]] for name in self.measures.of_workers}
+        return row
+
+    def _worker_inputs(self, worker: int, params: Params, replica: Params | None) -> Params:
+        """Return the model that scores a worker, with the worker's state if the user's `evaluate` takes that."""
+        own = params if replica is None else self.with_state(without_worker_state(replica))
+        if not self._user_loss.is_personal:
+            return own
+        state, broadcast = ((replica or {}).get(key, np.zeros(0, np.uint8)) for key in (WORKER_STATE, BROADCAST))
+        return own | ScoredClient(worker, len(self._evaluated_shards), state, broadcast).as_inputs()
+
+    def _measure_model(self, params: Params, loss: Any, replicas: Any) -> EvaluationRow:
+        models = replicas and {rank: without_worker_state(replica) for rank, replica in replicas.items()}
+        return super()._measure_model(params, loss, models)
 
     def _predict(self, params: Params, ids: np.ndarray) -> Any:
         data, ids = self.dataset, self._usable_ids(ids)

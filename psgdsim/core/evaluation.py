@@ -104,8 +104,8 @@ class Evaluator:
         return set()
 
     def with_state(self, params: Params) -> Any:
-        """Return the parameters with the model state; unshared state is recomputed from fixed training batches."""
-        if self.model.stateful_apply is None or self.model.has_shared_state:
+        """Return the parameters with the model state; if they lack it, recompute it from fixed training batches."""
+        if self.model.stateful_apply is None or (self.model.has_shared_state and split_state(params)[1]):
             return params
         params, size = jax.device_put(params), (self.model.facts.state_batches, self._state_rows)
         for ids in rng.stream(0, "model state").integers(len(self.dataset.train_inputs), size=size):

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+from weakref import WeakSet
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError, format_error, format_value
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Key, PyTree
+from psgdsim.base.user_code.purity import COMPILED_ONCE, PurityRule, traced_behaviour
 
 
 class UpdateContext(NamedTuple):
@@ -50,6 +52,7 @@ class Postprocessor:
 
     def __call__(self, update: PyTree, context: UpdateContext) -> PyTree:
         """Return the changed update; raise `CodecError` if the form changes, or `apply` takes other arguments."""
+        self._check_purity(update, context)
         try:
             changed = self.apply(update, context)
             got = jax.tree.structure(changed), trees.shapes(changed)
@@ -59,3 +62,14 @@ class Postprocessor:
         if got != (expected := (jax.tree.structure(update), trees.shapes(update))):
             raise CodecError(f"the postprocessor {self.name!r} returns {got}; expected the update's form, {expected}")
         return changed
+
+    def _check_purity(self, update: PyTree, context: UpdateContext) -> None:
+        if self in _checked:
+            return
+        subject, draw_advice = f"the postprocessor {self.name!r}", "draw from context.key('noise') with jax.random"
+        rule = PurityRule(subject, COMPILED_ONCE, "keep state in a codec, or count with context.step", draw_advice)
+        rule.check(self.apply, lambda: traced_behaviour(lambda: self.apply(update, context)), is_compiled=True)
+        _checked.add(self)
+
+
+_checked: Final[WeakSet[Postprocessor]] = WeakSet()

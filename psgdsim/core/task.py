@@ -14,9 +14,11 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from psgdsim.base import rng
 from psgdsim.base.arrays import trees
 from psgdsim.base.arrays.layout import Layout
+from psgdsim.base.errors import ProgramError
 from psgdsim.base.io.model_metadata import ModelMetadata
-from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.lazy import flatten_util, jax, jnp, np
 from psgdsim.base.types import Array, Key, Params, PyTree
+from psgdsim.base.user_code.repeatable import RepeatableFunction
 from psgdsim.base.xla import host_arrays
 from psgdsim.base.xla.jaxprs import iter_equations
 from psgdsim.base.xla.jit import HeldArrays, cached_jit, lazy_jit
@@ -183,7 +185,7 @@ class Task:
             labels = self.dataset.train_targets
         if isinstance(labels, RedrawnRows) and self.partition.needs_labels:
             labels = labels[:]  # streamed labels are read only for a partition that looks at them
-        shards = self.partition.split(labels, num_blocks, generator)
+        shards = RepeatableFunction("data.partition", self.seed, self.partition.split)(labels, num_blocks, generator)
         if self.partition.has_rates:
             rows = apportion_rows(self.global_rows, [len(shard) for shard in shards])
         else:
@@ -197,6 +199,17 @@ class Task:
             num_blocks: as in `blocks`.
         """
         return self.blocks(num_blocks).rows
+
+    def samples(self, ids: Sequence[int] | Array) -> Any:
+        """Return training samples as numpy's `(inputs, targets)`, or as the batch that a model's own loss gets.
+
+        Args:
+            ids: the samples; all of a worker's are `task.blocks(node.world_size).shard(node.rank)`.
+        """
+        data, ids = self.dataset, np.asarray(ids)
+        if data.reader is not None and data.has_batches:
+            return data.reader.read(data.train_inputs[ids])
+        return np.array(data.train_inputs[ids]), np.array(data.train_targets[ids])
 
     # --- kernels ----------------------------------------------------------------------------------------------
 
@@ -424,6 +437,11 @@ class Task:
         """Whether any rank in this process has requested the codec's kernels."""
         return self.codec in self._used_codecs
 
+    @property
+    def has_uplink(self) -> bool:
+        """Whether a rank in this process has requested kernels that apply this task's `postprocessors`."""
+        return any({*self.postprocessors} <= {*coding.postprocessors} for coding in self._codec_kernel_cache)
+
     @cached_property
     def uplink(self) -> CodecKernels:
         """The codec's kernels for gradients and anything else that workers send."""
@@ -463,6 +481,23 @@ class Task:
             return jax.tree.unflatten(structure, products)
 
         return Kernel("weighted_sum", call, is_weighted_sum=True, is_linear=True, on_host=on_host)
+
+    @_shared_property
+    def to_vector(self) -> Kernel:
+        """`(tree) -> vector`: the parameters, a gradient or an update as one vector `(d,)`, for any model."""
+        return Kernel("to_vector", lazy_jit(lambda tree: flatten_util.ravel_pytree(tree)[0]))
+
+    @_shared_property
+    def from_vector(self) -> Kernel:
+        """`(vector) -> tree`: the inverse of `to_vector`, with the shapes and dtypes of the model's parameters."""
+
+        def from_vector(vector: Array) -> Any:
+            flat, unravel = flatten_util.ravel_pytree(trees.zeros_like(self.backward.shapes))
+            if vector.shape != flat.shape:
+                raise ProgramError(f"task.from_vector: expected a vector of shape {flat.shape}; got {vector.shape}")
+            return unravel(vector.astype(flat.dtype))
+
+        return Kernel("from_vector", lazy_jit(from_vector))
 
     # --- evaluation, outside the timed loop -------------------------------------------------------------------
 

@@ -19,7 +19,8 @@ from psgdsim.models.modules import from_equinox, from_flax, from_haiku, from_nnx
 from psgdsim.models.precision import in_precision
 from psgdsim.models.pytorch.hugging_face.model import hugging_face
 from psgdsim.models.pytorch.modules import from_torch
-from psgdsim.models.pytorch.worker import Batches, Worker
+from psgdsim.models.pytorch.server import Reply, Server
+from psgdsim.models.pytorch.worker import Batches, EvaluatedWorker, Worker
 from psgdsim.models.quadratic import quadratic
 from psgdsim.models.resnet import resnet
 from psgdsim.models.sized import sized
@@ -28,10 +29,13 @@ from psgdsim.models.transformer import transformer
 
 __all__ = [
     "Batches",
+    "EvaluatedWorker",
     "Facts",
     "Layout",
     "Model",
     "Params",
+    "Reply",
+    "Server",
     "Stage",
     "Worker",
     "binary_linear",

@@ -23,7 +23,7 @@ from psgdsim.models.other_names import NAMES
 from psgdsim.models.tuning import Lora, Patterns, Tuning
 from psgdsim.models.weights import ZEROS, Translate, defining_files, weight_files
 
-StateMode = Literal["auto", "recomputed", "shared"]
+StateMode = Literal["auto", "recomputed", "shared", "separate"]
 
 STATE_KEY: Final = "state"
 """The key that holds the model state in the parameter dict."""
@@ -122,6 +122,7 @@ class UserLoss(NamedTuple):
         needs_full_batches: whether the loss fails on batches smaller than `rows`.
         is_whole: whether the user's `evaluate` computes the values, from a whole split at once.
         has_loss: whether `loss` is among the values.
+        is_personal: whether the user's `evaluate` takes a worker. `params` then also has `ScoredClient.as_inputs`.
     """
 
     goals: Mapping[str, Any]
@@ -130,6 +131,20 @@ class UserLoss(NamedTuple):
     needs_full_batches: bool = False
     is_whole: bool = False
     has_loss: bool = True
+    is_personal: bool = False
+
+
+class ScoredClient(NamedTuple):
+    """The client that a personal `UserLoss` scores; `state` and `broadcast` are vectors of bytes."""
+
+    rank: int
+    world_size: int
+    state: Any
+    broadcast: Any
+
+    def as_inputs(self) -> dict[str, Any]:
+        """Return the fields under keys that no parameter has."""
+        return {f".{name}": value for name, value in self._asdict().items()}
 
 
 class RoundContext(NamedTuple):
@@ -172,15 +187,49 @@ class UserRound(NamedTuple):
 
     Attributes:
         begin: announces the next call of `end`, with the same arguments; that call may then run in the background.
-        end: `(params, state, [ids, ...], RoundContext) -> (params, state, report)`. The state is a vector of bytes, at
-            first empty, and the report is a `RoundReport` in MessagePack.
+        end: `(params, state, [ids, ...], RoundContext, broadcast) -> (params, state, report, result)`. The state is a
+            vector of bytes, at first empty, and the report is a `RoundReport` in MessagePack. The broadcast comes from
+            a `ServerRule`, and the result goes to it; both are bytes too, and None without a rule.
         is_optimizer: whether the code is only an optimizer: the round then takes each batch once, and the state is the
             optimizer's.
     """
 
     begin: Callable[..., None]
-    end: Callable[..., tuple[Params, Any, Any]]
+    end: Callable[..., tuple[Params, Any, Any, Any]]
     is_optimizer: bool
+
+
+class ClientReply(NamedTuple):
+    """A client's reply to a `ServerRule`; `result` has the bytes from a `UserRound`, or else the training loss."""
+
+    rank: int
+    samples: int
+    steps: int
+    staleness: int
+    update: Params
+    result: Any
+
+
+class ServerContext(NamedTuple):
+    """The settings of one step of a server; `learning_rate` is that of the clients."""
+
+    round: int
+    world_size: int
+    total_samples: int
+    learning_rate: float
+
+
+class ServerStep(NamedTuple):
+    """A server before or after a step: its shared parameters, and vectors of bytes; `metrics` is in MessagePack."""
+
+    params: Params
+    state: Any
+    broadcast: Any
+    metrics: Any = None
+
+
+ServerRule = Callable[[ServerStep, Sequence[ClientReply], ServerContext], ServerStep]
+"""A federated server's step, computed by the user's PyTorch code."""
 
 
 class DirectCalls(NamedTuple):
@@ -223,6 +272,7 @@ class PreparedModelInfo:
             the scenario's optimizer.
         classes: the data's classes in the order of the saved model's outputs, if the model defines an order.
         formats_with_units: the formats whose models undo the scale of the data's target.
+        server_rule: the user's code that replaces a federated server's mean.
     """
 
     num_trained: int
@@ -243,6 +293,7 @@ class PreparedModelInfo:
     optimizer: Callable[[float], tuple[Any, Any, Mapping[int, str]]] | None = None
     classes: tuple[str, ...] = ()
     formats_with_units: tuple[str, ...] = ()
+    server_rule: ServerRule | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -344,7 +395,9 @@ class Model:
             `"state"`, and the model has no stages.
         state: how the state is handled. `recomputed`: neither kept nor sent, but recomputed for each evaluation
             from training samples. `shared`: sent with the parameters and averaged whenever the strategy averages.
-            `auto`: the strategy decides (`Models.averages_state`).
+            `auto`: the strategy decides (`Models.averages_state`). If that would be `recomputed`, although
+            `local_parameters` names some of the state, `auto` becomes `separate`: clients keep the named arrays, and
+            send the others uncoded.
         facts: the model's declared properties; see `Facts`.
         setup: set by psgdsim.
     """
@@ -368,7 +421,7 @@ class Model:
     @property
     def has_shared_state(self) -> bool:
         """Whether the parameters that strategies see include the model's state."""
-        return self.stateful_apply is not None and self.state == "shared"
+        return self.stateful_apply is not None and self.state in ("shared", "separate")
 
     @property
     def is_random(self) -> bool:
@@ -404,6 +457,16 @@ class Model:
     def own_round(self) -> UserRound | None:
         """The user's code for a worker's local steps, once the model is built for the data and strategy."""
         return None if self.setup.prepared is None else self.setup.prepared.own_round
+
+    @property
+    def server_rule(self) -> ServerRule | None:
+        """The user's code for a federated server's step, once the model is built for its data."""
+        return None if self.setup.prepared is None else self.setup.prepared.server_rule
+
+    @property
+    def scores_clients(self) -> bool:
+        """Whether the user's evaluation is of one client at a time, once the model is built for its data."""
+        return self.own_loss is not None and self.own_loss.is_personal
 
     @property
     def host(self) -> HostExecutor | None:

@@ -15,6 +15,7 @@ from psgdsim.planning.large_models import check_trainable
 from psgdsim.planning.methods import merge_settings
 from psgdsim.planning.trials import needless_keys
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY
+from psgdsim.report.personal import CLIENT_MEAN_COLUMNS
 from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments, check_seeds
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import ends_at_epsilon
@@ -118,6 +119,9 @@ def common_changes(
         raise ScenarioError(
             f"metric: unknown metric {metric!r}; {name_hint(metric, [*goals, *(m.name for m in metrics)])}"
         )
+    if experiment.strategy.models.is_personal and CLIENT_MEAN_COLUMNS.get(metric) in goals:
+        metric = CLIENT_MEAN_COLUMNS[metric]
+        notes.append(f"personal models are judged by {metric}, the mean of the clients' scores")
     every = task.schedule.evaluate_every
     is_by_time = base.evaluate.seconds is not None
     if is_by_time:  # no one interval suits both the fastest and the slowest of the methods and networks

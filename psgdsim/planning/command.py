@@ -35,6 +35,7 @@ from psgdsim.runs.results import write_text
 from psgdsim.runs.sweeps.executors import choose_executor, use_executor
 from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
 from psgdsim.runs.sweeps.run import sweep_session
+from psgdsim.runs.sweeps.session import ReusePolicy
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.load import read_with_data
 from psgdsim.scenario.parts.local_code import pins_digests
@@ -74,6 +75,7 @@ def plan(
     out: str | os.PathLike[str] | None = None,
     jobs: int | None = None,
     executor: str = "local",
+    reuse: bool = True,
     recompute_old: bool = False,
     quiet: bool = False,
     progress: bool | None = None,
@@ -104,6 +106,7 @@ def plan(
         out: the folder; by default `runs/NAME-plan`.
         jobs: as in `sweep`.
         executor: likewise.
+        reuse: likewise.
         recompute_old: likewise.
         quiet: likewise.
         progress: likewise.
@@ -143,7 +146,7 @@ def plan(
             choose_executor(place, source.objects, candidates.scenarios(), "sim", jobs),
             jobs,
             is_quiet=True,
-            recompute_old=recompute_old,
+            policy=ReusePolicy(reuse, recompute_old),
             on_done=meter.finish,
         ) as run,
     ):

@@ -133,7 +133,8 @@ def scenario_target(results: Iterable[StoredRun]) -> tuple[str, float] | None:
     """Return the metric and the value at which all runs' scenarios stop; None without a common target."""
     targets = set()
     for data in (scenario_data(result.folder) for result in results):
-        target = data.get("target") or {"metric": "test_accuracy", "value": data.get("target_accuracy")}
+        accuracy = "test_accuracy_mean" if data.get("strategy", {}).get("local_parameters") else "test_accuracy"
+        target = data.get("target") or {"metric": accuracy, "value": data.get("target_accuracy")}
         is_budget = target["metric"] == EPSILON_COLUMN and data.get("strategy", {}).get("privacy") is not None
         targets.add(None if is_budget or target["value"] is None else (str(target["metric"]), float(target["value"])))
     return targets.pop() if len(targets) == 1 else None

@@ -16,6 +16,7 @@ from psgdsim.base.output.text_tables import StyledText, VerbatimText
 from psgdsim.core.views.rules import describe_ranks, format_rank_list
 from psgdsim.report.large_models import model_rows
 from psgdsim.report.next_step import SUGGESTED_COMPUTE, suggest_next_command
+from psgdsim.report.personal import CLIENT_MEAN_COLUMNS
 from psgdsim.report.run_setup import has_free_gradients, method_name, network_name
 from psgdsim.report.scripts import script_rows
 from psgdsim.report.units import bytes_text, number_text
@@ -86,9 +87,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         **_efficiency_rows(summary),
         **model_rows(summary),
         "per device": _format_memory(summary.get("device_memory")),
-        "test accuracy": _format_number(final.get("test_accuracy"), ".4f"),
-        "test loss": _format_number(final.get("test_loss"), ".6g"),
-        "train loss": _format_number(final.get("train_loss"), ".6g"),
+        **_score_rows(final, scenario),
         "perplexity": _format_number(final.get("test_perplexity"), ".4g"),
         **{name: _format_number(final.get(name), ".6g") for name in summary.get("metrics", ())},
         **_privacy_rows(summary.get("privacy")),
@@ -99,6 +98,20 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         "trade-off": _format_trade_off(summary, scenario),
     }
     return {name: value for name, value in rows.items() if value is not None}
+
+
+def _score_rows(final: Mapping[str, Any], scenario: Mapping[str, Any]) -> dict[str, str | None]:
+    """Return the rows with accuracy and loss; personal models are judged by their clients' scores."""
+    is_personal = bool((scenario.get("strategy") or {}).get("local_parameters"))
+    rows = {}
+    for name, form in (("test_accuracy", ".4f"), ("test_loss", ".6g"), ("train_loss", ".6g")):
+        text, mean = (_format_number(final.get(column), form) for column in (name, CLIENT_MEAN_COLUMNS.get(name, "")))
+        if is_personal and mean is not None:
+            text = f"{mean}, the mean of the clients' personal models"
+        elif is_personal and text is not None:
+            text = f"{text}, of the server's model without the personal layers"
+        rows[name.replace("_", " ")] = text
+    return rows
 
 
 def styled_status(status: str) -> str:

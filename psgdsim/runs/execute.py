@@ -66,6 +66,7 @@ def prepare(
     started = time.perf_counter()
     with workload.set_up_process(machines):
         identity = start.identity or compute_identity(resolved, mode)  # hash first, so later edits do not count as read
+        identity = replace(identity, probe=identity.probe or start.probe)
         experiment = workload.build(start)
         identity = replace(identity, derived={**identity.derived, **_derived_settings(resolved, experiment.scenario)})
         yield PreparedRun(workload, experiment, identity, machines, stage, started)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
@@ -44,6 +44,7 @@ class RunStart(NamedTuple):
         cache: the task that an earlier run of the same sweep worker has left.
         totals: the totals of a resumed run's earlier commands.
         move_warning: the warning for a real run that began on other machines and continues on this machine.
+        probe: as in `RunIdentity`.
     """
 
     scenario_text: str
@@ -56,6 +57,7 @@ class RunStart(NamedTuple):
     cache: TaskCache | None = None
     totals: RunTotals = RunTotals()
     move_warning: Diagnostic | None = None
+    probe: Mapping[str, Any] | None = None
 
 
 def create_run_folder(

@@ -43,7 +43,13 @@ from psgdsim.runs.restarts import (
     write_interruptions,
 )
 from psgdsim.runs.results import StoredRun, backup, recovery
-from psgdsim.runs.results.identity import CODE_PREFIXES, RunIdentity, compute_identity, read_identity
+from psgdsim.runs.results.identity import (
+    CODE_PREFIXES,
+    RunIdentity,
+    compute_identity,
+    read_identity,
+    with_former_hashes,
+)
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
 from psgdsim.runs.results.read import merge_user_objects
@@ -326,7 +332,7 @@ def _plan_resume(
             f"{run.folder}: strategy.privacy.epsilon has set the noise for the run's length: expected the same "
             "max_steps and epochs; a run with strategy.privacy.noise can be extended"
         )
-    identity = compute_identity(now, run.summary["mode"])
+    identity = with_former_hashes(compute_identity(now, run.summary["mode"]), now, original)
     warnings = [
         *with_code("changed-schedule", _schedule_warnings(before, now)),
         *with_code("outdated-run", resume_warnings(old)),

@@ -95,7 +95,7 @@ def _fill_in_values(outcome: Outcome, experiment: Experiment, run: StoredRun, jo
     )
     outcome.engine, outcome.devices = engine_from_way(run.summary), run.summary["devices"]
     outcome.values_from = run.folder.name
-    if experiment.strategy.models.is_personal:
+    if (run.folder / personal.FILE).exists():
         outcome.personal = personal.read(run.folder / personal.FILE)
     if "best" in run.summary:
         journal.keep_best(BestEvaluation(**run.summary["best"]), checkpoint.read(run.folder / best.FILE).tree)

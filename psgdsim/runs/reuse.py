@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, format_list
 from psgdsim.base.output.log import logger, warn
+from psgdsim.runs import fork_guard
+from psgdsim.runs.probe import Probe, has_user_code, probed_scenario, run_probe, user_constants
 from psgdsim.runs.results import StoredRun, backup, load_run
-from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity
+from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity, with_former_hashes
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
 from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.sweeps.reuse import matches_local_device
@@ -27,12 +30,17 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     run = load_run(folder)
     if run.summary["status"] != "completed":
         return None
-    if differences := _differing_keys(run, stored, compute_identity(resolved, "sim")):
+    wanted = with_former_hashes(compute_identity(resolved, "sim"), resolved, stored)
+    probe = Probe.from_document(stored.probe)
+    if differences := _differing_keys(run, stored, wanted) or _probe_differences(probe, resolved):
         raise PsgdsimError(
             f"{folder}: its run differs in {format_list(differences, 5)}; a run never overwrites: choose another out=, "
             "leave that out for a new folder, or remove this one"
         )
-    logger.info(f"{folder}: reusing its finished simulation, whose scenario and inputs are the same")
+    check = "" if probe is None or probe.error else ", as are the first updates and a small evaluation"
+    if has_user_code(resolved) and not check:
+        check = "; only the hash of your code could be compared"
+    logger.info(f"{folder}: reusing its finished simulation, whose scenario and inputs are the same{check}")
     if is_outdated(run):
         warn(
             "outdated-run",
@@ -42,6 +50,24 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     for warning in read_remarks(run.summary):
         logger.info(warning)
     return run
+
+
+def store_probe(resolved: Scenario, run: StoredRun) -> None:
+    """Give a completed simulation with the user's code the probe that `finished_run` repeats."""
+    identity = read_identity(run.folder)
+    if identity is not None and run.error is None and has_user_code(resolved) and not fork_guard.is_needed():
+        replace(identity, probe=run_probe(probed_scenario(resolved), resolved)._asdict()).write(run.folder)
+
+
+def _probe_differences(stored: Probe | None, resolved: Scenario) -> list[str]:
+    if stored is None:
+        return []
+    if fork_guard.is_needed():  # this process cannot compute
+        now = stored._replace(constants=user_constants(resolved))
+    else:
+        now = run_probe(stored.scenario, resolved)
+    difference = stored.difference(now)
+    return [] if difference is None else [f"what your code computes ({difference})"]
 
 
 def _differing_keys(run: StoredRun, stored: RunIdentity, wanted: RunIdentity) -> list[str]:

@@ -20,7 +20,7 @@ from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import RunStart
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.reuse import finished_run
+from psgdsim.runs.reuse import finished_run, store_probe
 from psgdsim.runs.tracking.background import track_in_background
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.runs.workload import Mode
@@ -70,7 +70,8 @@ def run(
         track: experiment trackers to feed during the run: `tensorboard`, `mlflow`, `wandb`, or a list of such names.
         hosts: a file with the machines on which the ranks of real mode are started by ssh; by default this machine.
         check: whether to raise an error if the run fails; the run folder is written either way.
-        reuse: whether to return the completed simulation in `out`, if the fingerprints match.
+        reuse: whether to return the completed simulation in `out`, if the fingerprints match. With the user's code, the
+            first updates and a small evaluation are repeated after the run, and must come out the same at a reuse.
 
     Returns:
         The run, read from its folder.
@@ -111,6 +112,8 @@ def run(
             else:
                 with prepare(resolved, mode, start, machines, callbacks.stage) as prepared:
                     result = execute(prepared, folder, start, callbacks.progress, is_named=out is not None)
+        if may_reuse and out is not None:
+            store_probe(resolved, result)
     return raise_if_failed(replace(result, _objects=scenario_objects(resolved)), check=check)
 
 

@@ -197,9 +197,10 @@ def _simulate(run: ActiveRun) -> Outcome:
         for line in devices.mixed_device_warnings(model):
             warn("device-choice", line)
     run.live.enter_stage("compiling and simulating")
-    shared = SharedStateCheck(run.experiment)
-    outcome = run_sim(run.experiment, run.progress, run.live)
-    outcome.warnings += with_code("shared-variable", shared.warnings())
+    with run.experiment.seeded_programs():
+        shared = SharedStateCheck(run.experiment)
+        outcome = run_sim(run.experiment, run.progress, run.live)
+        outcome.warnings += with_code("shared-variable", shared.warnings())
     return outcome
 
 

@@ -37,6 +37,10 @@ if TYPE_CHECKING:
 MODULE: Final = "psgdsim.runs.worker"
 FOLLOW_FLAG: Final = "--follow"
 
+PROBE_MODE: Final = "probe"
+PROBE_FILE: Final = "probe.json"
+"""A request in this mode only computes its `probe`, and writes the result to this file in its folder."""
+
 POLL_INTERVAL: Final = 1.0
 """The interval between checks that the sweep is still alive [s]."""
 
@@ -45,6 +49,7 @@ class RunRequest(NamedTuple):
     """A run to execute: the scenario (resolved and as written), mode, folder, hosts and parts of `RunStart`.
 
     `modules` register parts of the scenario, and are not listed in `plugins`. `share` is a `budget.MachineShare`.
+    `probe` is a `Probe` as plain data, which the run stores.
     """
 
     text: str
@@ -56,6 +61,7 @@ class RunRequest(NamedTuple):
     warnings: Sequence[tuple[str, str]] = ()
     modules: Sequence[str] = ()
     share: Sequence[int] = ()
+    probe: Mapping[str, Any] | None = None
 
     def to_json_line(self) -> str:
         """Return the request as one line of JSON."""
@@ -138,9 +144,9 @@ def _handle_request(
         for module in request.modules:
             import_plugin(module, has_objects=True)
         resolved = scenario.loads(request.text, request.out)
-        if request.mode == "sim":  # the sweep cannot know the GPUs of a cluster's machines
+        if request.mode != "real":  # the sweep cannot know the GPUs of a cluster's machines
             devices.prepare(resolved, is_real=False)
-        failure = pins_digests(execute_request)(request, resolved, progress, stage, cache).error
+        failure = pins_digests(execute_request)(request, resolved, progress, stage, cache)
     except PsgdsimError as error:
         return RunReply(str(error), type(error).__name__)
     return RunReply(None if failure is None else str(failure), type(failure).__name__, has_results=True)
@@ -152,8 +158,26 @@ def execute_request(
     progress: Callable[..., None] | None = None,
     stage: Callable[..., None] | None = None,
     cache: TaskCache | None = None,
+) -> BaseException | None:
+    """Serve a request in this process; return the error of a run that has failed."""
+    if request.mode != PROBE_MODE:
+        return _run_request(request, resolved, progress, stage, cache).error
+    from psgdsim.runs.probe import run_probe
+
+    assert request.probe is not None
+    probe, folder = run_probe(request.probe["scenario"], resolved), Path(request.out)
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / PROBE_FILE).write_text(json.dumps(probe._asdict()), encoding="utf-8")
+    return None
+
+
+def _run_request(
+    request: RunRequest,
+    resolved: Scenario,
+    progress: Callable[..., None] | None,
+    stage: Callable[..., None] | None,
+    cache: TaskCache | None,
 ) -> StoredRun:
-    """Run the scenario of a request in this process."""
     from psgdsim.runs import preflight
     from psgdsim.runs.execute import execute, extend_shorter_run, prepare
     from psgdsim.runs.folder import RunStart
@@ -166,11 +190,11 @@ def execute_request(
     folder, machines = preflight.check(resolved, mode, request.out, hosts)
     head_start = ReusedRun.from_document(request.head_start)
     warnings = tuple(from_label(label, text) for label, text in request.warnings)
-    start = RunStart(request.written, warnings=warnings, reused_run=head_start, cache=cache)
+    start = RunStart(request.written, warnings=warnings, reused_run=head_start, cache=cache, probe=request.probe)
     if head_start.source and resolved.checkpoint:
         if result := extend_shorter_run(resolved, folder, start):
             return result
-        start = RunStart(request.written)
+        start = RunStart(request.written, probe=request.probe)
     with prepare(resolved, mode, start, machines, stage) as prepared:
         return execute(prepared, folder, start, progress)
 

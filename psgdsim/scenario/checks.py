@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import Any
 
 from pydantic import BaseModel
@@ -135,26 +136,32 @@ def _timed_as_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str
 
 
 def _named_metrics(scenario: ScenarioFields) -> list[tuple[str, Metric]]:
-    built = [(spec.kind, spec.build()) for spec in scenario.evaluate.metrics]
+    built = [(spec.kind, spec.build(scenario.seed)) for spec in scenario.evaluate.metrics]
     return [(metric.name or kind, metric) for kind, metric in built]
 
 
-def build_metric_set(scenario: ScenarioFields, model: Model) -> MetricSet:
-    """Return the measures that a scenario asks for, without the workers' test samples."""
+def build_metric_set(scenario: ScenarioFields, model: Model, *, has_test_samples: bool = True) -> MetricSet:
+    """Return the measures of a scenario, without the workers' test samples; personal models are scored per worker."""
     metrics, strategy = dict(_named_metrics(scenario)), scenario.strategy.build()
     loss_goals = {} if model.own_loss is None else model.own_loss.goals
     columns = {f"{split}_{name}": goal for name, goal in loss_goals.items() for split in ("train", "test")}
     of_loss, of_workers = {name: goal for name, goal in columns.items() if name not in STANDARD_GOALS}, []
-    if scenario.evaluate.per_worker:
+    if model.scores_clients:
+        of_loss = {name: goal for name, goal in of_loss.items() if name.startswith("test_")}
+    is_personal = model.scores_clients or strategy.models.is_personal
+    if scenario.evaluate.per_worker or (is_personal and has_test_samples and model.facts.has_values):
         of_workers = ["test_loss"] if model.own_loss is None or model.own_loss.has_loss else []
         of_workers += ["test_accuracy"] if model.has_accuracy else []
         of_workers += [name for name in of_loss if name.startswith("test_")]
         of_workers += [name for name, metric in metrics.items() if metric.score is not None]
     have_own_models = not strategy.models.is_replicated and 0 in strategy.counting_ranks(scenario.world_size)
-    have_own_models |= strategy.models.is_personal
+    have_own_models |= is_personal
     is_wanted = bool(of_workers) or any(metric.needs_replicas for metric in metrics.values())
     needs_replicas, is_private = have_own_models and is_wanted, strategy.updates.privacy is not None
-    return MetricSet(metrics, of_workers, needs_replicas=needs_replicas, of_loss=of_loss, is_private=is_private)
+    measures = MetricSet(metrics, of_workers, needs_replicas=needs_replicas, of_loss=of_loss, is_private=is_private)
+    return replace(
+        measures, scores_own_models=scenario.evaluate.per_worker and bool(of_workers) and not model.scores_clients
+    )
 
 
 def metric_goals(scenario: ScenarioFields, model: Model) -> dict[str, Goal]:

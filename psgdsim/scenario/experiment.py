@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Final
@@ -14,7 +15,9 @@ from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.io.row_series import LazyRows
 from psgdsim.base.lazy import jax
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
-from psgdsim.base.types import Params, PersonalParams
+from psgdsim.base.randomness.factory_rng import seeded_without_lock
+from psgdsim.base.types import BROADCAST, WORKER_STATE, Params, PersonalParams
+from psgdsim.base.user_code.repeatable import RepeatableFunction
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.compute_times.devices import Accelerator
@@ -31,13 +34,19 @@ from psgdsim.models.base import Model
 from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
-from psgdsim.scenario.building.custom_training import build_optimizer, custom_training_lines
+from psgdsim.scenario.building.custom_training import (
+    build_optimizer,
+    check_attackable,
+    check_own_code,
+    custom_training_lines,
+)
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
 from psgdsim.scenario.building.flops import BatchTimeReason, resolve_flops_by_size
 from psgdsim.scenario.building.initial_metadata import align_dataset, task_metadata
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, build_partition, inherited_metadata, load_data
 from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
+from psgdsim.scenario.building.purity import check_parts, seeded_compute
 from psgdsim.scenario.building.tcp_preset import network_notes, simulated_network
 from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large_model
 from psgdsim.scenario.checks import build_metric_set, metric_goals
@@ -252,7 +261,7 @@ class Experiment:
         model_lines = [*task.model.lines(), *custom_training_lines(self.scenario, task.model)]
         parts = [*data_lines(task.dataset), *model_lines, *task.measures.lines(), *privacy_lines(task)]
         if note := self.strategy.describe(task, self.world_size):
-            parts.append(note)
+            parts += note.splitlines()
         return [*parts, *fault_lines, *self._host_lines(), *self._trace_lines()]
 
     def _host_lines(self) -> list[str]:
@@ -270,6 +279,12 @@ class Experiment:
             return [TRACE_OFF_NOTE]
         return []
 
+    def seeded_programs(self, *numbers: int) -> AbstractContextManager[None]:
+        """Seed the global generators while a user's programs run; `numbers` tell processes apart."""
+        if self.scenario.strategy.part.is_built_in:
+            return nullcontext()
+        return seeded_without_lock(self.scenario.seed, f"programs {numbers}")
+
     def initial_models(self) -> list[Params]:
         """Return the parameters with which the strategy's programs begin, for each trained model."""
         return [
@@ -278,16 +293,28 @@ class Experiment:
         ]
 
     @property
+    def is_personal(self) -> bool:
+        """Whether each client has a model of its own: local parameters, or a state that `evaluate=` reads."""
+        return self.strategy.models.is_personal or self.task.model.scores_clients
+
+    @property
     def keeps_local(self) -> bool:
-        """Whether a server's workers may pass something to `Node.keep_local`: parameters, or the state of `train=`."""
-        return self.strategy.models.is_personal or (self.is_server_driven and self.task.model.own_round is not None)
+        """Whether ranks may pass something to `Node.keep_local`: parameters, or the state of the user's code."""
+        has_own_code = self.task.model.own_round is not None or self.task.model.server_rule is not None
+        return self.is_personal or (self.is_server_driven and has_own_code)
 
     def personal_models(self, models: Sequence[Params], personal: PersonalParams) -> dict[int, list[Params]]:
-        """Return each worker's models: the server's, with the worker's local parameters, if any."""
-        return {
-            rank: [trees.replace_leaves(model, personal[rank]) if rank in personal else model for model in models]
-            for rank in range(self.world_size)
-        }
+        """Return each worker's models: the server's, with the worker's local parameters, and what `evaluate=` reads."""
+        broadcast = personal.get(self.world_size, {}).get(BROADCAST)
+
+        def of_worker(model: Params, local: Mapping[str, Any]) -> Params:
+            own = trees.replace_leaves(model, local) if local else model
+            if not self.task.model.scores_clients:
+                return own
+            states = {WORKER_STATE: local.get(WORKER_STATE), BROADCAST: broadcast}
+            return own | {key: state for key, state in states.items() if state is not None}
+
+        return {rank: [of_worker(model, personal.get(rank, {})) for model in models] for rank in range(self.world_size)}
 
     @cached_property
     def redundancy(self) -> float:
@@ -411,7 +438,7 @@ def build(
     inherited = inherited_metadata(scenario)
     dataset = align_dataset(trained or inherited, dataset)
     rows = dataset.epoch_samples
-    strategy: Strategy = scenario.strategy.build()
+    strategy: Strategy = scenario.strategy.build(scenario.seed)
     partition = build_partition(scenario, dataset)
     if scenario.global_rows > rows and not strategy.steps.has_epochs:
         more = "raise data.num_samples, or " if "num_samples" in scenario.data.parameters else ""
@@ -425,12 +452,13 @@ def build(
             f"{scenario.data.kind!r} and model {scenario.model.kind!r}"
         )
     model = build_model(scenario, dataset)
+    check_own_code(scenario, model, strategy)
     task = Task(
         model=model,
         dataset=dataset,
         partition=partition,
         optimizer=build_optimizer(scenario, model, dataset),
-        codec=scenario.codec.build(),
+        codec=scenario.codec.build(scenario.seed),
         seed=scenario.seed,
         global_rows=scenario.global_rows,
         schedule=_build_schedule(scenario, model, steps_per_epoch or max(1, rows // scenario.global_rows)),
@@ -444,6 +472,7 @@ def build(
         task.blocks(strategy.steps.num_blocks(scenario.world_size))
     task = with_accountant(scenario, strategy.updates.privacy, _with_metrics(scenario, strategy, task))
     _check_task(scenario, strategy, task)
+    check_attackable(scenario, task)
     if (large := large_model(scenario, task)) is not None:
         _check_shapes(scenario, large.task(task))
         _check_task(scenario, strategy, large.task(task))
@@ -454,7 +483,7 @@ def build(
 
 def retime_experiment(experiment: Experiment, scenario: Scenario, clock: Clock | None = None) -> Experiment:
     """Return an experiment with the same task, for a scenario that differs only in network and compute times."""
-    return _assemble_experiment(scenario, experiment.task, scenario.strategy.build(), clock, is_timed=True)
+    return _assemble_experiment(scenario, experiment.task, scenario.strategy.build(scenario.seed), clock, is_timed=True)
 
 
 def _assemble_experiment(
@@ -465,14 +494,14 @@ def _assemble_experiment(
     counted, reason = resolve_flops_by_size(scenario, task, large)
     compute_lines = () if reason is None else [reason.note()]
     scenario = resolve_compute(counted, task, clock) if is_timed else scenario
-    compute = scenario.compute.build()
+    compute = seeded_compute(scenario)
     if is_timed:
         compute.load()
     return Experiment(
         scenario=scenario,
         world_size=scenario.world_size,
         task=task,
-        strategy=with_faults(strategy, (spec.build() for spec in scenario.faults)),
+        strategy=with_faults(strategy, (spec.build(scenario.seed) for spec in scenario.faults)),
         topology=placed_topology(scenario),
         compute=compute,
         changes=_load_changes(scenario),
@@ -504,7 +533,7 @@ def read_files(scenario: Scenario) -> None:
 
 
 def _load_changes(scenario: Scenario) -> tuple[NetworkChange, ...]:
-    changes: tuple[NetworkChange, ...] = tuple(spec.build() for spec in scenario.changes)
+    changes: tuple[NetworkChange, ...] = tuple(spec.build(scenario.seed) for spec in scenario.changes)
     topology = build_network(scenario) if changes else None
     for i, change in enumerate(changes):
         with value_errors_as(ScenarioError, f"changes.{i}."):
@@ -518,7 +547,7 @@ def _load_faults(scenario: Scenario) -> tuple[Fault, ...]:
     faults = []
     for i, spec in enumerate(scenario.faults):
         with value_errors_as(ScenarioError, f"faults.{i}."):
-            faults.append(spec.build().load(scenario.world_size))
+            faults.append(spec.build(scenario.seed).load(scenario.world_size))
     return tuple(faults)
 
 
@@ -534,19 +563,25 @@ def placed_topology(scenario: Scenario) -> TopologyPart:
         ScenarioError: a file that describes the network has changed since the scenario was read.
     """
     with value_errors_as(ScenarioError, "topology."):
-        return scenario.hosts.place(scenario.topology.build(), scenario.num_servers)
+        topology: TopologyPart = scenario.topology.build(scenario.seed)
+        if not scenario.topology.part.is_built_in:
+            topology = replace(topology, build=RepeatableFunction("topology", scenario.seed, topology.build))
+        return scenario.hosts.place(topology, scenario.num_servers)
 
 
 def _with_metrics(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
     """Return the task with the scenario's metrics; raise `ScenarioError` if the data or the outputs do not fit."""
-    measures, schedule = build_metric_set(scenario, task.model), task.schedule
+    has_test_samples = len(task.dataset.test_inputs) > 0
+    measures, schedule = build_metric_set(scenario, task.model, has_test_samples=has_test_samples), task.schedule
     criteria = [schedule.keep_best, schedule.target and schedule.target.criterion]
     of_test = ("test_loss", "test_accuracy", *(name for name in measures.of_loss if name.startswith("test_")))
     on_test = [criterion.metric for criterion in criteria if criterion and criterion.metric in of_test]
     on_test += [name for name, metric in measures.metrics.items() if metric.score is not None]
     if measures.of_workers:
         on_test.append("evaluate.per_worker")
-    if on_test and not len(task.dataset.test_inputs):
+    if task.model.scores_clients:
+        on_test.append("evaluate= with a worker")
+    if on_test and not has_test_samples:
         got = f"data {scenario.data.kind!r} has none"
         raise ScenarioError(f"scenario {scenario.name!r}: {on_test[0]} needs test samples; {got}")
     if not measures.goals:
@@ -556,7 +591,7 @@ def _with_metrics(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
         shards = [blocks.shard(block) for block in range(len(blocks.rows))]
         measures = replace(measures, test_shards=partition_test_samples(task.dataset, shards, scenario.seed))
     try:
-        measured = replace(task, measures=measures.for_data(task.dataset))
+        measured = replace(task, measures=measures.for_data(task.dataset, scenario.seed))
         measured.evaluator.check(jax.eval_shape(lambda: task.init.function(0, None).params))
     except Exception as error:  # a user's model may raise anything
         message = str(error) if type(error) is ValueError else format_error(error)
@@ -586,11 +621,12 @@ def _check_fragments(experiment: Experiment) -> None:
 
 
 def _check_shapes(scenario: Scenario, task: Task) -> None:
-    """Raise `ScenarioError` if the model is too large or cannot be encoded by the codec; uses only shapes."""
+    """Raise `ScenarioError` if the model is too large, or a part does not fit it or is impure; uses only shapes."""
     params = jax.eval_shape(lambda: task.init.function(0, None).params)
     if task.model.facts.has_values:
         check_memory(scenario, sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(params)))
     check_codecs(scenario, task, params)
+    check_parts(scenario, task, params)
 
 
 def _build_schedule(scenario: Scenario, model: Model, steps_per_epoch: int) -> Schedule:
@@ -605,12 +641,15 @@ def _build_schedule(scenario: Scenario, model: Model, steps_per_epoch: int) -> S
     aim = None
     if target is not None:
         aim = StopTarget(MetricCriterion(target.metric, goals[target.metric]), target.value, target.patience)
+    accuracy = scenario.target_accuracy
+    if accuracy is not None and scenario.strategy.build().models.is_personal:  # the server's model is not trained
+        aim, accuracy = StopTarget(MetricCriterion("test_accuracy_mean", "max"), accuracy), None
     return Schedule(
         steps_per_epoch=steps_per_epoch,
         last_step=min(stops),
         evaluate_every=_steps_between_evaluations(scenario, steps_per_epoch),
         evaluate_seconds=scenario.evaluate.seconds,
-        target_accuracy=scenario.target_accuracy,
+        target_accuracy=accuracy,
         max_time=scenario.max_time,
         checkpoint_every=_interval_steps(saved, steps_per_epoch) if isinstance(saved, Interval) else None,
         checkpoint_seconds=saved if isinstance(saved, float) else None,

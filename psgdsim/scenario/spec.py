@@ -22,7 +22,7 @@ from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, Val
 from psgdsim.base.errors import PsgdsimError, correct_typo, name_hint
 from psgdsim.base.parts.registry import REQUIRED, PartParameter, PartRegistry, RegisteredPart
 from psgdsim.base.parts.settings import Settings
-from psgdsim.base.randomness.factory_rng import seeded_if_imported
+from psgdsim.base.user_code.repeatable import repeatable_draws
 from psgdsim.base.xla.jit import enable_jit_cache
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart, datasets, partitions
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, FAMILY_BY_PRODUCT
@@ -35,9 +35,6 @@ PARTITION: Final = "partition"
 
 CACHED_FAMILIES: Final = frozenset({"model", "optimizer", "schedule", "codec"})
 """The families whose built-in parts are pure functions of their parameters."""
-
-SEEDED_FAMILIES: Final = frozenset({"model", "dataset"})
-"""The families whose user-defined factories may draw from the global random generators, as `random_split` does."""
 
 MAX_CACHED_PARTS: Final = 64
 """The number of such parts that are cached, together with their compiled functions."""
@@ -78,23 +75,22 @@ class PartSpec:
         such parts return the same object if the parts are built in. A user-defined factory is called every time.
 
         Args:
-            seed: determines what a user-defined factory of `SEEDED_FAMILIES` draws from the global generators.
+            seed: determines what a user-defined factory draws from the global generators.
 
         Raises:
             ValueError: the factory rejects the combination of parameters.
         """
         if not _is_cacheable(self):
             with self._seed_scope(seed):
-                return self.build_anew()
+                return self.build_anew(seed)
         return _build_cached(_SpecCacheKey(repr(self), tuple(spec.part for spec in iter_specs(self)), self))
 
     def _seed_scope(self, seed: int) -> AbstractContextManager[None]:
-        is_users = self.part.family in SEEDED_FAMILIES and not _is_built_in(self.part)
-        return seeded_if_imported(seed, self.part.family) if is_users else nullcontext()
+        return nullcontext() if _is_built_in(self.part) else repeatable_draws(self.part.factory, seed, self.part.family)
 
-    def build_anew(self) -> Any:
+    def build_anew(self, seed: int = 0) -> Any:
         """Build a new object, bypassing the cache."""
-        return self.part.build(**{name: _build_nested(value) for name, value in self.parameters.items()})
+        return self.part.build(**{name: _build_nested(value, seed) for name, value in self.parameters.items()})
 
     def document(self) -> dict[str, Any]:
         """Return the spec as plain data that reads back as an equal spec; quantities carry units."""
@@ -125,7 +121,7 @@ class DataSpec(PartSpec):
             demand: for a loader that has a parameter of this name.
         """
         with self._seed_scope(seed):
-            part: DatasetPart = self.build_anew()
+            part: DatasetPart = self.build_anew(seed)
             if part.load_batches is None or not (as_batches or part.load is part.load_batches):
                 load: Callable[..., Dataset] = part.load
             else:
@@ -186,13 +182,13 @@ def _is_cacheable(value: Any) -> bool:
     return not isinstance(value, dict) or all(map(_is_cacheable, value.values()))
 
 
-def _build_nested(value: Any) -> Any:
+def _build_nested(value: Any, seed: int) -> Any:
     if isinstance(value, PartSpec):
-        return value.build()
+        return value.build(seed)
     if isinstance(value, list | tuple):
-        return type(value)(_build_nested(item) for item in value)
+        return type(value)(_build_nested(item, seed) for item in value)
     if isinstance(value, dict):
-        return {key: _build_nested(item) for key, item in value.items()}
+        return {key: _build_nested(item, seed) for key, item in value.items()}
     return value
 
 

@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 from psgdsim.base.grouping import group_pairs
 from psgdsim.base.parts.aliases import AliasTarget, PartPreset, aliased_key, aliases_of, iter_aliases
 from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
-from psgdsim.scenario.reading.keys import MappingSchema, keys_of_part, keys_of_section, value_at
+from psgdsim.scenario.reading.keys import MappingSchema, keys_of_part, keys_of_section
+from psgdsim.scenario.reading.presets import matching_presets
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.yaml.document import parse_key_path
 from psgdsim.scenario.yaml.writer import as_yaml
 
 
@@ -40,17 +40,7 @@ def preset_rows(family: PartRegistry) -> list[PresetRow]:
 
 def preset_titles(family: PartRegistry, spec: Mapping[str, Any]) -> list[str]:
     """Return the names that papers have for a spec in the standard spelling, such as FedProx."""
-    presets = (entry for entry in family.names.kinds.values() if isinstance(entry, PartPreset) and entry.title)
-    return [preset.title for preset in presets if _matches_preset(spec, preset)]
-
-
-def _matches_preset(spec: Mapping[str, Any], preset: PartPreset) -> bool:
-    is_fixed = all(value_at(parse_key_path(key), spec) == value for key, value in preset.fixed.items())
-    return (
-        spec.get("kind") == preset.kind
-        and is_fixed
-        and all(value_at(parse_key_path(key), spec) for key in preset.defaults)
-    )
+    return [preset.title for preset in matching_presets(family, spec)]
 
 
 def kind_aliases(part: RegisteredPart) -> list[str]:

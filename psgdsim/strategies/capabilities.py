@@ -10,6 +10,7 @@ from pydantic import Field
 
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Count, Settings
+from psgdsim.base.types import Params
 from psgdsim.core.privacy import PrivacyBudget
 from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
@@ -144,6 +145,9 @@ class Models:
             run fails on a mismatch.
         is_sharded: whether each server has a part of the model, and only workers have the whole model.
         is_personal: whether workers keep personal parameters, passed to `Node.keep_local`.
+        keeps_state: `(params)` -> whether the personal parameters include some of the model's state.
+        shares_worker_state: whether workers pass the state of `train=` to `Node.keep_local`, so that `evaluate=` can
+            take a worker.
         is_bitwise: whether ranks must compute bit-identical results; simulations then always use `execution: exact`.
         evaluates_average: whether `checkpoint` receives the result of `Task.evaluated`, as schedule-free optimizers
             need.
@@ -164,6 +168,8 @@ class Models:
     averages_state: bool = False
     seed_offsets: Callable[[int], Sequence[int]] = lambda _world_size: (0,)
     shard: Shard | None = None
+    keeps_state: Callable[[Params], bool] = lambda _params: False
+    shares_worker_state: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -187,6 +193,8 @@ class Updates:
         privacy: the noise that a server adds to the sum of the updates in each step; evaluations then report `epsilon`.
         island: the number of neighbouring ranks that each send one shard of the same update.
         fragments: the number of fragments that are exchanged one by one, if the model has that many arrays.
+        no_rule_reason: why a model with `aggregate=` is refused; None if the server calls the model's rule.
+        keys_of_mean: the strategy's parameters that have no effect if such a rule replaces the mean.
     """
 
     is_encoded: bool = True
@@ -203,6 +211,8 @@ class Updates:
     privacy: PrivacyBudget | None = None
     island: int = 1
     fragments: int = 1
+    no_rule_reason: str | None = "does not call it; use fedavg or fedbuff"
+    keys_of_mean: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -50,7 +50,8 @@ _KIND_ALIASES: Final[dict[str, PartPreset | RejectedAlias]] = {
         "{kind: fedavg, client_fraction: 1.0, aggregation: {kind: median}}",
     ),
     "fednova feddyn fedma fedmd moon ditto pfedme qfedavg fedpaq": RejectedAlias(
-        "psgdsim lacks this method; a client's round can be your own PyTorch function (docs/training_step.md)"
+        "psgdsim lacks this method; a client's round and the server's step can be your own PyTorch functions "
+        "(docs/training_step.md, docs/server_step.md)"
     ),
     "pipeline pipeline_parallel gpipe pipedream tensor_parallel model_parallel megatron split_learning": RejectedAlias(
         "psgdsim simulates data parallelism only; to divide a model's memory among workers,", "{kind: fsdp}"
@@ -132,6 +133,18 @@ def _translate_num_clients(entry: AliasInput) -> dict[str, float]:
     return {"client_fraction": entry.value / num}
 
 
+def _translate_cohort(entry: AliasInput) -> dict[str, Any]:
+    """Divide it by `world_size`, for `client_fraction`."""
+    return {**_translate_num_clients(entry), "rounding": "nearest"}  # 29 / 100 * 100 is less than 29
+
+
+def _translate_weighted(entry: AliasInput) -> dict[str, Any]:
+    """Read `false` as `client_weights: equal`."""
+    if not isinstance(entry.value, bool):
+        raise AliasError(RejectedAlias("expected true or false; got $value"))
+    return {"client_weights": "samples" if entry.value else "equal"}
+
+
 def _translate_server_optimizer(entry: AliasInput) -> dict[str, Any]:
     """Without a kind, take `sgd` at learning rate 1, which is how a server steps without an optimizer."""
     if not isinstance(entry.value, dict) or "kind" in entry.value:
@@ -163,26 +176,34 @@ GOSSIP_ALIASES: Final[dict[str, AliasTarget]] = {
     ),
 }
 
+_NUM_CLIENTS: Final = "clients_per_round num_clients_per_round cohort_size concurrency"
+_MIN_CLIENTS: Final = "min_fit_clients min_train_nodes"
+
 CLIENT_ALIASES: Final[dict[str, AliasTarget]] = {
     "C fraction fraction_fit fraction_train participation participation_rate sample_fraction": "client_fraction",
-    "clients_per_round num_clients_per_round cohort_size concurrency": _translate_num_clients,
+    _NUM_CLIENTS: _translate_num_clients,
     "E epochs epochs_per_round client_epochs num_local_epochs": "local_epochs",
     "period H inner_steps num_local_steps steps_per_round": "local_steps",
     "mu proximal_mu prox_mu": "proximal",
     "B local_batch_size": RejectedAlias("the clients' batch is the scenario's", top_level="batch_size: $value"),
-    "min_fit_clients min_train_nodes": RejectedAlias(
-        "Flower takes the larger of a share and a number, but psgdsim only one; for a number in place of the share,",
+    _MIN_CLIENTS: RejectedAlias(
+        "this strategy takes either a share or a number; for a number in place of the share,",
         "clients_per_round: $value",
     ),
     "min_available_clients min_available_nodes": RejectedAlias("all world_size clients are available; remove it"),
     "fraction_evaluate fraction_eval min_evaluate_clients": RejectedAlias(
         "the server evaluates; to score each client as well,", top_level="evaluate.per_worker: true"
     ),
-    "weighted": accept_only(
-        True, RejectedAlias("clients are weighted by their samples, unless there is an aggregation")
-    ),
+    "weighted": accept_only(False, RejectedAlias("only fedavg weights clients by their samples; remove it")),
 }
 """The names of Flower and of the papers, for all federated strategies."""
+
+FEDAVG_ALIASES: Final[dict[str, AliasTarget]] = {
+    **CLIENT_ALIASES,
+    _NUM_CLIENTS: _translate_cohort,
+    _MIN_CLIENTS: "min_clients",
+    "weighted": _translate_weighted,
+}
 
 SERVER_OPTIMIZER_ALIASES: Final[dict[str, AliasTarget]] = {
     "server_optimizer": _translate_server_optimizer,

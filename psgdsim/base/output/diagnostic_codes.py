@@ -51,6 +51,7 @@ WARNING_CODES: Final = {
     "rare-evaluations": ("evaluate", "Evaluations are too rare to rank the runs."),
     "reduced-parallelism": ("", "Fewer cores or processes compute than the machine has."),
     "renamed-columns": ("", "A recorded value is stored under another name."),
+    "same-experiment": ("", "Rows of a sweep are one experiment, or a row is another method than its name."),
     "replaced-setting": ("", "One setting or part replaces another."),
     "rounded-period": ("strategy.period", "The period is rounded to whole fragments."),
     "same-batches": ("data", "Several ranks read the same batches."),

@@ -11,6 +11,11 @@ _CLI_ENV_VAR: Final = "PSGDSIM_COMMAND_LINE"
 """Set while a command runs; in the environment, as the command's threads and processes give advice too."""
 
 
+def is_command_line() -> bool:
+    """Return whether psgdsim was called as a command."""
+    return _CLI_ENV_VAR in os.environ
+
+
 def cli_or_python(command: str, python: str) -> str:
     """Return the first text if psgdsim was called as a command, and else the second.
 
@@ -18,7 +23,7 @@ def cli_or_python(command: str, python: str) -> str:
         >>> f"choose another {cli_or_python('--out', 'out=')}"
         'choose another out='
     """
-    return command if _CLI_ENV_VAR in os.environ else python
+    return command if is_command_line() else python
 
 
 def setting_advice(key: str, value: str) -> str:
@@ -44,7 +49,7 @@ def sim_mode_advice() -> str:
 @contextmanager
 def cli_wording() -> Iterator[None]:
     """Let advice name flags for the duration of a block."""
-    is_nested = _CLI_ENV_VAR in os.environ
+    is_nested = is_command_line()
     os.environ[_CLI_ENV_VAR] = "1"
     try:
         yield

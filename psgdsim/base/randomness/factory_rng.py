@@ -27,7 +27,14 @@ def seeded_if_imported(seed: int, purpose: str) -> Iterator[None]:
 
     A library that the block itself imports is seeded right after the import.
     """
-    with RNG_LOCK, contextlib.ExitStack() as stack:
+    with RNG_LOCK, seeded_without_lock(seed, purpose):
+        yield
+
+
+@contextlib.contextmanager
+def seeded_without_lock(seed: int, purpose: str) -> Iterator[None]:
+    """Like `seeded_if_imported`, for a block that waits for other threads, which seed the generators for themselves."""
+    with contextlib.ExitStack() as stack:
 
         def seed_module(name: str, module: ModuleType) -> None:
             read, restore, set_seed = _RNG_ACCESSORS[name](module)

@@ -35,3 +35,13 @@ def generator_state(value: Any) -> Any:
         with suppress(NotImplementedError):  # the system's generator has none
             return value.getstate()
     return value.get_state() if is_instance_lazy(value, "torch", "Generator") else None
+
+
+def set_generator_state(generator: Any, state: Any) -> None:
+    """Give a generator a result of `generator_state`."""
+    if is_instance_lazy(generator, "numpy.random", "Generator"):
+        generator.bit_generator.state = state
+    elif is_instance_lazy(generator, "random", "Random"):
+        generator.setstate(state)
+    else:
+        generator.set_state(state)

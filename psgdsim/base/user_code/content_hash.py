@@ -40,10 +40,14 @@ _HASHED_NAMES: Final = {
 """The names that stored hashes have for modules, and then for single classes, that are called otherwise today."""
 
 
-def content_digest(root: object) -> str:
+def content_digest(root: object, *, is_former: bool = False) -> str:
     """Return a hash of all that an object refers to: attributes, arrays, and the user's code with its globals.
 
     Functions and classes of installed libraries count by name. Files that the object reads do not count.
+
+    Args:
+        root: the object.
+        is_former: whether to hash as psgdsim 0.22 did, where a global counted if any attribute had its name.
 
     Example:
         >>> def scale(factor):
@@ -51,15 +55,18 @@ def content_digest(root: object) -> str:
         >>> [content_digest(scale(factor)) == content_digest(scale(2)) for factor in (2, 3)]
         [True, False]
     """
-    return _hash_object_graph(root, _object_parts)
+
+    def former_parts(value: Any) -> list[Any]:
+        return _function_parts(value, is_former=True) if isinstance(value, FunctionType) else _object_parts(value)
+
+    return _hash_object_graph(root, former_parts if is_former else _object_parts)
 
 
 def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
     """Return a hash of a factory that has no file, and the user's functions that the factory refers to.
 
-    This is stricter than `content_digest`, whose hashes are in stored runs and must not change. A notebook's variable
-    counts only if read by the code, and not because an attribute has the same name. The names of arguments count, as do
-    the attributes of functions and the user's modules that a function imports.
+    This is stricter than `content_digest`, whose hashes are in stored runs and must not change. The names of
+    arguments count, as do the attributes of functions and the user's modules that a function imports.
     """
     functions = []
 
@@ -70,6 +77,47 @@ def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
         return _object_parts(value) + _factory_only_parts(value)
 
     return _hash_object_graph(factory, parts_of), functions
+
+
+def module_constants(root: object) -> dict[str, str]:
+    """Return a short hash of each number, text, function and class of the user's modules that an object's code uses.
+
+    The keys are `MODULE.NAME`. Code that looks names up, as with `getattr`, may use all of a module's. Variables that
+    the code assigns do not count, nor do those of a notebook, most of which are unrelated.
+    """
+    used: dict[str, Any] = {}
+    assigned: set[str] = set()
+    for function in factory_digest(root)[1]:
+        code, home = function.__code__, function.__globals__
+        assigned |= {f"{home.get('__name__')}.{name}" for name in _bytecode_operands(code, "STORE_GLOBAL")}
+        used |= dict(_used_constants(function))
+    return {name: content_digest(parts)[:12] for name, parts in sorted(used.items()) if parts and name not in assigned}
+
+
+def _used_constants(function: FunctionType) -> Iterator[tuple[str, list[Any]]]:
+    code, home = function.__code__, function.__globals__
+    read = _bytecode_operands(code, "LOAD_GLOBAL", "LOAD_NAME")
+    values = [*closure_values(function).values(), *map(home.get, read)]
+    values += map(_import_user_module, _bytecode_operands(code, "IMPORT_NAME"))
+    spaces = [(home, list(home) if "globals" in read else read)]
+    for space in (vars(value) for value in values if isinstance(value, ModuleType)):
+        spaces.append((space, list(space) if {"getattr", "vars"} & {*read} else code_names(code)))
+    for space, names in spaces:
+        module = space.get("__name__", "")
+        if is_users(top_level_name(module)):
+            yield from (
+                (f"{module}.{name}", _constant_parts(space.get(name), module)) for name in names if name[:2] != "__"
+            )
+
+
+def _constant_parts(value: Any, module: str) -> list[Any]:
+    """Return a number or a text, or the code of a module's own function or class; else nothing."""
+    if type(value) in (bool, int, float, str):
+        return [value]
+    if isinstance(value, FunctionType):
+        return [value.__code__, value.__defaults__ and [part for part in value.__defaults__ if type(part) in _ATOMS]]
+    members = _class_attributes(value).values() if isinstance(value, type) and value.__module__ == module else ()
+    return [member.__code__ for member in members if isinstance(member, FunctionType)]
 
 
 def global_generator_digests() -> dict[str, str]:
@@ -185,14 +233,15 @@ def _unwrap_step(step: Any) -> Any:
     return getattr(step, "__wrapped__", step) if is_hooked else step
 
 
-def _function_parts(function: FunctionType) -> list[Any]:
+def _function_parts(function: FunctionType, *, is_former: bool = False) -> list[Any]:
     parts = [function.__qualname__, *closure_values(function).values()]
     if is_library(function.__globals__.get("__name__", "")):
         return parts
     names = code_names(function.__code__)
+    read = names if is_former else _bytecode_operands(function.__code__, "LOAD_GLOBAL", "LOAD_NAME")
     spaces = [function.__globals__]
     for space in spaces:  # it grows by the user's modules, for `nets.UNet`
-        for value in (space[name] for name in names if name in space):
+        for value in (space[name] for name in names if name in space and (name in read or space is not spaces[0])):
             parts.append(value)
             is_user_module = isinstance(value, ModuleType) and not is_library(value.__name__)
             if is_user_module and all(vars(value) is not known for known in spaces):

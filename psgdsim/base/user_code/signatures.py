@@ -21,6 +21,18 @@ def num_required_args(function: Callable[..., Any]) -> int:
     return sum(param.default is param.empty and param.kind <= param.POSITIONAL_OR_KEYWORD for param in parameters)
 
 
+def takes_argument(function: Callable[..., Any], index: int, name: str) -> bool:
+    """Return whether a function requires the positional argument `index`, or has one there that is called `name`.
+
+    Example:
+        >>> takes_argument(lambda net, worker=None: 0, 1, "worker"), takes_argument(lambda net, k=5: 0, 1, "worker")
+        (True, False)
+    """
+    if not accepts_num_args(function, index + 1):
+        return False
+    return num_required_args(function) > index or [*inspect.signature(function).parameters][index:][:1] == [name]
+
+
 def accepts_num_args(function: Any, num: int) -> bool:
     """Return whether an object can be called with this many positional arguments.
 

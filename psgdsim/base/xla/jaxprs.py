@@ -6,6 +6,8 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.lazy import jax, np
+
 if TYPE_CHECKING:
     from jax.extend.core import Jaxpr, JaxprEqn, Literal, Var
 
@@ -110,3 +112,25 @@ def count_multiplications(equation: Any) -> int:
     if equation.primitive.name == "conv_general_dilated":
         return results * math.prod(equation.invars[1].aval.shape[axis] for axis in axes.rhs_spec[1:])
     return results
+
+
+def describe_jaxpr(value: Any) -> Any:
+    """Return a jaxpr, or a part of a jaxpr, as nested tuples of text and bytes."""
+    from jax.extend.core import Literal
+
+    if hasattr(value, "eqns"):
+        consts = getattr(value, "consts", ())
+        value = getattr(value, "jaxpr", value)
+        steps = [(eqn.primitive.name, eqn.invars, [*eqn.params.values()]) for eqn in value.eqns]
+        return describe_jaxpr([consts, steps, value.outvars])
+    if isinstance(value, list | tuple):
+        return tuple(map(describe_jaxpr, value))
+    if isinstance(value, Literal):
+        return np.asarray(value.val).tobytes()
+    if isinstance(value, jax.core.Tracer):
+        return id(value)
+    if isinstance(value, jax.Array) and jax.numpy.issubdtype(value.dtype, jax.dtypes.prng_key):
+        value = jax.random.key_data(value)
+    if hasattr(value, "__array__") and not isinstance(value, type):
+        return np.asarray(value).tobytes()
+    return repr(value) if isinstance(value, int | float | str) else str(getattr(value, "aval", ""))

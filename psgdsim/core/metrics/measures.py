@@ -10,6 +10,8 @@ from typing import Any, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, format_error, format_value
 from psgdsim.base.lazy import np
+from psgdsim.base.user_code.repeatable import RepeatableFunction
+from psgdsim.base.user_code.sources import is_built_in
 from psgdsim.core.metrics.base import STANDARD_GOALS, WORKERS_KEY, EvaluationRow, Goal, Metric
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES, worker_statistics
 from psgdsim.core.privacy import EPSILON_COLUMN, PrivacyAccountant
@@ -42,17 +44,27 @@ class SamplePredictions(NamedTuple):
         )
 
 
+def _repeatable(metric: Metric, seed: int) -> Metric:
+    """Return a metric whose value does not depend on the evaluations before it, which differ between the modes."""
+    functions = {name: getattr(metric, name) for name in ("score", "per_sample", "of_model")}
+    users = {name: function for name, function in functions.items() if function and not is_built_in(function)}
+    seeded: dict[str, Any] = {name: RepeatableFunction("it", seed, function) for name, function in users.items()}
+    return replace(metric, **seeded)
+
+
 @dataclass(frozen=True)
 class MetricSet:
     """The values that an evaluation reports besides loss and accuracy.
 
     Args:
         metrics: the metrics by column name.
-        of_workers: the columns that are also computed for each worker; empty without `evaluate.per_worker`.
+        of_workers: the columns that are also computed for each worker; empty without `evaluate.per_worker` or
+            personal models.
         test_shards: the ids of each worker's test samples, for the columns in `of_workers`.
         needs_replicas: whether workers have different models, and an evaluation needs every worker's model.
         of_loss: the goal of each further value of a model's `UserLoss`, by column name.
         is_private: whether the strategy declares a privacy budget.
+        scores_own_models: whether clients with local parameters also score their models before the server averages.
         accountant: the privacy accountant, which gives the column `epsilon`.
     """
 
@@ -62,6 +74,7 @@ class MetricSet:
     needs_replicas: bool = False
     of_loss: Mapping[str, Goal] = field(default_factory=dict)
     is_private: bool = False
+    scores_own_models: bool = False
     accountant: PrivacyAccountant | None = None
 
     @property
@@ -79,10 +92,11 @@ class MetricSet:
             row | ({} if self.accountant is None else {EPSILON_COLUMN: self.accountant.epsilon(step)}) for row in rows
         ]
 
-    def for_data(self, dataset: Dataset) -> MetricSet:
-        """Return the measures with each metric's `for_data` applied; a `ValueError` says what does not fit."""
+    def for_data(self, dataset: Dataset, seed: int = 0) -> MetricSet:
+        """Return the measures with `for_data` applied, and seeded; a `ValueError` says what does not fit."""
         fitted = {name: metric.for_data(dataset) for name, metric in self.metrics.items() if metric.for_data}
-        return replace(self, metrics={**self.metrics, **fitted})
+        metrics = {**self.metrics, **fitted}
+        return replace(self, metrics={name: _repeatable(metric, seed) for name, metric in metrics.items()})
 
     @property
     def positive_classes(self) -> dict[str, str]:

@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 from psgdsim.base import rng
 from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
@@ -32,13 +32,22 @@ from psgdsim.models.pytorch.layout import infer_layout
 from psgdsim.models.pytorch.multiplications import count_multiplications
 from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.rounds import make_user_round
+from psgdsim.models.pytorch.server import AggregateFn
 from psgdsim.models.pytorch.tensors import torch
+from psgdsim.models.pytorch.user_aggregation import TorchServerRule
 from psgdsim.models.pytorch.user_loss import UserLossNetwork, make_user_loss
 from psgdsim.models.pytorch.user_optimizer import MakeOptimizer, create_optimizers, make_optimizer_round
 from psgdsim.models.tuning import format_names
 
 NUM_TIME_CONSTANTS: Final = 10
 """The number of time constants over which a running mean is recomputed."""
+
+
+class _UserCode(NamedTuple):
+    """The arguments of `from_torch` that any kind of network can have."""
+
+    optimizer: MakeOptimizer | None
+    aggregate: AggregateFn | None
 
 
 def unprepared(prepare: Callable[[Model, ModelContext], Model], predict: Predict, state: StateMode) -> Model:
@@ -59,6 +68,8 @@ def prepare_model(
     create: Callable[[ModelContext], TorchNetwork],
     fit: Callable[[Model, TorchNetwork], Model] = lambda model, _: model,
     optimizer: MakeOptimizer | None = None,
+    *,
+    aggregate: AggregateFn | None = None,
 ) -> Model:
     """Create a model's network and return the completed model; `fit` may choose another loss.
 
@@ -70,7 +81,7 @@ def prepare_model(
     if importlib.util.find_spec("torch") is None:
         raise ValueError(f"needs PyTorch: {install_command('torch')}")
     allow_loader_processes()
-    build = functools.partial(_build_model, model, problem, create, fit, optimizer)
+    build = functools.partial(_build_model, model, problem, create, fit, _UserCode(optimizer, aggregate))
     return cpu_redirect.build_on_cpu_if_possible(build) if is_only_checking() else build()
 
 
@@ -79,7 +90,7 @@ def _build_model(
     problem: ModelContext,
     create: Callable[[ModelContext], TorchNetwork],
     fit: Callable[[Model, TorchNetwork], Model],
-    optimizer: MakeOptimizer | None,
+    code: _UserCode,
 ) -> Model:
     try:
         with torch_scope(rng.derive(problem.seed, "init", 0) % 2**32, devices.usable_accelerator()):
@@ -91,8 +102,8 @@ def _build_model(
             else:
                 model = fit(model, network)
                 _check_outputs(model, network)
-            if optimizer is not None:
-                create_optimizers(optimizer, network.module, 1.0)
+            if code.optimizer is not None:
+                create_optimizers(code.optimizer, network.module, 1.0)
         host = _make_executor(network)
     except PsgdsimError:
         raise
@@ -102,13 +113,12 @@ def _build_model(
         raise ValueError(
             str(error) if is_ours else f"{type(error).__name__}: {error}".splitlines()[0] + where
         ) from error
-    return _with_user_training(_bind_network(model, network, host), network, host, optimizer)
+    return _with_user_training(_bind_network(model, network, host), network, host, code)
 
 
-def _with_user_training(
-    model: Model, network: TorchNetwork, host: HostExecutor, optimizer: MakeOptimizer | None
-) -> Model:
+def _with_user_training(model: Model, network: TorchNetwork, host: HostExecutor, code: _UserCode) -> Model:
     """Return the model with the user's training code attached."""
+    optimizer = code.optimizer
 
     def make_optimizer(learning_rate: float) -> tuple[Any, Any, dict[int, str]]:
         assert optimizer is not None
@@ -123,6 +133,8 @@ def _with_user_training(
         info = replace(info, own_round=make_user_round(network, host, is_optimizer=optimizer is not None))
     elif optimizer is not None:
         info = replace(info, optimizer=make_optimizer)
+    if code.aggregate is not None:
+        info = replace(info, server_rule=TorchServerRule(code.aggregate, network))
     return replace(model, setup=replace(model.setup, prepared=info))
 
 

@@ -95,10 +95,6 @@ def _pull_back(network: TorchNetwork, tensors: Tensors, *, is_training: bool) ->
     return total
 
 
-def _split_scores(network: Any, tensors: Tensors) -> Any:
-    return network.split_scores(tensors[".inputs"], tensors[".targets"], int(tensors[".samples"]))
-
-
 _FUNCTIONS: Final[dict[str, Callable[[Any, Tensors], Tensors]]] = {
     "loss": _compute_loss,
     "gradient": _compute_gradient,
@@ -108,7 +104,7 @@ _FUNCTIONS: Final[dict[str, Callable[[Any, Tensors], Tensors]]] = {
     "training pull back": functools.partial(_pull_back, is_training=True),
     "token scores": token_scores,
     "scores": lambda network, tensors: network.scores(tensors[".inputs"], tensors[".targets"], int(tensors[".first"])),
-    SPLIT_SCORES: _split_scores,
+    SPLIT_SCORES: lambda network, tensors: network.split_scores(tensors),
     ROUND: run_round,
     direct.GRADIENT: direct.compute_gradient,
     direct.STEPS: direct.run_sgd_steps,

@@ -18,6 +18,7 @@ from psgdsim.models.pytorch import losses
 from psgdsim.models.pytorch.building import prepare_model, unprepared
 from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.network import TorchNetwork
+from psgdsim.models.pytorch.server import AggregateFn
 from psgdsim.models.pytorch.tensors import to_tensor, torch
 from psgdsim.models.pytorch.token_counts import CountFn, make_term_counter
 from psgdsim.models.pytorch.user_loss import EvaluateFn, LossFn, UserLossNetwork
@@ -34,6 +35,7 @@ def from_torch(
     *,
     loss: LossFn | None = None,
     train: TrainFn | None = None,
+    aggregate: AggregateFn | None = None,
     evaluate: EvaluateFn | None = None,
     optimizer: MakeOptimizer | None = None,
     goals: Mapping[str, str] | None = None,
@@ -60,7 +62,11 @@ def from_torch(
         train: `(module, batches, worker)`, a worker's whole round in any PyTorch code, for strategies with local steps.
             The function trains the module in place, and may return a dict of numbers for `steps.csv`. Time is charged
             for each batch consumed. See `Batches` and `Worker`.
-        evaluate: `(module, batches) -> dict`, the scores of a whole split, in place of the means of `loss`.
+        aggregate: `(module, replies, server)`, a server's step in any PyTorch code, in place of the mean of `fedavg` or
+            `fedbuff`. The function changes the module in place, and may return a dict of numbers for `steps.csv`.
+            `train` may then also return tensors, which go to the server. See `Reply` and `Server`.
+        evaluate: `(module, batches) -> dict`, the scores of a whole split, in place of the means of `loss`. With a
+            third argument, an `EvaluatedWorker`, it scores each federated client on that client's test samples.
         optimizer: `(module) -> optimizer`, or a tuple of optimizers and schedulers, in place of the scenario's
             `optimizer`. A second argument without a default gets the scenario's learning rate. The scenario's
             `clip_norm` applies.
@@ -72,7 +78,7 @@ def from_torch(
     if hasattr(make, "state_dict") and not isinstance(make, type):
         raise ValueError("from_torch: expected a function that creates a module, such as lambda: Net(); got a module")
     _check_loss(loss, goals or {}, evaluate)
-    _check_functions(train, evaluate, optimizer, count)
+    _check_functions(train, aggregate, evaluate, optimizer, count)
     if count is not None and (loss is None or train is not None):
         raise ValueError("from_torch: count: expected loss=, whose terms it counts, and no train=")
     changing = () if isinstance(state, str) else tuple(state)
@@ -104,10 +110,12 @@ def from_torch(
             )
         return network
 
-    def prepare(model: Model, problem: ModelContext) -> Model:
-        return prepare_model(model, problem, partial(create, model), _choose_loss, optimizer)
+    def prepare(model: Model, problem: ModelContext, aggregate: AggregateFn | None = None) -> Model:
+        return prepare_model(model, problem, partial(create, model), _choose_loss, optimizer, aggregate=aggregate)
 
-    model = unprepared(prepare, predict, cast(StateMode, state) if isinstance(state, str) else "shared")
+    # Stored runs hash the closure of `prepare`, so it must not gain a variable.
+    preparation = prepare if aggregate is None else partial(prepare, aggregate=aggregate)
+    model = unprepared(preparation, predict, cast(StateMode, state) if isinstance(state, str) else "shared")
     facts = replace(model.facts, has_own_loss=has_own_loss, of_optimizer=_used_optimizer_keys(train, optimizer))
     return replace(model, facts=facts, is_correct=None if has_own_loss else model.is_correct)
 
@@ -121,11 +129,12 @@ def _used_optimizer_keys(train: TrainFn | None, optimizer: MakeOptimizer | None)
     return None
 
 
-def _check_functions(train: Any, evaluate: Any, optimizer: Any, count: Any) -> None:
+def _check_functions(train: Any, aggregate: Any, evaluate: Any, optimizer: Any, count: Any) -> None:
     example = "lambda net: torch.optim.Adam(net.parameters())"
     expected = {
         "train": (train, (3,), "(net, batches, worker)"),
-        "evaluate": (evaluate, (2,), "(net, batches)"),
+        "aggregate": (aggregate, (3,), "(net, replies, server)"),
+        "evaluate": (evaluate, (2, 3), "(net, batches), or of (net, batches, worker)"),
         "count": (count, (1,), "the batch"),
         "optimizer": (optimizer, (1, 2), f"the module, such as {example}"),
     }

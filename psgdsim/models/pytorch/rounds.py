@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 from collections.abc import Mapping, Sequence
@@ -12,7 +13,7 @@ import msgspec
 from psgdsim.base import rng
 from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.lazy import np
-from psgdsim.base.types import Params
+from psgdsim.base.types import BROADCAST, Params
 from psgdsim.models.base import RoundContext, RoundReport, UserRound
 from psgdsim.models.host import HostCall, HostExecutor, read_only
 from psgdsim.models.pytorch import worker_state
@@ -22,6 +23,8 @@ from psgdsim.models.pytorch.worker import Batches, Worker, frozen_copy, lend_mod
 
 ROUND: Final = "round"
 """The function of the `HostCall`."""
+
+_RAGGED_OUTPUTS: Final = (".state", ".report", ".result")
 
 
 # --- where PyTorch computes ---------------------------------------------------------------------------------------
@@ -38,14 +41,20 @@ def run_round(network: TorchNetwork, tensors: Tensors) -> dict[str, Any]:
     ids = np.split(to_numpy(tensors[".ids"]), to_numpy(tensors[".ends"])[:-1])
     batches = Batches(ids, network.round_batch, turn.num_samples)
     state = worker_state.unpack_state(to_numpy(tensors[".state"]), network.device)
-    worker = Worker(turn, state, functools.partial(_start_module_copy, network, tensors, network.original_data))
+    is_replying = BROADCAST in tensors
+    broadcast = worker_state.unpack_state(to_numpy(tensors[BROADCAST]), network.device) if is_replying else {}
+    start = functools.partial(_start_module_copy, network, tensors, network.original_data)
+    worker = Worker(turn, state, start, broadcast)
     assert network.round_fn is not None
     with lend_module(network.module):
-        values = _to_metrics(network.round_fn(batches, worker, turn))
-        packed = worker_state.pack_state(worker.state)  # it may refer to gradients, which are dropped afterwards
+        result = _to_dict(network.round_fn(batches, worker, turn), is_replying=is_replying)
+        values = _to_metrics(result, is_replying=is_replying)
+        # Both may refer to gradients, which are dropped afterwards.
+        packed = worker_state.pack_state(worker.state)
+        packed_result = worker_state.pack_state(result if is_replying else {}, "the result of train")
     runs = [(rows, len([*group])) for rows, group in itertools.groupby(batches.taken)]
     report = np.frombuffer(msgspec.msgpack.encode(RoundReport(runs, values)), np.uint8)
-    return network.trained | network.current_state() | {".state": packed, ".report": report}
+    return network.trained | network.current_state() | {".state": packed, ".report": report, ".result": packed_result}
 
 
 def _start_module_copy(network: TorchNetwork, tensors: Tensors, initial: Tensors) -> Any:
@@ -54,19 +63,27 @@ def _start_module_copy(network: TorchNetwork, tensors: Tensors, initial: Tensors
     return frozen_copy(network.module, before)
 
 
-def _to_metrics(result: Any) -> dict[str, float]:
-    """Return the result of a `TrainFn` as named numbers."""
+def _to_dict(result: Any, *, is_replying: bool) -> dict[Any, Any]:
+    """Return the result of a `TrainFn` by name; `is_replying` says whether it goes to the user's `aggregate`."""
     if result is None:
         return {}
-    is_state_dict = isinstance(result, Mapping) and any("." in str(name) for name in result)
+    is_state_dict = not is_replying and isinstance(result, Mapping) and any("." in str(name) for name in result)
     if is_state_dict or isinstance(result, tuple | list | torch.nn.Module):
         got = "state_dict" if is_state_dict else type(result).__name__
         raise ValueError(
             f"train: expected it to return a dict of numbers, the loss, or None; got a {got}. "
             "psgdsim takes the new parameters from the module that it was given"
         )
-    named = result if isinstance(result, Mapping) else {"loss": result}
-    return {name: float(to_scalar_tensor("train", name, value).detach()) for name, value in named.items()}
+    return dict(result) if isinstance(result, Mapping) else {"loss": result}
+
+
+def _to_metrics(result: Mapping[Any, Any], *, is_replying: bool) -> dict[str, float]:
+    """Return the numbers for `steps.csv`; any other entry is an error, unless it goes to the server."""
+    metrics = {}
+    for name, value in result.items():
+        with contextlib.suppress(ValueError, TypeError) if is_replying and name != "loss" else contextlib.nullcontext():
+            metrics[name] = float(to_scalar_tensor("train", name, value).detach())
+    return metrics
 
 
 # --- where the strategy runs --------------------------------------------------------------------------------------
@@ -75,7 +92,7 @@ def _to_metrics(result: Any) -> dict[str, float]:
 def make_user_round(network: TorchNetwork, host: HostExecutor, *, is_optimizer: bool) -> UserRound:
     """Return the rounds of a network, which need no jax program."""
 
-    def call(params: Params, state: Any, batches: Sequence[np.ndarray], turn: RoundContext) -> HostCall:
+    def call(params: Params, state: Any, batches: Sequence[np.ndarray], turn: RoundContext, broadcast: Any) -> HostCall:
         seed = rng.derive(network.problem.seed, "round", turn.rank, turn.serial) % 2**31
         inputs = {
             ".ids": np.concatenate(batches),
@@ -84,14 +101,16 @@ def make_user_round(network: TorchNetwork, host: HostExecutor, *, is_optimizer: 
             ".turn": np.frombuffer(msgspec.msgpack.encode(turn), np.uint8),
             ".seed": seed,
         }
+        if broadcast is not None:
+            inputs[BROADCAST] = broadcast
         arrays = {name: read_only(array) for name, array in (params | inputs).items()}
         outputs = {name: np.empty_like(arrays[name]) for name in params}
-        return HostCall(ROUND, arrays, outputs | {".state": None, ".report": None}, turn.rank)
+        return HostCall(ROUND, arrays, outputs | dict.fromkeys(_RAGGED_OUTPUTS), turn.rank)
 
-    def end(*arguments: Any) -> tuple[Params, Any, Any]:
-        result = host.end(call(*arguments))
-        params = {name: read_only(array) for name, array in result.items()}
-        state, report = params.pop(".state"), params.pop(".report")
-        return params, state, report
+    def end(*arguments: Any) -> tuple[Params, Any, Any, Any]:
+        made = call(*arguments)
+        params = {name: read_only(array) for name, array in host.end(made).items()}
+        state, report, result = map(params.pop, _RAGGED_OUTPUTS)
+        return params, state, report, result if BROADCAST in made.inputs else None
 
     return UserRound(lambda *arguments: host.begin(call(*arguments)), end, is_optimizer)

@@ -9,9 +9,11 @@ from typing import Any, Final
 
 from psgdsim.base import rng
 from psgdsim.base.arrays.tensors import to_numpy
-from psgdsim.base.errors import name_hint
+from psgdsim.base.errors import error_location, name_hint
 from psgdsim.base.lazy import np
 from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.types import BROADCAST, WORKER_STATE
+from psgdsim.base.user_code.signatures import takes_argument
 from psgdsim.models.base import ModelContext, UserLoss
 from psgdsim.models.host import HostCall, HostExecutor, read_only
 from psgdsim.models.pytorch import devices
@@ -22,13 +24,14 @@ from psgdsim.models.pytorch.mutations import swap_data
 from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, to_scalar_tensor, to_tensor, torch
 from psgdsim.models.pytorch.token_counts import LossTermCounter
-from psgdsim.models.pytorch.worker import Batches, lend_module
+from psgdsim.models.pytorch.worker import Batches, EvaluatedWorker, lend_module
+from psgdsim.models.pytorch.worker_state import unpack_state
 
 LossFn = Callable[[Any, Any], Any]
 """`(module, batch) -> loss`, or a mapping with `loss` and further numbers."""
 
-EvaluateFn = Callable[[Any, Batches], Any]
-"""`(module, batches)` -> a mapping of numbers."""
+EvaluateFn = Callable[..., Any]
+"""`(module, batches)`, or `(module, batches, worker)` -> a mapping of numbers."""
 
 NUM_PROBED: Final = 256
 """`evaluate` is tried on this many samples before a run; a score such as the AUC needs several classes."""
@@ -50,6 +53,7 @@ class UserLossNetwork(TorchNetwork):
         rows: the batch size.
         goals: the names of the loss's further values, each with `max` or `min`.
         needs_full_batches: whether the loss fails on fewer samples, and the data allows dropping partial batches.
+        is_personal: whether `evaluate` takes a worker.
         reports_loss: whether an evaluation has the value `loss`.
         term_counter: counts the terms of a batch's loss, unless the terms are samples.
     """
@@ -66,6 +70,7 @@ class UserLossNetwork(TorchNetwork):
         changing: Sequence[str] = (),
     ) -> None:
         self._loss, self.evaluate = loss, evaluate
+        self.is_personal = evaluate is not None and takes_argument(evaluate, 2, "worker")
         self.goals = dict(goals)
         self.rows = len(problem.inputs)
         self.samples = to_tensor(problem.inputs), to_tensor(problem.targets)
@@ -86,7 +91,15 @@ class UserLossNetwork(TorchNetwork):
         ids = np.sort(rng.stream(0, "evaluation").choice(num, min(num, NUM_PROBED), replace=False))
         trained = [tensor for tensor in self.module.parameters() if tensor.requires_grad and not _is_lazy(tensor)]
         with swap_data([*trained, *self._non_lazy_buffers()], torch.clone):
-            return [*self._evaluate_split(*self.read_rows(ids))]
+            try:
+                return [*self._evaluate_split(*self.read_rows(ids), 0, EvaluatedWorker(0, 1, {}, {}))]
+            except KeyError as error:
+                if not self.is_personal:
+                    raise
+                raise ValueError(
+                    f"evaluate: it finds no {error}{error_location(error)}; it is also called before a client's first "
+                    "round, when worker.state and worker.broadcast are empty"
+                ) from None
 
     def _non_lazy_buffers(self) -> list[Tensor]:
         return [tensor for tensor in self.module.buffers() if not _is_lazy(tensor)]
@@ -176,19 +189,26 @@ class UserLossNetwork(TorchNetwork):
         with torch.set_grad_enabled(self._needs_gradients), swap_data(buffers, torch.clone):
             return self._call_loss(inputs, targets, is_training=self._needs_training, has_metrics=True)
 
-    def split_scores(self, inputs: Tensor, targets: Tensor, num_samples: int) -> Tensors:
+    def split_scores(self, tensors: Tensors) -> Tensors:
         """Return the values of the user's `evaluate` for the samples of a split, as a row."""
-        results, names = self._evaluate_split(inputs, targets, num_samples), self.metric_names
+        worker, names = self._scored_worker(tensors) if self.is_personal else None, self.metric_names
+        results = self._evaluate_split(tensors[".inputs"], tensors[".targets"], int(tensors[".samples"]), worker)
         if results.keys() != set(names):
             raise ValueError(f"evaluate: expected the keys {names} in every call; got {[*results]}")
         return {".scores": torch.tensor([results[name] for name in names], dtype=torch.float64)}
 
-    def _evaluate_split(self, inputs: Tensor, targets: Tensor, num_samples: int = 0) -> dict[str, float]:
+    def _scored_worker(self, tensors: Tensors) -> EvaluatedWorker:
+        state, broadcast = (unpack_state(to_numpy(tensors[key]), self.device) for key in (WORKER_STATE, BROADCAST))
+        return EvaluatedWorker(int(tensors[".rank"]), int(tensors[".world_size"]), state, broadcast)
+
+    def _evaluate_split(
+        self, inputs: Tensor, targets: Tensor, num_samples: int, worker: EvaluatedWorker | None
+    ) -> dict[str, float]:
         assert self.evaluate is not None
         parts = np.split(np.arange(len(inputs)), range(self.rows, len(inputs), self.rows))
         batches = Batches(parts, lambda ids: self.batch(inputs[ids], targets[ids]), num_samples)
         with lend_module(self.module, is_training=False):
-            results = self.evaluate(self.module, batches)
+            results = self.evaluate(self.module, batches, *([worker] if self.is_personal else []))
         if not isinstance(results, Mapping):
             got = "None" if results is None else f"a {type(results).__name__}"
             raise ValueError(f"evaluate: expected it to return a dict, such as {{'accuracy': 0.9}}; got {got}")
@@ -265,4 +285,11 @@ def _make_split_evaluation(network: UserLossNetwork, host: HostExecutor) -> User
             host.run([HostCall(SPLIT_SCORES, call_inputs, {".scores": results})])
         return {name: np.full(len(inputs), value) for name, value in zip(names, results, strict=True)}
 
-    return UserLoss(network.goals, network.rows, scores, is_whole=True, has_loss=network.reports_loss)
+    return UserLoss(
+        network.goals,
+        network.rows,
+        scores,
+        is_whole=True,
+        has_loss=network.reports_loss,
+        is_personal=network.is_personal,
+    )

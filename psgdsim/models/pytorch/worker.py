@@ -6,7 +6,7 @@ import contextlib
 import copy
 import functools
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 from psgdsim.base.lazy import np
 from psgdsim.models.base import RoundContext
@@ -75,11 +75,22 @@ class Worker:
         state: a dict that is kept between this worker's rounds, and saved with the run. Values may be tensors, numpy
             arrays, numbers and texts, also in dicts, lists and tuples; for a module or an optimizer, store the
             `state_dict()`.
+        broadcast: a copy of `server.broadcast`, which came with the model; empty until `aggregate` has filled it.
     """
 
-    __slots__ = ("_received", "learning_rate", "num_samples", "rank", "round", "state", "total_samples", "world_size")
+    __slots__ = (
+        "_received", "broadcast", "learning_rate", "num_samples", "rank", "round", "state", "total_samples",
+        "world_size",
+    )  # fmt: skip
 
-    def __init__(self, turn: RoundContext, state: dict[Any, Any], received: Callable[[], Any]) -> None:
+    def __init__(
+        self,
+        turn: RoundContext,
+        state: dict[Any, Any],
+        received: Callable[[], Any],
+        broadcast: dict[Any, Any] | None = None,
+    ) -> None:
+        self.broadcast = broadcast or {}
         self.rank, self.world_size = turn.rank, turn.world_size
         self.round = turn.round
         self.learning_rate = turn.learning_rate
@@ -96,6 +107,22 @@ class Worker:
     def start(self) -> Any:
         """The model that the round began with: a copy of the module, frozen and in eval mode."""
         return self._received()
+
+
+class EvaluatedWorker(NamedTuple):
+    """The client that an `evaluate` function scores; changes to the dicts are discarded.
+
+    Attributes:
+        rank: the client's rank.
+        world_size: the number of clients.
+        state: the client's latest `Worker.state`; empty before its first round.
+        broadcast: the server's latest `Server.broadcast`; empty before the first round.
+    """
+
+    rank: int
+    world_size: int
+    state: dict[Any, Any]
+    broadcast: dict[Any, Any]
 
 
 TrainFn = Callable[[Any, Batches, Worker], Any]

@@ -1,4 +1,4 @@
-"""Serialize `worker.state` to bytes, for saving and sending without pickle."""
+"""Serialize `worker.state` and its like to bytes, for saving and sending without pickle."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from psgdsim.base.state.serialiser import TreeWriter, from_outline
 from psgdsim.models.pytorch.tensors import torch
 
 
-def pack_state(state: Any) -> np.ndarray:
-    """Return a state as a vector of bytes, which is empty for an empty state.
+def pack_state(state: Any, name: str = "worker.state") -> np.ndarray:
+    """Return a state as a vector of bytes, which is empty for an empty state; errors begin with `name`.
 
     Raises:
         ValueError: the state has a value that cannot be saved.
     """
     if not isinstance(state, dict):
-        raise ValueError(f"worker.state: expected a dict; got {format_value(state)}")
+        raise ValueError(f"{name}: expected a dict; got {format_value(state)}")
     if not state:
         return np.zeros(0, np.uint8)
     writer = _WorkerStateWriter()
-    outline = writer.write(state, "worker.state")
+    outline = writer.write(state, name)
     return np.frombuffer(msgspec.msgpack.encode([outline, [_encode_array(array) for array in writer.arrays]]), np.uint8)
 
 

@@ -52,7 +52,10 @@ class RankEvaluations:
     def copy_personal(self, mesh: PeerMesh, saved: PersonalParams) -> None:
         """Let a server keep copies of the personal models, starting from the copies in a checkpoint."""
         if self._experiment.keeps_local and self._node.role == "server":
-            self._node.personal_copies = PersonalCopies(self._request_models, lambda: mesh.lost, saved)
+            self._node.personal_copies = PersonalCopies(self._request_models, lambda: mesh.lost, self._own_entry, saved)
+
+    def _own_entry(self) -> PersonalParams:
+        return {self._node.rank: dict(self._node.local)} if self._node.local else {}
 
     async def warm_up(self) -> None:
         """Compile the evaluation, and discard the result."""

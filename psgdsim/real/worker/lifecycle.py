@@ -506,10 +506,11 @@ class RankSession:
         self._is_running = True
         program = experiment.strategy.program(node.rank, node.world_size)
         try:
-            if recording is None:
-                await node.jobs.run(program(node, experiment.task))
-            else:
-                await recording.run()
+            with experiment.seeded_programs(node.rank, experiment.task.first_step):
+                if recording is None:
+                    await node.jobs.run(program(node, experiment.task))
+                else:
+                    await recording.run()
         finally:
             self._is_running = False
 

@@ -18,6 +18,7 @@ class PersonalCopies:
     Args:
         ask: `(rank) -> [local parameters]`, or `[]` if the rank has none; the messages do not count as program traffic.
         lost: returns the lost ranks, whose copies are dropped.
+        own: returns the server's own entry, by rank; empty if it has none.
         known: the copies in the checkpoint that the run resumes from.
 
     Attributes:
@@ -28,10 +29,12 @@ class PersonalCopies:
         self,
         ask: Callable[[int], Coroutine[Any, Any, Sequence[Params]]],
         lost: Callable[[], Collection[int]],
+        own: Callable[[], PersonalParams],
         known: PersonalParams,
     ) -> None:
         self._lost = lost
         self._request = ask
+        self._own = own
         self._by_rank = known
         self.recent_senders: set[int] = set()
 
@@ -43,5 +46,5 @@ class PersonalCopies:
         answers = dict(zip(ranks, replies, strict=True))
         outdated = {*answers, *self._lost()}
         unchanged = {rank: local for rank, local in self._by_rank.items() if rank not in outdated}
-        self._by_rank = unchanged | {rank: answer[0] for rank, answer in answers.items() if answer}
+        self._by_rank = unchanged | {rank: answer[0] for rank, answer in answers.items() if answer} | self._own()
         return self._by_rank

@@ -281,7 +281,8 @@ def parse_grouping_keys(
 
 
 def _comparison_warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanking) -> Iterator[str]:
-    if len({run.result.summary.get("model_state") for run in runs} - {None}) > 1:
+    states = {run.result.summary.get("model_state") for run in runs} - {None}
+    if "recomputed" in states and len(states) > 1:
         yield (
             "some runs are evaluated with running means, which lag, and some not: give the model the state 'recomputed'"
         )

@@ -11,7 +11,7 @@ import os
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,7 +26,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.file_digests import content_hash, has_changed
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_plugin
-from psgdsim.scenario.parts.local_code import code_digest, is_local
+from psgdsim.scenario.parts.local_code import code_digest, is_local, object_digest
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, input_files, plugin_folders
 from psgdsim.scenario.reading.objects import object_modules, scenario_objects
 from psgdsim.scenario.reading.user_parts import local_parts
@@ -56,6 +56,7 @@ class RunIdentity:
         plugin_folders: where each plugin or other module with a part was found; not in the fingerprint.
         version: the version of psgdsim that began the run, which resuming keeps; not in the fingerprint.
         job: the run's most recent torchrun job, if any; not in the fingerprint.
+        probe: the `Probe` of the user's code as plain data, if the run can be reused; not in the fingerprint.
     """
 
     settings: Mapping[str, Any]
@@ -66,11 +67,18 @@ class RunIdentity:
     plugin_folders: Mapping[str, str] = field(default_factory=dict)
     version: str = __version__
     job: Mapping[str, str] = field(default_factory=dict)
+    probe: Mapping[str, Any] | None = None
 
     @property
     def key(self) -> str:
         """A hash of everything except the device, which is known only on the machine that computes."""
         return _json_hash([self.settings, self.inputs, self.mode])
+
+    @property
+    def has_former_hashes(self) -> bool:
+        """Whether the run has objects whose hashes count the globals that only share a name with an attribute."""
+        is_older = tuple(map(int, re.findall(r"\d+", self.version)[:2])) < (0, 23)
+        return is_older and any(name.startswith(OBJECT_PREFIX) for name in self.inputs)
 
     @property
     def fingerprint(self) -> str:
@@ -140,10 +148,23 @@ def compute_identity(scenario: Scenario, mode: str) -> RunIdentity:
     return RunIdentity(non_default_settings(scenario), inputs, mode, plugin_folders=plugin_folders(scenario), job=job)
 
 
+def with_former_hashes(identity: RunIdentity, scenario: Scenario, stored: RunIdentity | None) -> RunIdentity:
+    """Return a scenario's identity with an older run's hashes of the objects, if the objects are unchanged."""
+    if stored is None or not stored.has_former_hashes:
+        return identity
+    inputs = dict(identity.inputs)
+    for key, obj in scenario_objects(scenario).items():
+        name = f"{OBJECT_PREFIX}{key}"
+        if has_changed(stored.inputs, name, obj.digest):
+            former = object_digest(obj.value, is_former=True)
+            inputs[name] = obj.digest if has_changed(stored.inputs, name, former) else former
+    return replace(identity, inputs=inputs)
+
+
 def read_identity(folder: Path) -> RunIdentity | None:
     """Return the identity stored in a run folder, or None if absent (releases before 7c463f5)."""
     try:
-        stored = {"version": FIRST_VERSION, "job": {}, **json.loads((folder / FILE).read_bytes())}
+        stored = {"version": FIRST_VERSION, "job": {}, "probe": None, **json.loads((folder / FILE).read_bytes())}
         return RunIdentity(**{spec.name: stored[spec.name] for spec in fields(RunIdentity)})
     except (OSError, ValueError, LookupError, TypeError):
         return None

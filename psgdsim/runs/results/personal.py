@@ -1,7 +1,7 @@
 """The local parameters and states of a run's clients: `personal.npz`.
 
 `clients` lists the clients that have local parameters, and `local/NAME` has one row per listed client. `state/RANK` has
-the bytes of a client's `worker.state`.
+the bytes of a client's `worker.state`, or at the server's rank those of `server.state`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final
 from psgdsim.base.arrays import trees
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.lazy import np
-from psgdsim.base.types import WORKER_STATE, PersonalParams
+from psgdsim.base.types import WORKER_STATE, PersonalParams, without_worker_state
 
 FILE: Final = "personal.npz"
 
@@ -22,11 +22,7 @@ _STATE_PREFIX: Final = "state/"
 
 def local_parameters(personal: PersonalParams) -> PersonalParams:
     """Return the local parameters of the clients that have any."""
-    return {client: params for client, saved in personal.items() if (params := _drop_worker_state(saved))}
-
-
-def _drop_worker_state(saved: dict[str, Any]) -> dict[str, Any]:
-    return {name: array for name, array in saved.items() if name != WORKER_STATE}
+    return {client: params for client, saved in personal.items() if (params := without_worker_state(saved))}
 
 
 def write(path: Path, personal: PersonalParams) -> None:

@@ -22,6 +22,7 @@ from psgdsim.base.types import WORKER_STATE, PersonalParams
 from psgdsim.runs.results import backup, best, personal
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.liveness import is_alive
+from psgdsim.scenario.stored import has_personal_models
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -74,8 +75,10 @@ class StoredRun:
     def __repr__(self) -> str:
         """Return a one-line description of the run."""
         known = {name: self.summary.get(name) for name in ("status", "mode", "steps", "time_s")}
-        accuracy = (self.summary.get("final") or {}).get("test_accuracy")
-        facts = {"folder": str(self.folder), **known, "test_accuracy": accuracy}
+        final = self.summary.get("final") or {}
+        is_personal = "test_accuracy_mean" in final and has_personal_models(self.folder)
+        accuracy = "test_accuracy_mean" if is_personal else "test_accuracy"
+        facts = {"folder": str(self.folder), **known, accuracy: final.get(accuracy)}
         parts = (
             f"{name}={value:.6g}" if isinstance(value, float) else f"{name}={value!r}"
             for name, value in facts.items()
@@ -179,6 +182,19 @@ class StoredRun:
         rank = self._client_rank(client)
         saved = self._require_personal("a federated strategy, whose train function fills worker.state").get(rank, {})
         return unpack_state(saved[WORKER_STATE]) if WORKER_STATE in saved else {}
+
+    def server_state(self) -> dict[Any, Any]:
+        """Return the last `server.state` of a model's `aggregate` function, with tensors on the CPU.
+
+        Raises:
+            PsgdsimError: the model had no such function.
+        """
+        from psgdsim.models.pytorch.worker_state import unpack_state
+
+        saved = self._require_personal("from_torch(aggregate=)").get(self.summary["world_size"])
+        if saved is None:
+            raise PsgdsimError(f"{self.folder}: expected a run with from_torch(aggregate=)")
+        return unpack_state(saved[WORKER_STATE])
 
     def _client_rank(self, client: int | str) -> int:
         """Return the rank of a client that is given by rank or by name."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,8 @@ from psgdsim.base.output.log import warn
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.models import weights
-from psgdsim.runs.results.identity import OBJECT_PREFIX, RunIdentity, read_identity
+from psgdsim.models.base import split_state
+from psgdsim.runs.results.identity import OBJECT_PREFIX, RunIdentity, read_identity, with_former_hashes
 from psgdsim.scenario.building.initial_metadata import run_metadata
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.experiment import build
@@ -51,9 +53,10 @@ def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False
         for line in identity.changed_parts():
             warn("changed-input", f"{folder}: {line}")
         _check_inputs(folder, identity, resolved, needs_data=needs_data)
-    for key, obj in scenario_objects(resolved).items():
-        if identity is not None and has_changed(identity.inputs, f"{OBJECT_PREFIX}{key}", obj.digest):
-            warn("changed-input", f"{folder}: {OBJECT_PREFIX}{key} has changed since the run began")
+        hashes = {f"{OBJECT_PREFIX}{key}": obj.digest for key, obj in scenario_objects(resolved).items()}
+        for name, digest in with_former_hashes(replace(identity, inputs=hashes), resolved, identity).inputs.items():
+            if has_changed(identity.inputs, name, digest):
+                warn("changed-input", f"{folder}: {name} has changed since the run began")
     return build(resolved, is_timed=False, trained=stored_metadata(folder) or run_metadata(folder)).task
 
 
@@ -78,7 +81,11 @@ def _check_inputs(folder: Path, identity: RunIdentity, resolved: scenario.Scenar
 
 def with_running_stats(folder: Path, task: Task, params: Params) -> Params:
     """Return a run's final parameters with the running means used in evaluation."""
-    if trees.shapes(params) != trees.shapes(task.backward.shapes):
+    shapes = task.backward.shapes
+    if task.model.state == "separate" and not split_state(params)[1]:
+        warn("personal-models", f"{folder}: before psgdsim 0.23, such a run kept no running means; they are recomputed")
+        shapes = split_state(shapes)[0]
+    if trees.shapes(params) != trees.shapes(shapes):
         raise ScenarioError(f"{folder}: expected the arrays of one model of its scenario in {weights.RUN_PARAMS_FILE}")
     return task.evaluator.with_state(params)
 

@@ -101,6 +101,7 @@ class DaskWorker:
             return f"its process ended with exit code {process.returncode}: {last_line}"
         reply = RunReply(**json.loads(process.stdout))
         if staging.is_dir():
+            out.parent.mkdir(exist_ok=True)
             staging.rename(out)
         elif reply.has_results:  # a rejected job writes no folder
             return f"its machine does not share the folder {self._lock.parent}"

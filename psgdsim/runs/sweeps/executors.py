@@ -40,11 +40,13 @@ class SweepExecutor(NamedTuple):
         num_cores: the default number of concurrent runs.
         make_worker: creates a worker, given the lock file of the sweep's folder.
         is_local: whether the workers compute on this machine.
+        need: the feature that needs other processes; empty if this process could compute the runs instead.
     """
 
     num_cores: int
     make_worker: Callable[[IO[str]], SweepWorker]
     is_local: bool = False
+    need: str = "this command"
 
 
 class _ProcessWorkerFactory:
@@ -116,4 +118,4 @@ def choose_executor(
         if jobs is None:
             logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
         return SweepExecutor(1, lambda _: InlineWorker(), is_local=True)
-    return executor
+    return executor._replace(need=need or "")

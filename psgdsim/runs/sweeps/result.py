@@ -23,11 +23,16 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, repr=False)
 class StoredSweep:
-    """A sweep folder, with a snapshot of the table taken on opening. Users get the subclass `SweepResult`."""
+    """A sweep folder, with a snapshot of the table taken on opening. Users get the subclass `SweepResult`.
+
+    Attributes:
+        reused: the folder names of the finished runs that the call of `sweep` has reused.
+    """
 
     folder: Path
     refused: tuple[Refused, ...] = ()
     _objects: UserObjects = field(default_factory=dict, compare=False)
+    reused: tuple[str, ...] = field(default=(), compare=False)
     _text: str = field(init=False, compare=False)
     num_planned: int = field(init=False, compare=False)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
@@ -16,10 +16,11 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.xla.plugins import has_accelerator_plugin
 from psgdsim.compat.sweeps import LegacySweepRun
 from psgdsim.runs.results import backup, load_run
-from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity
+from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity, with_former_hashes
 from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
 from psgdsim.runs.sweeps.table import RECORD_FILE, SweepRecord, read_records
 from psgdsim.scenario.file_digests import file_hash
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.stored import scenario_data
 
@@ -29,18 +30,18 @@ _DEVICE_PROBE = (
 
 
 def match_finished_runs(
-    planned: Sequence[SweepJob], folder: Path, mode: str, *, is_local: bool
+    planned: Sequence[SweepJob], folder: Path, mode: str, *, is_local: bool, stale: Container[Path] = ()
 ) -> tuple[list[SweepJob], dict[str, SweepRecord]]:
     """Return the jobs with folder names assigned, and the existing runs keyed by folder name.
 
     Runs are matched by fingerprint, not by name. The device counts only if the jobs would compute on this machine
-    (`is_local`): remote devices are not known in advance.
+    (`is_local`): remote devices are not known in advance. The runs in `stale` match no job.
     """
     _adopt_orphan_runs(folder, {job.key: job for job in planned})
     records = {record.folder.name: record for record in read_records(folder)}
     by_key: dict[str, list[SweepRecord]] = {}
     for record in records.values():
-        if record.error is None and (record.folder / backup.SUMMARY).exists():
+        if record.error is None and record.folder not in stale and (record.folder / backup.SUMMARY).exists():
             by_key.setdefault(_reuse_key(record, planned, mode, is_local=is_local), []).append(record)
     runs = [by_key[job.key].pop(0) if by_key.get(job.key) else None for job in planned]
     keys = {job.key for job in planned}
@@ -91,7 +92,19 @@ def _reuse_key(record: SweepRecord, planned: Sequence[SweepJob], mode: str, *, i
         with suppress(PsgdsimError, OSError, LookupError):
             return _key_of_old_run(record, planned, mode) or record.key
         return record.key
-    return "" if is_local and not matches_local_device(record.folder, identity) else record.key
+    if is_local and not matches_local_device(record.folder, identity):
+        return ""
+    return _key_with_present_hashes(record, identity, planned) if identity.has_former_hashes else record.key
+
+
+def _key_with_present_hashes(record: SweepRecord, stored: RunIdentity, planned: Sequence[SweepJob]) -> str:
+    """Return the key of the job that has an older run's fingerprint by that run's rule for hashing objects."""
+    for job in planned:
+        if job.settings == record.settings:
+            wanted = RunIdentity(non_default_settings(job.resolved), job.inputs, stored.mode)
+            if with_former_hashes(wanted, job.resolved, stored).key == stored.key:
+                return job.key
+    return record.key
 
 
 def _key_of_old_run(record: SweepRecord, planned: Sequence[SweepJob], mode: str) -> str | None:
@@ -111,13 +124,13 @@ def _key_of_old_run(record: SweepRecord, planned: Sequence[SweepJob], mode: str)
 
 def matches_local_device(folder: Path, identity: RunIdentity) -> bool:
     """Whether a run was computed on the kind of device that this machine would take, or needed none."""
-    if not identity.device or _local_device_kind() in identity.device:  # servers may have used the CPU
+    if not identity.device or local_device_kind() in identity.device:  # servers may have used the CPU
         return True
     return load_run(folder).summary.get("engine") == "time only"
 
 
 @cache
-def _local_device_kind() -> str:
+def local_device_kind() -> str:
     """Return the kind of device that a worker would take; this process must not occupy a GPU to find out."""
     if os.environ.get("JAX_PLATFORMS") == "cpu" or not has_accelerator_plugin():
         return "cpu"

@@ -12,14 +12,15 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import fmean
-from typing import Any, Final, Literal, NamedTuple, Protocol, TextIO
+from typing import Any, Final, Literal, TextIO
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error, first_line, format_count
 from psgdsim.base.output.diagnostics import with_code
-from psgdsim.base.output.log import log_progress, logger, warn
+from psgdsim.base.output.log import log_progress, logger
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system.locks import try_lock
 from psgdsim.base.system.pid import describe_process
@@ -29,9 +30,8 @@ from psgdsim.models.base import Model
 from psgdsim.runs.console import console
 from psgdsim.runs.preflight import hosts_for_mode
 from psgdsim.runs.results import liveness
-from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.sweeps import baseline as baselines
-from psgdsim.runs.sweeps import outcome, outdated
+from psgdsim.runs.sweeps import outcome
 from psgdsim.runs.sweeps.additions import earlier_jobs
 from psgdsim.runs.sweeps.dask_tasks import RUNNING_FOLDER
 from psgdsim.runs.sweeps.executors import SweepExecutor, choose_executor, use_executor
@@ -49,7 +49,8 @@ from psgdsim.runs.sweeps.plan import (
 )
 from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.runs.sweeps.result import StoredSweep
-from psgdsim.runs.sweeps.reuse import match_finished_runs
+from psgdsim.runs.sweeps.row_warnings import row_warnings
+from psgdsim.runs.sweeps.session import ReusableRuns, ReusePolicy, SweepSession
 from psgdsim.runs.sweeps.table import (
     TABLE_FILE,
     SweepRecord,
@@ -89,6 +90,7 @@ def sweep(
     jobs: int | None = None,
     executor: str = "local",
     hosts: str | os.PathLike[str] | None = None,
+    reuse: bool = True,
     recompute_old: bool = False,
     overrides: Overrides = (),
     baseline: bool | None = None,
@@ -99,8 +101,9 @@ def sweep(
     """Run a scenario with every combination of the given settings.
 
     Finished runs in the sweep's folder are reused if the fingerprint is unchanged: scenario, inputs, plugins,
-    objects, mode and kind of device. So the same call continues an interrupted sweep, and further settings
-    extend the sweep. No finished run is ever removed. Runs from before a corrected result are reused with a warning.
+    objects, mode and kind of device. With the user's code, the first updates and a small evaluation must also come out
+    the same again. So the same call continues an interrupted sweep, and further settings extend the sweep.
+    No finished run is ever removed. Runs from before a corrected result are reused with a warning.
 
     Args:
         source: a scenario, a scenario file or name, or a mapping with a file's content; any `sweep` section also
@@ -117,6 +120,7 @@ def sweep(
             on `hosts`.
         executor: where to run: `local`; `slurm`, as jobs in the queue; or `dask`, on an existing cluster.
         hosts: a file with machines for real mode, as in `run`; each run gets exclusive use of a subset of the machines.
+        reuse: whether to reuse finished runs; if not, they move to `outdated/`.
         recompute_old: whether to recompute the runs from before a corrected result; the old runs move to `outdated/`.
         overrides: changes for all runs, as in `run`.
         baseline: whether to add plain SGD on one worker, in `baseline/`, for speed-ups. By default a simulated sweep
@@ -151,16 +155,17 @@ def sweep(
             full_source, (SweepVariant(job.settings, job.resolved, job.written) for job in planned)
         )
         chosen = choose_executor(requested, full_source.objects, [job.resolved for job in planned], mode, jobs)
-        with sweep_session(folder, mode, chosen, jobs, machines, recompute_old=recompute_old) as run:
+        with sweep_session(folder, mode, chosen, jobs, machines, policy=ReusePolicy(reuse, recompute_old)) as run:
             key_mode = mode_in_key(mode, machines)
             earlier = earlier_jobs(full_source, axes, key_mode, folder)
             left_out = read_left_out(folder) if earlier else []
             ended = run(_merge_earlier_jobs(planned, earlier))
-            result = StoredSweep(folder, tuple(refused), full_source.objects)
+            reused = tuple(path.name for path in run.session.reused)
+            result = StoredSweep(folder, tuple(refused), full_source.objects, reused)
             write_left_out(folder, [*left_out, *outcome.refused_names(result.settings.values(), refused)])
             if baseline or (baseline is None and mode == "sim" and baselines.is_missing(ended)):
                 baselines.run_baselines(partial(job_from_settings, full_source, mode=key_mode), ended, result, run)
-        for line in (*outcome.warning_lines(result), *replaced):
+        for line in (*outcome.warning_lines(result), *replaced, *row_warnings(ended, folder)):
             logger.warning(line)
         for line in (*outcome.skipped_lines(result), *outcome.failure_lines(result)):
             callbacks.say(line)
@@ -190,11 +195,28 @@ def _merge_earlier_jobs(planned: Sequence[SweepJob], earlier: Sequence[SweepJob]
     return list(name_jobs([*reused, *(job._replace(is_added=True) for job in planned)]))
 
 
-class RunJobs(Protocol):
-    """Runs the jobs that a folder lacks, and returns all jobs with folder names assigned."""
+@dataclass(frozen=True)
+class RunJobs:
+    """Runs the jobs that a folder lacks; `sweep_session` documents the attributes."""
+
+    folder: Path
+    mode: str
+    hosts: HostsFile | None
+    session: SweepSession
+    on_done: Callable[[str], None]
+    is_quiet: bool
 
     def __call__(self, planned: Sequence[SweepJob], below: Path | None = None, /) -> list[SweepJob]:
-        """Run jobs in the sweep's folder, or silently in the subfolder `below`."""
+        """Run jobs in the sweep's folder, or silently in the subfolder `below`; return all jobs with folder names."""
+        folder, mode, session = below or self.folder, self.mode, self.session
+        is_silent = self.is_quiet or below is not None
+        log = logger.debug if is_silent else logger.info
+        reusable = session.find_reusable(folder, mode, planned, is_quiet=is_silent)
+        if reusable.reused:
+            log(session.reuse_line(len(planned)))
+        missing = [job for job in reusable.jobs if job.name not in reusable.reused]
+        workers = assign_shares(session.workers, missing, mode, log) if session.is_local else session.workers
+        return _run_missing(mode, folder, workers, self.hosts, reusable, is_quiet=is_silent, on_done=self.on_done)
 
 
 @contextmanager
@@ -206,34 +228,27 @@ def sweep_session(
     hosts: HostsFile | None = None,
     *,
     is_quiet: bool = False,
-    recompute_old: bool = False,
+    policy: ReusePolicy | None = None,
     on_done: Callable[[str], None] = lambda _key: None,
 ) -> Iterator[RunJobs]:
     """Yield a function that runs jobs; `on_done` gets the key of each job that has been computed.
 
-    The folder stays locked, and the workers keep their compiled programs, from one call to the next.
+    The folder stays locked, and the workers keep their compiled programs, from one call to the next. A quiet session
+    says what it has reused only at its end.
     """
     num_without_hosts = 1 if mode == "real" else place.num_cores
     num = num or (len(hosts.hosts) if hosts else num_without_hosts)
-    is_local = place.is_local and hosts is None
-
-    def run(planned: Sequence[SweepJob], below: Path | None = None) -> list[SweepJob]:
-        is_silent = is_quiet or below is not None
-        reusable = _find_reusable(
-            below or folder, mode, planned, is_local=is_local, is_quiet=is_silent, recompute_old=recompute_old
-        )
-        missing = [job for job in reusable.jobs if job.name not in reusable.reused]
-        log = logger.debug if is_silent else logger.info
-        active = assign_shares(workers, missing, mode, log) if is_local else workers
-        return _run_missing(mode, below or folder, active, hosts, reusable, is_quiet=is_silent, on_done=on_done)
-
     with lock_folder(folder) as lock, route_interrupts(_raise_on_signal):
         workers = [place.make_worker(lock) for _ in range(num)]
+        is_local = place.is_local and hosts is None
+        session = SweepSession(folder, place, workers, policy or ReusePolicy(), is_local=is_local)
         try:
-            yield run
+            yield RunJobs(folder, mode, hosts, session, on_done, is_quiet)
         finally:
             for worker in workers:
                 worker.stop()
+        if is_quiet and session.reused:
+            logger.info(session.reuse_line())
 
 
 def _read_hosts(path: str | os.PathLike[str], mode: str, executor: str) -> HostsFile:
@@ -283,38 +298,12 @@ def _yaml_values(key: str, values: str | Iterable[Any]) -> list[str]:
     return [as_yaml(to_builtin_types(value)) for value in (plain if is_several else [plain])]
 
 
-class _ReusableRuns(NamedTuple):
-    """The result of `match_finished_runs`, and the folders of the outdated runs among the matches."""
-
-    jobs: list[SweepJob]
-    reused: dict[str, SweepRecord]
-    outdated_folders: set[Path]
-
-
-def _find_reusable(
-    folder: Path, mode: str, planned: Sequence[SweepJob], *, is_local: bool, is_quiet: bool, recompute_old: bool
-) -> _ReusableRuns:
-    """Find the runs to reuse; outdated ones are moved aside, or else reused with a warning."""
-    while True:  # moving a run may uncover an outdated copy of it
-        jobs, reused = match_finished_runs(planned, folder, mode, is_local=is_local)
-        old = outdated.outdated_runs(record.folder for record in reused.values())
-        if not (old and recompute_old):
-            break
-        outdated.move_aside(old, folder)
-        logger.info(
-            f"recomputing runs of psgdsim {count_versions(old)}; the old ones are in {folder / outdated.FOLDER}"
-        )
-    if old and not is_quiet:
-        warn("outdated-run", outdated.reuse_warning(old))
-    return _ReusableRuns(jobs, reused, {run.folder for run in old})
-
-
 def _run_missing(
     mode: str,
     folder: Path,
     workers: Sequence[SweepWorker],
     hosts: HostsFile | None,
-    reusable: _ReusableRuns,
+    reusable: ReusableRuns,
     *,
     is_quiet: bool,
     on_done: Callable[[str], None],
@@ -326,8 +315,6 @@ def _run_missing(
     missing = group_by_values(
         job.with_source(None) if job.reused_run.source in old else job for job in jobs if job.name not in reused
     )
-    if reused:
-        say(f"{len(reused)} of {len(jobs)} runs are there already")
     if num_others := sum(record.error is None and record.folder.name not in reused for record in read_records(folder)):
         reason = "with other settings, code, data, mode or device"
         say(f"{TABLE_FILE} leaves out {format_count(num_others, 'earlier run')} {reason}; nothing is deleted")

@@ -109,7 +109,7 @@ class InlineWorker:
         """Run a job; return the error message, or None on success."""
         try:  # in a context of its own, the run's messages go only to its own log
             request = build_request(job, mode, out)
-            error = context_with_digests().run(execute_request, request, job.resolved, cache=self._cache).error
+            error = context_with_digests().run(execute_request, request, job.resolved, cache=self._cache)
         except PsgdsimError as refusal:
             error = refusal
         if isinstance(error, Interrupted):  # the run has taken a signal that is meant for the whole sweep
@@ -125,7 +125,8 @@ def build_request(job: SweepJob, mode: str, out: Path) -> RunRequest:
     hosts = None if job.hosts is None else job.hosts.document()
     written = write({**parse(job.written, "").data, "seed": job.resolved.seed})
     modules = unlisted_modules(job.resolved)
-    return RunRequest(job.text, written, mode, str(out.resolve()), hosts, job.reused_run.document(), modules=modules)
+    request = RunRequest(job.text, written, mode, str(out.resolve()), hosts, job.reused_run.document(), modules=modules)
+    return request._replace(probe=None if job.probe is None else job.probe._asdict())
 
 
 def run_all(

@@ -9,11 +9,14 @@ from psgdsim.base.errors import ScenarioError, StrategyError
 from psgdsim.base.lazy import jnp, optax
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.optimizers.pytorch import translate_optimizer
+from psgdsim.core.task import Task
 from psgdsim.data.base import Dataset
-from psgdsim.models.base import Model
+from psgdsim.models.base import Model, split_state
 from psgdsim.scenario.checks import optimizer_conflicts
 from psgdsim.scenario.schema import DEFAULT_OPTIMIZER, Scenario
 from psgdsim.scenario.spec import parameters_model
+from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.federated.sharing import ParameterSharing
 
 
 def custom_round_obstacle(scenario: Scenario, dataset: Dataset) -> str | None:
@@ -33,9 +36,35 @@ def custom_round_obstacle(scenario: Scenario, dataset: Dataset) -> str | None:
     return next((reason for reason, holds in reasons.items() if holds), None)
 
 
+def check_own_code(scenario: Scenario, model: Model, strategy: Strategy) -> None:
+    """Raise `ScenarioError` if the strategy cannot serve the model's `aggregate`, or an `evaluate` with a worker."""
+    start, kind = f"scenario {scenario.name!r}: model:", scenario.strategy.kind
+    if model.server_rule is not None and (reason := strategy.updates.no_rule_reason) is not None:
+        raise ScenarioError(f"{start} aggregate= replaces a server's mean, but strategy {kind!r} {reason}")
+    if model.server_rule is not None and scenario.timed_as is not None:
+        raise ScenarioError(f"{start} aggregate= has messages of any size, which timed_as cannot know; remove timed_as")
+    if model.scores_clients and not strategy.models.shares_worker_state:
+        raise ScenarioError(
+            f"{start} evaluate= takes a worker, which needs a federated strategy, such as fedavg; got {kind!r}"
+        )
+
+
+def check_attackable(scenario: Scenario, task: Task) -> None:
+    """Raise `ScenarioError` if byzantine clients would have no update to falsify."""
+    faults = [spec.build(scenario.seed) for spec in scenario.faults]
+    patterns = scenario.strategy.parameters.get("local_parameters")
+    if task.model.server_rule is None or not patterns or not any(fault.falsifies_updates for fault in faults):
+        return
+    if not split_state(ParameterSharing(patterns).shared_params(task.backward.shapes))[0]:
+        raise ScenarioError(
+            f"scenario {scenario.name!r}: faults: byzantine clients falsify their updates, but local_parameters leaves "
+            "none; let train return wrong values for some values of worker.rank instead"
+        )
+
+
 def build_optimizer(scenario: Scenario, model: Model, dataset: Dataset) -> Optimizer:
     """Return the scenario's optimizer, the model's translated one, or a holder for custom training state."""
-    written: Optimizer = scenario.optimizer.build()
+    written: Optimizer = scenario.optimizer.build(scenario.seed)
     prepared, clip_norm = model.setup.prepared, scenario.optimizer.parameters.get("clip_norm")
     if model.own_round is not None and model.own_round.is_optimizer:
         return Optimizer(written.learning_rate, _state_holder, clip_norm=clip_norm)
@@ -81,7 +110,20 @@ def unused_optimizer_keys(scenario: Scenario, model: Model) -> Iterator[str]:
 
 
 def custom_training_lines(scenario: Scenario, model: Model) -> Iterator[str]:
-    """Yield how a model's own training code is used."""
+    """Yield how a model's own code and its state are used."""
+    yield from _client_lines(scenario, model)
+    if model.stateful_apply is not None and not model.has_shared_state and scenario.strategy.build().steps.has_epochs:
+        yield "model: its running means are not sent; evaluations recompute them from all clients' samples"
+    if model.server_rule is not None:
+        buffers = "; buffers that it leaves unchanged get the mean" if model.has_shared_state else ""
+        yield f"model: its aggregate function replaces the server's mean{buffers}"
+        if model.own_round is not None and any(spec.build().falsifies_updates for spec in scenario.faults):
+            yield "faults: a byzantine client falsifies reply.update, but not reply.result"
+    if model.scores_clients:
+        yield "model: evaluate scores each client on its own test samples, and test scores are the clients' means"
+
+
+def _client_lines(scenario: Scenario, model: Model) -> Iterator[str]:
     if model.facts.of_optimizer is None:
         return
     if model.own_round is None:

@@ -8,9 +8,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError, value_errors_as
 from psgdsim.base.io.model_metadata import ModelMetadata
-from psgdsim.base.lazy import np
+from psgdsim.base.lazy import jax, np
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.blocks.partition import by_group, per_worker
 from psgdsim.data.language.tokenizer_files import load_tokenizer
@@ -19,7 +19,7 @@ from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import StreamedRows, row_chunks
 from psgdsim.models import hub, layers
-from psgdsim.models.base import Model, ModelContext
+from psgdsim.models.base import Model, ModelContext, StateMode
 from psgdsim.models.frozen import tuned
 from psgdsim.models.plain import plain
 from psgdsim.models.tuning import Tuning
@@ -66,7 +66,7 @@ def _with_pinned_tokenizer(scenario: Scenario) -> DataSpec:
 def build_partition(scenario: Scenario, dataset: Dataset) -> Partition:
     """Return the scenario's partition; per-worker data, or user groups under privacy, replace the default."""
     spec = scenario.data.partition
-    requested: Partition = spec.build()
+    requested: Partition = spec.build(scenario.seed)
     if spec.kind == "iid" and dataset.source is not None and _needs_group_partition(scenario, dataset):
         dataset.source.guess("each group stays on one client, as strategy.privacy needs (partition: by_group)")
         return by_group()
@@ -92,16 +92,32 @@ def _needs_group_partition(scenario: Scenario, dataset: Dataset) -> bool:
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:
     """Return the model, with parameters that can be sent in a message."""
     try:
-        return _build_model(scenario, dataset)
+        return _with_local_state(scenario, dataset) or _build_model(scenario, dataset)
     except ValueError as error:
         raise _model_error(scenario, error) from None
 
 
-def _build_model(scenario: Scenario, dataset: Dataset, visited: tuple[Path, ...] = ()) -> Model:
+def _with_local_state(scenario: Scenario, dataset: Dataset) -> Model | None:
+    """Return a model that keeps its state because clients own some of it; None if the usual rule decides."""
+    declared, model = scenario.strategy.build().models, scenario.model.build(scenario.seed)
+    is_automatic = model.stateful_apply is not None and model.state == "auto"
+    if not (declared.is_personal and is_automatic) or resolve_auto_state(scenario) == "shared":
+        return None
+    built = _build_model(scenario, dataset, auto_state="separate")  # only a built model has the names of its arrays
+    if built.stateful_apply is None:
+        return replace(built, state="recomputed")
+    shapes = jax.eval_shape(lambda: built.init(jax.random.key(0), dataset.input_shape, dataset.num_outputs))
+    with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: "):
+        return built if declared.keeps_state(shapes) else None
+
+
+def _build_model(
+    scenario: Scenario, dataset: Dataset, visited: tuple[Path, ...] = (), auto_state: StateMode | None = None
+) -> Model:
     """Build a model; `visited` is the chain of run folders that `weights` has led through."""
     model: Model = scenario.model.build(scenario.seed)
     if model.stateful_apply is not None and model.state == "auto":
-        model = replace(model, state=resolve_auto_state(scenario))
+        model = replace(model, state=auto_state or resolve_auto_state(scenario))
     if dataset.augment is not None or dataset.reader is not None:
         redraw = None if dataset.reader is None else dataset.reader.redraw
         model = replace(model, setup=replace(model.setup, augment=dataset.augment, redraw=redraw))

@@ -389,6 +389,12 @@ class ByzantineFault(Fault):
         attack = self.falsification.attack
         return attack is not None and attack.forge is not None
 
+    @property
+    @override
+    def falsifies_updates(self) -> bool:
+        attack = self.falsification.attack
+        return attack is None or attack.forge is not None
+
     @override
     def applied_to(self, strategy: Strategy) -> Strategy:
         return self.falsification.apply_to(frozenset(self.ranks or ()), strategy)
@@ -485,6 +491,8 @@ def _check_attack(attack: Attack, scenario: TrainingSettings) -> None:
     if attack.relabel is not None and (model.is_correct is None or model.facts.is_language):
         raise ValueError(f"attack: wrong labels need a model that classifies; got {scenario.model.kind!r}")
     if attack.relabel is not None and model.facts.of_optimizer is not None:
-        raise ValueError("attack: expected a model without optimizer=, whose steps would read the true labels")
+        raise ValueError(
+            "attack: expected a model without train= or optimizer=, whose steps would read the true labels"
+        )
     if attack.relabel is not None and strategy.models.is_bitwise:
         raise ValueError(f"attack: with wrong labels, the workers of {scenario.strategy.kind!r} could not decode")

@@ -251,6 +251,11 @@ class Fault:
         return []
 
     @property
+    def falsifies_updates(self) -> bool:
+        """Whether the fault changes what workers send, rather than what they train on."""
+        return False
+
+    @property
     def sees_honest_updates(self) -> bool:
         """Whether faulty workers know the updates of the others, which a privacy budget does not cover."""
         return False

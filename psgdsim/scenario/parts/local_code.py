@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Hashable
 from contextvars import Context, ContextVar
-from functools import wraps
+from functools import partial, wraps
 from types import FunctionType
 from typing import Final, NamedTuple, ParamSpec, TypeVar
 from weakref import WeakKeyDictionary
@@ -55,14 +55,15 @@ def code_digest(part: RegisteredPart) -> str:
     return _digest_at_first_use(part, lambda: _present_digest(part), lambda: factory_digest(part.factory)[0])
 
 
-def object_digest(value: object) -> str:
-    """Return the hash of a model or data set, without the changes that calls of psgdsim have made."""
+def object_digest(value: object, *, is_former: bool = False) -> str:
+    """Return `content_digest` of a model or data set, without the changes that calls of psgdsim have made."""
+    present = partial(content_digest, value, is_former=is_former)
 
     def unused() -> str:
-        current = content_digest(value)
+        current = present()
         return _digest_before_use.get(current, current)
 
-    return _digest_at_first_use(id(value), unused, lambda: content_digest(value))
+    return _digest_at_first_use((id(value), is_former), unused, present)
 
 
 def _digest_at_first_use(key: Hashable, unused: Callable[[], str], present: Callable[[], str]) -> str:

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, format_value, normalize_name
 from psgdsim.base.parts.aliases import PartPreset, RejectedAlias, UnitAlias, aliased_key
+from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.scenario.reading.advice import unknown_key_advice
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.keys import (
@@ -19,6 +20,7 @@ from psgdsim.scenario.reading.keys import (
     schema_at_path,
     value_at,
 )
+from psgdsim.scenario.reading.presets import matching_presets
 from psgdsim.scenario.reading.spelling import KIND_ALIASES, respell, standard_key
 from psgdsim.scenario.yaml.document import KeyPath, YamlDocument, parse_key_path, path_text
 from psgdsim.scenario.yaml.reader import parse
@@ -192,7 +194,8 @@ def _change_kind(document: YamlDocument, path: KeyPath, kind: object, label: str
     before, after = schema_at_path(path, document.data), keys_of_part(family, part)
     old, new = family.resolve_kind(str(spec.get(KIND))), family.resolve_kind(str(kind))
     dropped = {key for key in spec if key != KIND and not _new_part_accepts(key, before, after)}
-    dropped |= _preset_keys(old) - _preset_keys(new)
+    for preset in [old, *_expanded_presets(family, spec, before, part.name)]:
+        dropped |= _preset_keys(preset) - _preset_keys(new)
     dropped |= {
         key for key in _preset_keys(new) if _is_default(key, spec, before) or _contradicts_preset(key, spec, new)
     }
@@ -202,6 +205,14 @@ def _change_kind(document: YamlDocument, path: KeyPath, kind: object, label: str
         document.notes[*path, KIND] = f"{label}: {kind} drops the scenario's {', '.join(named)}"
     for key in gone:
         del spec[key]
+
+
+def _expanded_presets(
+    family: PartRegistry, spec: Mapping[str, Any], keys: MappingSchema, kind: str
+) -> list[PartPreset]:
+    """Return the presets of the part `kind` in a run's scenario, which has all keys and no longer the preset's name."""
+    is_expanded = 2 * sum(key in spec and _is_default(key, spec, keys) for key in keys.slots) > len(keys.slots)
+    return matching_presets(family, spec) if is_expanded and spec.get(KIND) == kind else []
 
 
 def _new_part_accepts(key: str, before: MappingSchema, after: MappingSchema) -> bool:

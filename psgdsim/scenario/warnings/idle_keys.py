@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from psgdsim.base.output.diagnostics import Diagnostic, no_effect
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.spec import parameters_model
+from psgdsim.scenario.spec import PartSpec, parameters_model
 from psgdsim.topologies.placement import Loopback
 from psgdsim.topologies.roles import RELAY
 
@@ -14,10 +14,7 @@ from psgdsim.topologies.roles import RELAY
 def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
     """Yield a warning for each key without effect; not an error, because older scenarios have such keys."""
     strategy, hosts, has_servers = scenario.strategy, scenario.hosts, scenario.num_servers > 0
-    for name, reason in strategy.build().needs.idle_keys.items():
-        field = parameters_model(strategy.part).model_fields.get(name)  # a user's strategy may wrap another
-        if field is not None and strategy.parameters[name] != field.default:
-            yield no_effect(f"strategy.{name}", reason)
+    yield from changed_key_warnings(strategy, strategy.build().needs.idle_keys)
     yield from _ring_key_warnings(scenario)
     if not has_servers:
         is_of_machines = bool(hosts.kinds)  # as in a calibration, which serves all strategies
@@ -32,6 +29,14 @@ def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
         yield no_effect("hosts.loopback", "with one rank per host: set hosts.ranks_per_host")
     if hosts.kinds:
         yield from _host_kind_warnings(scenario)
+
+
+def changed_key_warnings(strategy: PartSpec, reasons: Mapping[str, str]) -> Iterator[Diagnostic]:
+    """Yield a warning for each of a strategy's idle parameters that differs from its default."""
+    for name, reason in reasons.items():
+        field = parameters_model(strategy.part).model_fields.get(name)  # a user's strategy may wrap another
+        if field is not None and strategy.parameters[name] != field.default:
+            yield no_effect(f"strategy.{name}", reason)
 
 
 def _host_kind_warnings(scenario: Scenario) -> Iterator[Diagnostic]:

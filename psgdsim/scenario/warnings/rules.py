@@ -35,7 +35,7 @@ from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings.early_model import early_model_warning
-from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
+from psgdsim.scenario.warnings.idle_keys import changed_key_warnings, idle_key_warnings
 from psgdsim.scenario.warnings.learning import has_batches_of_one, no_learning_warning
 from psgdsim.scenario.warnings.long_links import long_link_warning
 from psgdsim.scenario.warnings.skipped_faults import skipped_fault_warning
@@ -231,7 +231,8 @@ def _share_sent(codec: PartSpec, task: Task) -> float:
 
 
 def _state_not_averaged(experiment: Experiment) -> str | None:
-    if not experiment.task.model.has_shared_state or experiment.strategy.models.averages_state:
+    model = experiment.task.model
+    if not model.has_shared_state or model.state == "separate" or experiment.strategy.models.averages_state:
         return None
     return (
         f"model: its state is shared, but strategy {experiment.scenario.strategy.kind!r} does not just average it, so "
@@ -368,6 +369,9 @@ def warnings_before(experiment: Experiment) -> Iterator[Diagnostic]:
     yield from (line.prefixed("model: ") for line in with_code("suspect-model", experiment.task.model.setup.warnings))
     yield from experiment.assumptions
     yield from idle_key_warnings(experiment.scenario)
+    if experiment.task.model.server_rule is not None:
+        reasons = dict.fromkeys(experiment.strategy.updates.keys_of_mean, "with aggregate=, which replaces the mean")
+        yield from changed_key_warnings(experiment.scenario.strategy, reasons)
     yield from with_code("no-effect", unused_optimizer_keys(experiment.scenario, experiment.task.model))
     yield from with_code("privacy", privacy_warnings(experiment.scenario, experiment.task))
     for check, code in CHECKS_BEFORE.items():

@@ -117,7 +117,7 @@ class StepEndHandler:
         """Give an evaluation the workers' models; return how many workers the evaluation must wait for instead."""
         run = self._run
         strategy = run.experiment.strategy
-        if strategy.models.is_personal:
+        if run.experiment.is_personal:
             personal = run.experiment.personal_models(run.members.leader.models, run.personal.committed)
             run.evaluations.add_replicas(step, personal)
             return 0

@@ -43,6 +43,13 @@ def _fedopt_preset(optimizer: str, learning_rate: float) -> PartPreset:
     return PartPreset("fedavg", {"server_optimizer.kind": optimizer}, {"server_optimizer.learning_rate": learning_rate})
 
 
+def _flower_preset(optimizer: str = "", **defaults: float) -> PartPreset:
+    """Return a strategy of Flower 1.42, with Flower's defaults."""
+    fixed = {"server_optimizer.kind": optimizer, "server_optimizer.variant": "flower"} if optimizer else {}
+    of_server = {f"server_optimizer.{key}": value for key, value in defaults.items()}
+    return PartPreset("fedavg", fixed, {"client_fraction": 1.0, "rounding": "down", "min_clients": 2, **of_server})
+
+
 METHODS: Final = (
     # All-reduce and its codecs
     MethodEntry(
@@ -245,6 +252,11 @@ METHODS: Final = (
         plan=_FEDERATED,
     ),
     MethodEntry("FedYogi", presets={"fedyogi": _fedopt_preset("fed_yogi", 0.1)}, has_title_in_summary=True),
+    MethodEntry("Flower's FedAvg", presets={"flower_fedavg": _flower_preset()}),
+    MethodEntry(
+        "Flower's FedAdam", presets={"flower_fedadam": _flower_preset("fed_adam", learning_rate=0.1, tau=1e-9)}
+    ),
+    MethodEntry("Flower's FedYogi", presets={"flower_fedyogi": _flower_preset("fed_yogi", learning_rate=0.01)}),
     MethodEntry("FedSGD", presets={"fedsgd": PartPreset("fedavg", {"local_epochs": 1, "full_batch": True})}),
     MethodEntry("FedAsync", "fedasync"),
     MethodEntry(

@@ -17,6 +17,7 @@ from psgdsim.base.types import Key, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.base.xla.products import matmul
 from psgdsim.core.node import Kernel
+from psgdsim.strategies.common.matrix_functions import MatrixFunction
 from psgdsim.strategies.common.ops import stack_updates, unravel_update
 
 NumFaulty = Annotated[int, Field(ge=0)]
@@ -52,16 +53,20 @@ class Aggregation:
     """A rule that combines equally weighted updates on the server, without sending messages.
 
     Args:
-        combine: `(updates) -> update`, from shape `(n, d)` to `(d,)`, in at least float32. The function is jitted.
+        combine: `(updates) -> update`, from shape `(n, d)` to `(d,)`, in at least float32. A pure jax function is
+            jitted. Any other runs as Python, with seeded global generators; a callable object may then keep state in
+            its attributes, which checkpoints save.
         least: the minimum number of updates a scenario must provide. After workers are lost, there may be as few as
             one.
         needs_context: whether `combine` takes a second argument, with the fields `previous` (the last result, zeros at
             first) and `key` (a new jax random key).
+        inner: the rule that `combine` calls, if any.
     """
 
     combine: Callable[..., Any]
     least: int = 1
     needs_context: bool = False
+    inner: Aggregation | None = None
 
     def check(self, num: int) -> None:
         """Raise `ValueError` if `num` updates are too few."""
@@ -73,12 +78,20 @@ class Aggregation:
         """`(trees) -> tree`, or with context `(trees, previous tree, seed) -> tree`: `combine` on flattened updates."""
 
         def aggregate(updates: Sequence[PyTree], previous: PyTree = None, seed: int = 0) -> Any:
-            context = (
-                [AggregationContext(stack_updates([previous])[0], jax.random.key(seed))] if self.needs_context else []
-            )
-            return unravel_update(self.combine(stack_updates(updates), *context), updates[0])
+            return unravel_update(self._combine(stack_updates(updates), previous, seed), updates[0])
 
         return Kernel("aggregate", lazy_jit(aggregate))
+
+    @property
+    def function(self) -> MatrixFunction:
+        """The rule as a server runs it."""
+        user_code = self.combine if self.inner is None else self.inner.function.user_code
+        return MatrixFunction("aggregation", self._combine, self.kernel, user_code, lambda update: (update, 0))
+
+    def _combine(self, matrix: Any, previous: PyTree = None, seed: int = 0) -> Any:
+        if not self.needs_context:
+            return self.combine(matrix)
+        return self.combine(matrix, AggregationContext(stack_updates([previous])[0], jax.random.key(seed)))
 
 
 aggregations = PartRegistry(
@@ -355,4 +368,4 @@ def _with_preprocessing(rule: Aggregation | None, prepare: Callable[[Any, Key], 
             prepare(updates, prepare_key), *([context._replace(key=rule_key)] if then.needs_context else [])
         )
 
-    return Aggregation(combine, then.least, needs_context=True)
+    return Aggregation(combine, then.least, needs_context=True, inner=then)

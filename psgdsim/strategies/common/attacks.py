@@ -15,6 +15,7 @@ from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel
+from psgdsim.strategies.common.matrix_functions import MatrixFunction
 from psgdsim.strategies.common.ops import stack_updates, unravel_update
 
 AttackStrength = Annotated[float, Field(ge=-1e30, le=1e30)]
@@ -26,8 +27,8 @@ class Attack:
 
     Args:
         forge: `(honest, num_faulty) -> update`, from the honest updates of a step, `(n, d)` in rank order and in at
-            least float32, to the update of every faulty worker, `(d,)`. The function is jitted; `num_faulty` is a plain
-            number.
+            least float32, to the update of every faulty worker, `(d,)`. It runs as `Aggregation.combine` does;
+            `num_faulty` is a plain number.
         relabel: `(labels, num_classes) -> labels`, on numpy arrays of shape `(samples,)`.
 
     Raises:
@@ -50,6 +51,12 @@ class Attack:
             return unravel_update(forge(stack_updates(honest), num_faulty), honest[0])
 
         return Kernel("attack", lazy_jit(attack, static=("num_faulty",)))
+
+    @property
+    def function(self) -> MatrixFunction:
+        """`forge` as a server runs it."""
+        assert self.forge is not None
+        return MatrixFunction("attack", self.forge, self.kernel, self.forge, lambda _update: (1,))
 
 
 class AttackerGroup(NamedTuple):

@@ -39,6 +39,8 @@ class OwnRounds:
 
     Attributes:
         is_optimizer: whether the code is only an optimizer, so that a strategy may reset the optimizer state.
+        num_steps: the number of batches that the last round took.
+        result: the bytes that the last round has for the server, if it had a `broadcast`.
     """
 
     def __init__(self, node: Node, task: Task) -> None:
@@ -48,10 +50,12 @@ class OwnRounds:
         self._node, self._task = node, task
         self._own_round = own_round
         self.is_optimizer = own_round.is_optimizer
+        self.num_steps = 0
+        self.result: Any = None
         self._rank = node.view.members[node.rank]
         self._last_trained_step: int | None = None  # in lock step, the last step whose batch has been used
         self._begin_kernel = Kernel(
-            "gradients", self._begin_round, "gradient", lambda _state, batches, _turn: len(batches[0])
+            "gradients", self._begin_round, "gradient", lambda _state, batches, *_: len(batches[0])
         )
         self._end_kernel = Kernel("train", self._end_round)
 
@@ -63,6 +67,7 @@ class OwnRounds:
         *,
         serial: int | None = None,
         is_fresh: bool = False,
+        broadcast: Any = None,
     ) -> tuple[dict[str, float], TrainState]:
         """Run a round and charge the time of the batches used; return the metrics and the new state.
 
@@ -72,19 +77,21 @@ class OwnRounds:
             number: the round, from 1.
             serial: selects the random numbers instead of `number`, if a worker may have a round twice.
             is_fresh: whether the round has a new optimizer, whose schedule counts rounds.
+            broadcast: the bytes from the model's own server rule, if there is one.
         """
         node = self._node
         blocks = self._task.blocks(node.world_size)
         sizes = (0, 0) if blocks.num_samples is None else (len(blocks.shard(node.rank)), blocks.num_samples)
         turn = self._rank, blocks.num_shards, number, number if serial is None else serial, is_fresh, *sizes
-        arguments = state, list(batches), np.array(turn)
+        arguments = state, list(batches), np.array(turn), broadcast
         # The more time passes before the result is needed, the more workers compute side by side in a simulation.
         await node.compute(self._begin_kernel, *arguments)
         known_runs = _group_by_size(batches[1:]) if self.is_optimizer else []
         await self._charge_batch_time(known_runs)
         await node.sleep(0)
-        (params, opt_state, step), encoded = await node.compute(self._end_kernel, *arguments)
+        (params, opt_state, step), encoded, self.result = await node.compute(self._end_kernel, *arguments)
         report = msgspec.msgpack.decode((await node.read(encoded)).tobytes(), type=RoundReport)
+        self.num_steps = sum(num for _, num in report.taken)
         if not self.is_optimizer:
             await self._charge_batch_time([(rows, num - (i == 0)) for i, (rows, num) in enumerate(report.taken)])
         return report.values, state._replace(params=params, opt_state=opt_state, step=step)
@@ -122,25 +129,32 @@ class OwnRounds:
             if num:
                 await self._node.iterate(_BATCH_TIME, num, (), rows)
 
-    def _round_arguments(self, state: TrainState, batches: Sequence[Array], numbers: Array) -> tuple[Any, ...]:
+    def _round_arguments(
+        self, state: TrainState, batches: Sequence[Array], numbers: Array, broadcast: Any
+    ) -> tuple[Any, ...]:
         """Return the arguments of `UserRound.end`."""
         turn = RoundContext(*np.asarray(numbers).tolist())
         step = turn.round - 1 if turn.is_fresh else int(state.step)
-        rate = float(str(np.float32(state.learning_rate)))  # 0.1 as it was written, not as float32 has it
-        if (schedule := self._task.optimizer.schedule) is not None:
-            rate *= float(lr_factor_kernel(schedule).function(step + 1))
+        rate = scheduled_rate(self._task, state.learning_rate, step + 1)
         turn = turn._replace(is_fresh=bool(turn.is_fresh), step=step, learning_rate=rate)
         turn = turn._replace(clip_norm=self._task.optimizer.clip_norm)
-        return state.params, state.opt_state, batches, turn
+        return state.params, state.opt_state, batches, turn, broadcast
 
     def _begin_round(self, *arguments: Any) -> tuple[()]:
         self._own_round.begin(*self._round_arguments(*arguments))
         return ()
 
-    def _end_round(self, state: TrainState, batches: Sequence[Array], numbers: Array) -> tuple[Any, Array]:
-        params, opt_state, report = self._own_round.end(*self._round_arguments(state, batches, numbers))
+    def _end_round(self, state: TrainState, batches: Sequence[Array], *others: Any) -> tuple[Any, Array, Any]:
+        params, opt_state, report, result = self._own_round.end(*self._round_arguments(state, batches, *others))
         step = np.asarray(int(state.step) + len(batches), np.int32)
-        return (params, opt_state, step), report
+        return (params, opt_state, step), report, result
+
+
+def scheduled_rate(task: Task, learning_rate: Any, step: int) -> float:
+    """Return a learning rate times the factor of the task's schedule in a step."""
+    rate = float(str(np.float32(learning_rate)))  # 0.1 as it was written, not as float32 has it
+    schedule = task.optimizer.schedule
+    return rate if schedule is None else rate * float(lr_factor_kernel(schedule).function(step))
 
 
 def _group_by_size(batches: Sequence[Array]) -> BatchRuns:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -30,6 +30,7 @@ class TrainRequest(NamedTuple):
         turn: the number of calls to this client so far, if a client can be called more than once per round.
         staleness: with `turn`, the staleness of the client's last update; None if the update was not used.
         position: with streams, the number of batches in this client's earlier calls.
+        broadcast: the bytes from a model's own server rule; None without such a rule.
     """
 
     params: Params
@@ -38,11 +39,48 @@ class TrainRequest(NamedTuple):
     turn: int | None = None
     staleness: int | None = None
     position: int | None = None
+    broadcast: Any = None
 
     @property
     def serial(self) -> int:
         """A number, unique among this client's calls, that determines the sample order and the random keys."""
         return self.number if self.turn is None else self.turn
+
+
+class TrainReply(NamedTuple):
+    """A client's answer to a `TrainRequest`; a field that the strategy does not use is None, and is not sent.
+
+    Attributes:
+        serial: as in the request.
+        update: the encoded update.
+        control_change: the change in the client's control variate.
+        loss: the training loss, for a selection that needs it.
+        state_change: the change in the model's state, if that is sent uncoded.
+        steps: the number of batches taken, for a model's own server rule.
+        result: as in `ClientReply`, for such a rule.
+    """
+
+    serial: int
+    update: Any
+    control_change: Any = None
+    loss: Any = None
+    state_change: Any = None
+    steps: int | None = None
+    result: Any = None
+
+    def to_payload(self) -> tuple[Any, ...]:
+        """Return the message: two to four fields in order, and then any others in a dict."""
+        in_order = [value for value in (self.control_change, self.loss) if value is not None]
+        named = {name: value for name in self._fields[4:] if (value := getattr(self, name)) is not None}
+        return self.serial, self.update, *in_order, *([named] if named else [])
+
+    @classmethod
+    def from_payload(cls, payload: Sequence[Any], *, has_control: bool, has_loss: bool) -> TrainReply:
+        """Read the result of `to_payload`."""
+        serial, update, *rest = payload
+        control_change = rest.pop(0) if has_control else None
+        loss = rest.pop(0) if has_loss else None
+        return cls(serial, update, control_change, loss, **(rest[0] if rest else {}))
 
 
 @dataclass(frozen=True)
@@ -61,6 +99,8 @@ class ClientSettings:
         sharing: the parameters that are exchanged with the server.
         sends_loss: whether a reply ends with the client's training loss.
         drop_last: whether an epoch leaves out a last batch that is not full; the data set can ask for that too.
+        rounds_down: whether the number of active clients is rounded down, and not to the nearest.
+        min_active: the least number of active clients.
     """
 
     fraction: float
@@ -74,6 +114,8 @@ class ClientSettings:
     sharing: ParameterSharing = field(default_factory=ParameterSharing)
     sends_loss: bool = False
     drop_last: bool = False
+    rounds_down: bool = False
+    min_active: int = 1
 
     @property
     def full_work(self) -> int:
@@ -103,7 +145,8 @@ class ClientSettings:
 
     def num_active(self, world_size: int) -> int:
         """Return the number of clients that train at a time."""
-        return max(1, round(self.fraction * world_size))
+        share = self.fraction * world_size
+        return min(world_size, max(self.min_active, int(share) if self.rounds_down else round(share)))
 
     def epoch_sizes(self, task: Task, world_size: int, client: int) -> tuple[int, int]:
         """Return a client's batch size and samples per epoch; a client with 0 samples is never called."""

@@ -1,7 +1,6 @@
 """A federated client, which trains on local data and sends a model update on each call from the server.
 
-The client sends None at startup, then the replies, and finally `LEAVE`. A reply holds the call's `serial`, the encoded
-update, the change in the client's control variate if the call had one, and the loss if the server needs losses.
+The client sends None at startup, then a `TrainReply` for each call, and finally `LEAVE`.
 """
 
 from __future__ import annotations
@@ -20,8 +19,9 @@ from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.ops import ADD_CHANGE, DIFFERENCE, ZEROS
 from psgdsim.strategies.common.own_rounds import OwnRounds
 from psgdsim.strategies.common.workers import LEAVE, PUSH_TAG
-from psgdsim.strategies.federated.client import MODEL_TAG, ClientSettings, TrainRequest
+from psgdsim.strategies.federated.client import MODEL_TAG, ClientSettings, TrainReply, TrainRequest
 from psgdsim.strategies.federated.local_steps import LocalStepSettings, run_local_steps
+from psgdsim.strategies.federated.sharing import split_uncoded
 
 
 async def run_client(clients: ClientSettings, node: Node, task: Task) -> None:
@@ -55,9 +55,8 @@ class _FederatedClient:
         self._start_state = await node.compute(self._task.init, 0, None)
         if self._clients.sharing.local or self._own_rounds is not None:
             self._restore_local()
-        self._encoder = await node.compute(
-            self._task.init_codec, self._clients.sharing.shared_params(self._start_state.params)
-        )
+        coded, _ = split_uncoded(self._task, self._clients.sharing.shared_params(self._start_state.params))
+        self._encoder = await node.compute(self._task.init_codec, coded)
         if self._clients.may_be_lost:
             await node.send(self._server, None, tag=PUSH_TAG)
         job: Job | None = None
@@ -116,24 +115,24 @@ class _FederatedClient:
         self._is_sending = False
         if call.control is not None and self._control is None:
             self._control = await node.compute(ZEROS, call.control)
-        state, values, control_change = await self._train(call)
+        state, values, reply = await self._train(call)
         self._is_sending = True
         self._keep_local_state(state)
         change = await node.compute(DIFFERENCE, self._clients.sharing.shared_params(state.params), call.params)
+        change, state_change = split_uncoded(task, change)
         payload, self._encoder = await node.compute(task.encode, change, self._encoder, node.rank, call.serial)
-        answer: tuple[Any, ...] = call.serial, payload
-        if control_change is not None:
-            self._control = await node.compute(ADD_CHANGE, self._control, control_change)
-            answer = *answer, control_change
+        reply = reply._replace(update=payload, state_change=state_change or None)
+        if reply.control_change is not None:
+            self._control = await node.compute(ADD_CHANGE, self._control, reply.control_change)
         if self._clients.sends_loss:
-            answer = *answer, _reported_loss(values)
+            reply = reply._replace(loss=_reported_loss(values))
         with contextlib.suppress(*self._clients.tolerated):  # the receive loop sees the loss too
-            await node.send(self._server, answer, tag=PUSH_TAG)
+            await node.send(self._server, reply.to_payload(), tag=PUSH_TAG)
         if call.turn is None:
             node.record(**values | {"version": call.number})
             # An extended simulation must repeat the calls that it made before its checkpoint.
             is_scored = task.schedule.is_evaluation(call.number) or call.number in task.schedule.former_ends
-            if self._clients.sharing.local and task.measures.of_workers and is_scored:
+            if self._clients.sharing.local and task.measures.scores_own_models and is_scored:
                 node.record(**await node.compute(self._evaluate_kernel, state.params))
             node.end_step(next(self._step_numbers))
         else:
@@ -149,24 +148,28 @@ class _FederatedClient:
 
         return Kernel("evaluate", evaluate)
 
-    async def _train(self, call: TrainRequest) -> tuple[TrainState, dict[str, Any], Any]:
-        """Return the state after all local steps, the values to record, and the change in the control variate."""
+    async def _train(self, call: TrainRequest) -> tuple[TrainState, dict[str, Any], TrainReply]:
+        """Return the state after all local steps, the values to record, and the reply without its update."""
         node, task, clients = self._node, self._task, self._clients
         state = self._start_state._replace(params=clients.sharing.merge_params(call.params, self._start_state.params))
         batches = clients.batches(task, node.world_size, node.rank, call.serial, call.position)
-        if self._own_rounds is not None:
+        reply, has_rule = TrainReply(call.serial, None), call.broadcast is not None
+        if (own := self._own_rounds) is not None:
             ids = [batch for _, batch in batches]
-            values, state = await self._own_rounds.train(state, ids, call.number, serial=call.serial, is_fresh=True)
-            return state, values, None
+            values, state = await own.train(
+                state, ids, call.number, serial=call.serial, is_fresh=True, broadcast=call.broadcast
+            )
+            return state, values, reply._replace(steps=own.num_steps, result=own.result) if has_rule else reply
         settings = LocalStepSettings(
             step=None if task.optimizer.schedule is None else call.number - 1,
-            proximal=(clients.proximal, call.params) if clients.proximal else None,
+            proximal=(clients.proximal, split_uncoded(task, call.params)[0]) if clients.proximal else None,
             controls=None if call.control is None else (call.control, self._control),
         )
         state, loss, total = await run_local_steps(node, task, clients.sharing, state, settings, batches, call.number)
         if total is not None:
             total = await node.compute(task.weighted_sum, [1 / len(batches), -1.0], [total, self._control])
-        return state, {"loss": loss}, total
+        reply = reply._replace(steps=len(batches), result=loss) if has_rule else reply
+        return state, {"loss": loss}, reply._replace(control_change=total)
 
 
 def _reported_loss(values: dict[str, Any]) -> Any:

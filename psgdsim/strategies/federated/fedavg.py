@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
 from psgdsim.base.parts.aliases import also_called
-from psgdsim.base.parts.settings import NonNegative, Share
+from psgdsim.base.parts.settings import Count, NonNegative, Share
 from psgdsim.base.units import Duration
 from psgdsim.codecs.base import Codec
 from psgdsim.compat.keys import LegacyFlag
@@ -28,7 +28,7 @@ from psgdsim.strategies.federated.privacy import Privacy, PrivateServer, check_n
 from psgdsim.strategies.federated.selection import ClientSelection
 from psgdsim.strategies.federated.server import FedAvgServer, RoundSettings
 from psgdsim.strategies.federated.sharing import ParameterSharing
-from psgdsim.strategies.other_names import CLIENT_ALIASES, SERVER_OPTIMIZER_ALIASES
+from psgdsim.strategies.other_names import FEDAVG_ALIASES, SERVER_OPTIMIZER_ALIASES
 
 LocalEpochs = Annotated[int, Field(ge=1, le=10_000)]
 
@@ -40,7 +40,7 @@ DEFAULT_LOCAL_EPOCHS: Final = 5
 @also_called(
     "federated federated_averaging",
     {
-        **CLIENT_ALIASES,
+        **FEDAVG_ALIASES,
         **SERVER_OPTIMIZER_ALIASES,
         "round_timeout": "timeout",
         "dp": "privacy",
@@ -69,6 +69,9 @@ def fedavg(
     drop_last: bool = False,
     local_state: LegacyFlag = True,
     privacy: Privacy | None = None,
+    client_weights: Literal["samples", "equal"] = "samples",
+    rounding: Literal["nearest", "down"] = "nearest",
+    min_clients: Count = 1,
 ) -> Strategy:
     """Train a random subset of the clients on their local data, and average their models: FedAvg.
 
@@ -141,6 +144,9 @@ def fedavg(
         local_state: whether the pattern of a layer, such as `norm.*`, also takes its running means, as in FedBN.
         privacy: client-level differential privacy, such as `{clip: 1.0, noise: 1.0, delta: 1e-6}`; null for none.
             `epsilon` may replace `noise`, and `clip` may adapt: `{quantile: 0.5, start: 0.1, rate: 0.2}`.
+        client_weights: whether a client counts in the mean by its number of samples, or all count the same.
+        rounding: how C K becomes a number of clients; Flower rounds `down`.
+        min_clients: the least number of clients in a round; 2 in Flower.
     """
     check_local_work(local_epochs, local_steps, DEFAULT_LOCAL_EPOCHS, stragglers)
     if privacy is None:
@@ -159,10 +165,11 @@ def fedavg(
         client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", timeout is not None
     )
     clients = replace(clients, local_steps=local_steps, stragglers=stragglers, sharing=sharing, sends_loss=sends_loss)
-    clients = replace(clients, drop_last=drop_last)
+    clients = replace(clients, drop_last=drop_last, rounds_down=rounding == "down", min_active=min_clients)
     rounds = RoundSettings(
         quorum or 1.0, timeout, aggregation, server_optimizer, control_variates, selection, drop_stragglers
     )
+    rounds = replace(rounds, has_equal_weights=client_weights == "equal")
 
     def check(world_size: int, _codec: Codec) -> None:
         if aggregation is not None:
@@ -184,10 +191,22 @@ def fedavg(
     return replace(
         federated_strategy(clients, server),
         check=check,
+        describe=partial(_describe, None if privacy else clients, server_optimizer),
         check_task=check_task if local_parameters or aggregation is not None or privacy else None,
-        models=Models(averages_state=not (proximal or control_variates), is_personal=bool(local_parameters)),
-        needs=Needs(values=sends_loss, idle_keys=clients.idle_keys | _ineffective_keys(clients, privacy)),
-        updates=Updates(is_attackable=True, sends_state=control_variates, privacy=budget),
+        models=Models(
+            averages_state=not (proximal or control_variates),
+            is_personal=bool(local_parameters),
+            keeps_state=sharing.keeps_state,
+            shares_worker_state=True,
+        ),
+        needs=Needs(values=sends_loss, idle_keys=clients.idle_keys | _ineffective_keys(clients, privacy, aggregation)),
+        updates=Updates(
+            is_attackable=True,
+            sends_state=control_variates,
+            privacy=budget,
+            no_rule_reason=_rule_obstacle(privacy, aggregation),
+            keys_of_mean=() if control_variates else ("client_weights",),
+        ),
         steps=_declare_steps(
             clients, depends_on_time=depends_on_time, has_controls=control_variates, drops_stragglers=drop_stragglers
         ),
@@ -201,6 +220,7 @@ def federated_strategy(clients: ClientSettings, server: Program) -> Strategy:
         server=server,
         num_servers=1,
         is_lock_step=False,
+        models=Models(shares_worker_state=True),
         recovery=Recovery(survives_loss=clients.may_be_lost),
         needs=Needs(idle_keys=clients.idle_keys),
         steps=_declare_steps(clients),
@@ -230,8 +250,42 @@ def _declare_steps(
     )
 
 
-def _ineffective_keys(clients: ClientSettings, privacy: Privacy | None) -> dict[str, str]:
+def _describe(clients: ClientSettings | None, optimizer: Optimizer | None, _task: Task, world_size: int) -> str:
+    """Return a line for each choice in which implementations differ; private rounds have no fixed `clients`."""
+    notes = "" if clients is None else _cohort_note(clients, world_size), optimizer_note(optimizer)
+    return "\n".join(filter(None, notes))
+
+
+def optimizer_note(optimizer: Optimizer | None) -> str:
+    """Return the note on the variant of a server's optimizer; empty if there is only one."""
+    return f"strategy: {optimizer.note}" if optimizer is not None and optimizer.note else ""
+
+
+def _cohort_note(clients: ClientSettings, world_size: int) -> str:
+    """Return a note on the number of clients per round, if Flower's rule and the paper's give different ones."""
+    num = clients.num_active(world_size)
+    paper = replace(clients, rounds_down=False, min_active=1).num_active(world_size)
+    flower = replace(clients, rounds_down=True, min_active=2).num_active(world_size)
+    if num == paper == flower:
+        return ""
+    other = "as in Flower" if num == flower else f"Flower would take {flower} (rounding: down, min_clients: 2)"
+    return f"strategy: a round has {num} of {world_size} clients; {other}"
+
+
+def _rule_obstacle(privacy: Privacy | None, aggregation: Aggregation | None) -> str | None:
+    if privacy is not None:
+        return "has privacy, whose epsilon holds only for the server's own noisy sum; remove one of the two"
+    return None if aggregation is None else "has an aggregation, which replaces the mean too; remove one of the two"
+
+
+def _ineffective_keys(
+    clients: ClientSettings, privacy: Privacy | None, aggregation: Aggregation | None
+) -> dict[str, str]:
+    is_drawn_alone = privacy and "with privacy: each client is drawn by itself"
     reasons = {
+        "client_weights": (privacy or aggregation) and "with privacy or an aggregation, which weight clients equally",
+        "rounding": is_drawn_alone,
+        "min_clients": is_drawn_alone,
         "drop_stragglers": None if clients.stragglers else "without stragglers",
         "local_state": None if clients.sharing.local else "without local_parameters",
         "quorum": privacy and "with privacy: a round adds its noise to whatever has arrived in time",

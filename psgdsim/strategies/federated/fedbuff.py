@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
@@ -15,10 +15,12 @@ from psgdsim.base.parts.settings import NonNegative, Share
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
+from psgdsim.models.base import ClientReply
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Updates
 from psgdsim.strategies.common.peer_loss import FailOrDrop
-from psgdsim.strategies.federated.client import ClientSettings, TrainRequest
-from psgdsim.strategies.federated.fedavg import LocalEpochs, check_local_work, federated_strategy
+from psgdsim.strategies.federated.client import ClientSettings, TrainReply, TrainRequest
+from psgdsim.strategies.federated.fedavg import LocalEpochs, check_local_work, federated_strategy, optimizer_note
 from psgdsim.strategies.federated.local_steps import ADD_CORRECTION
 from psgdsim.strategies.federated.server import FederatedServer
 from psgdsim.strategies.other_names import CLIENT_ALIASES, SERVER_OPTIMIZER_ALIASES
@@ -80,7 +82,9 @@ def fedbuff(
     )
     clients = replace(clients, drop_last=drop_last, local_steps=local_steps)
     buffer = _BufferSettings(buffer_size, lambda tau: (1 + tau) ** -staleness_decay, max_staleness, server_optimizer)
-    return _buffered_strategy(clients, buffer)
+    strategy = _buffered_strategy(clients, buffer)
+    updates = Updates(no_rule_reason=None, keys_of_mean=("staleness_decay",))
+    return replace(strategy, updates=updates, describe=lambda *_: optimizer_note(server_optimizer))
 
 
 @register_strategy("fedasync")
@@ -188,33 +192,39 @@ class _BufferServer(FederatedServer):
 
     async def _run_round(self, number: int) -> int:
         node, buffer = self._node, self._buffer
-        updates: list[Any] = []
-        staleness: list[int] = []
-        while len(updates) < buffer.size:
-            client, call, update = await self._next_update(number)
+        replies: list[ClientReply] = []
+        while len(replies) < buffer.size:
+            client, call, reply = await self._next_reply(number)
             if buffer.max_staleness is not None and number - call.number > buffer.max_staleness:
                 self._dropped += 1
                 continue
             if buffer.mixes_models:
-                update = await node.compute(ADD_CORRECTION, update, 1.0, call.params, self._model.params)
-            updates.append(update)
-            staleness.append(number - call.number)
-            self._staleness[client] = staleness[-1]
-        weights = [buffer.weight(tau) / buffer.size for tau in staleness]
-        await self._model.apply_update(await node.compute(self._task.weighted_sum, weights, updates))
-        node.record(staleness=sum(staleness) / buffer.size)
+                update = await node.compute(ADD_CORRECTION, reply.update, 1.0, call.params, self._model.params)
+                reply = reply._replace(update=update)
+            self._staleness[client] = number - call.number
+            replies.append(self._as_client_reply(client, reply, self._staleness[client]))
+        await self._apply_buffer(replies, number)
+        node.record(staleness=sum(reply.staleness for reply in replies) / buffer.size)
         return buffer.size
 
-    async def _next_update(self, number: int) -> tuple[int, TrainRequest, Any]:
-        """Return the client, the request and the update of the next reply."""
+    async def _apply_buffer(self, replies: Sequence[ClientReply], number: int) -> None:
+        if self._own_rule is not None:
+            await self._model.move_to(await self._own_rule.next_params(self._model.params, replies, number))
+            return
+        weights = [self._buffer.weight(reply.staleness) / self._buffer.size for reply in replies]
+        updates = [reply.update for reply in replies]
+        await self._model.apply_update(await self._node.compute(self._task.weighted_sum, weights, updates))
+
+    async def _next_reply(self, number: int) -> tuple[int, TrainRequest, TrainReply]:
+        """Return the next reply, after its client and its request."""
         while True:
             self._start_idle_clients(number)
             message = await self._receive(None)
             if message is None or message.payload is None:
                 continue
-            change, call = await self._decode(message), self._active.get(message.src)
-            if call is not None and call.serial == message.payload[0]:
-                return message.src, self._active.pop(message.src), change
+            reply, call = await self._decode(message), self._active.get(message.src)
+            if call is not None and call.serial == reply.serial:
+                return message.src, self._active.pop(message.src), reply
             self._dropped += 1  # the client was declared lost after this call
 
     def _start_idle_clients(self, number: int) -> None:
@@ -226,11 +236,12 @@ class _BufferServer(FederatedServer):
         for client in self._sample_clients(idle, missing, number, next(self._draws)):
             self._call_counts[client] += 1
             call = self._active[client] = TrainRequest(self._model.params, number, turn=self._call_counts[client])
-            self._node.spawn(self._send_request(client, *call))
+            self._start_client(client, *call)
 
-    async def _send_request(self, client: int, *call: Any) -> None:
+    async def _send_request(self, client: int, *call: Any, broadcast: Any = None) -> None:
         request = TrainRequest(*call)._replace(staleness=self._staleness.pop(client, None))
-        await super()._send_request(client, *request[:-1])  # only calls with streams have a position
+        # Only calls with streams have a position, and only those from a model's own rule a broadcast.
+        await super()._send_request(client, *request[:-2], broadcast=broadcast)
 
     def _on_client_lost(self, client: int) -> None:
         self._active.pop(client, None)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import Any, Literal, NamedTuple
 
 from psgdsim.base.lazy import jax, jnp, optax
 from psgdsim.base.parts.settings import Decay, Positive
@@ -13,8 +14,10 @@ from psgdsim.core.node import Node
 from psgdsim.core.optimizers import LearningRate, LearningRateSchedule, Optimizer, in_float32, register_optimizer
 from psgdsim.core.optimizers.arrays import Arrays, PerArray
 from psgdsim.core.task import Task
-from psgdsim.strategies.common.ops import ADD_CHANGE
+from psgdsim.strategies.common.ops import ADD_CHANGE, DIFFERENCE
 from psgdsim.strategies.federated.sharing import ParameterSharing
+
+Variant = Literal["paper", "flower"]
 
 
 class ServerModel:
@@ -52,6 +55,13 @@ class ServerModel:
             state = await self._node.compute(self._task.start, self._sharing.shared_params(state.params))
         self.snapshot = state.params if self._is_plain else state
 
+    async def move_to(self, params: Params) -> None:
+        """Take the parameters that a rule has computed; an optimizer gets the way there as the update."""
+        if self._is_plain:
+            self.snapshot = params
+        else:
+            await self.apply_update(await self._node.compute(DIFFERENCE, params, self.params))
+
     async def apply_update(self, change: PyTree) -> None:
         """Apply the clients' combined update."""
         if self._is_plain:
@@ -69,6 +79,7 @@ def fed_adam(
     b2: Decay = 0.99,
     tau: Positive = 1e-3,
     schedule: LearningRateSchedule | None = None,
+    variant: Variant = "paper",
 ) -> Optimizer:
     """Adam without bias correction: the `server_optimizer` of FedAdam.
 
@@ -83,8 +94,24 @@ def fed_adam(
         b2: decay rate of v.
         tau: adaptivity; smaller values are more adaptive.
         schedule: how the learning rate changes over the steps; null for a constant rate.
+        variant: `flower` follows Flower 1.42: v starts at 0, and step t is multiplied by
+            sqrt(1 - b2^(t+1)) / (1 - b1^(t+1)).
     """
-    return Optimizer(learning_rate, _adaptive_transform(b1, tau, lambda v, g: b2 * v + (1 - b2) * g * g), schedule)
+
+    def correction(step: Any) -> Any:
+        return jnp.sqrt(_one_minus_power(b2, step + 1)) / _one_minus_power(b1, step + 1)
+
+    rule = _AdaptiveRule(b1, tau, lambda v, g: b2 * v + (1 - b2) * g * g, first_v=tau**2)
+    if variant == "flower":
+        transform = _adaptive_transform(rule._replace(first_v=0.0, correction=correction))
+        return Optimizer(learning_rate, transform, schedule, note="FedAdam as in Flower, which corrects the bias")
+    note = "FedAdam as in the paper, without bias correction; the kind flower_fedadam is Flower's"
+    return Optimizer(learning_rate, _adaptive_transform(rule), schedule, note=note)
+
+
+def _one_minus_power(decay: float, exponent: Any) -> Any:
+    """Return 1 - decay^exponent; a plain subtraction would lose most digits in float32."""
+    return -jnp.expm1(exponent * math.log(decay)) if decay else 1.0
 
 
 @register_optimizer("fed_yogi")
@@ -95,6 +122,7 @@ def fed_yogi(
     b2: Decay = 0.99,
     tau: Positive = 1e-3,
     schedule: LearningRateSchedule | None = None,
+    variant: Variant = "paper",
 ) -> Optimizer:
     """Step as `fed_adam` does, but forget large gradients more slowly: the `server_optimizer` of FedYogi.
 
@@ -108,19 +136,34 @@ def fed_yogi(
         b2: the closer to 1, the more slowly v changes.
         tau: adaptivity; smaller values are more adaptive.
         schedule: how the learning rate changes over the steps; null for a constant rate.
+        variant: `flower` follows Flower 1.42, where v starts at 0.
     """
 
     def update_v(v: Any, g: Any) -> Any:
         return v - (1 - b2) * g * g * jnp.sign(v - g * g)
 
-    return Optimizer(learning_rate, _adaptive_transform(b1, tau, update_v), schedule)
+    first_v, note = tau**2, "FedYogi as in the paper, from v = tau^2; the kind flower_fedyogi is Flower's"
+    if variant == "flower":
+        first_v, note = 0.0, "FedYogi as in Flower, from v = 0"
+    return Optimizer(learning_rate, _adaptive_transform(_AdaptiveRule(b1, tau, update_v, first_v)), schedule, note=note)
 
 
-def _adaptive_transform(b1: float, tau: float, update_v: Callable[[Any, Any], Any]) -> PerArray:
-    """Return the transformation with `v <- update_v(v, g)`. optax's Adam and Yogi always apply bias correction."""
+class _AdaptiveRule(NamedTuple):
+    """`v <- update_v(v, g)` from `first_v`; `correction` maps the step, from 1, to a factor on that step."""
+
+    b1: float
+    tau: float
+    update_v: Callable[[Any, Any], Any]
+    first_v: float
+    correction: Callable[[Any], Any] | None = None
+
+
+def _adaptive_transform(rule: _AdaptiveRule) -> PerArray:
+    """Return the transformation of a rule. optax's Adam and Yogi always apply their own bias correction."""
+    b1, tau, update_v, first_v, correction = rule
 
     def init(params: Params) -> Any:
-        return jax.tree.map(jnp.zeros_like, params), jax.tree.map(lambda p: jnp.full_like(p, tau**2), params)
+        return jax.tree.map(jnp.zeros_like, params), jax.tree.map(lambda p: jnp.full_like(p, first_v), params)
 
     def update(updates: Any, state: Any, _params: Params = None) -> Any:
         means = jax.tree.map(lambda m, g: b1 * m + (1 - b1) * g, state[0], updates)
@@ -129,6 +172,8 @@ def _adaptive_transform(b1: float, tau: float, update_v: Callable[[Any, Any], An
 
     def make(arrays: Arrays) -> optax.GradientTransformation:
         transform = optax.GradientTransformation(init, update)
+        if correction is not None:
+            transform = optax.chain(transform, optax.scale_by_schedule(lambda count: correction(count + 1)))
         return optax.chain(arrays.decay(0.0), transform) if arrays.sets("weight_decay") else transform
 
     return in_float32(PerArray(make))

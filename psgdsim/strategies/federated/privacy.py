@@ -6,7 +6,7 @@ independently, the divisor is fixed, no round waits for a quorum, and every roun
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Final, NamedTuple
 
 from pydantic import Discriminator, Field, Tag, model_validator
@@ -24,7 +24,7 @@ from psgdsim.models.base import split_state
 from psgdsim.models.tuning import format_names
 from psgdsim.strategies.common.attacks import AttackerGroup
 from psgdsim.strategies.common.ops import stack_updates, unravel_update
-from psgdsim.strategies.federated.client import ClientSettings
+from psgdsim.strategies.federated.client import ClientSettings, TrainReply
 from psgdsim.strategies.federated.server import FedAvgServer, RoundSettings
 from psgdsim.strategies.federated.sharing import ParameterSharing
 
@@ -184,16 +184,16 @@ class PrivateServer(FedAvgServer):
     def _num_needed(self, _num_drawn: int) -> int:
         return 0
 
-    async def _apply_updates(self, senders: Sequence[int], updates: Sequence[PyTree], number: int) -> None:
+    async def _apply_replies(self, replies: Mapping[int, TrainReply], number: int) -> None:
         node = self._node
         like = self._model.params
         bound = self._clip_bound
         total = await node.compute(_EMPTY_SUM, like)
-        for update in updates:
-            total = await node.compute(_ADD_CLIPPED, total, update, bound)
+        for reply in replies.values():
+            total = await node.compute(_ADD_CLIPPED, total, reply.update, bound)
         generator = rng.stream(self._task.seed, "privacy", self._earlier_rounds + number)
         seed = generator.integers(2**32, size=2, dtype=np.uint32)
-        arguments = total, len(senders), bound, like, seed, self._mechanism
+        arguments = total, len(replies), bound, like, seed, self._mechanism
         change, self._clip_bound, num_clipped = await node.compute(_NOISY_MEAN, *arguments)
         node.record(clip=bound, clipped=num_clipped)
         await self._model.apply_update(change)

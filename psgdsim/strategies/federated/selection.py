@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from psgdsim.base.errors import StrategyError, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.parts.settings import Count
+from psgdsim.base.user_code.sources import is_built_in
 
 
 class Candidates(NamedTuple):
@@ -21,12 +23,15 @@ class Candidates(NamedTuple):
         ranks: the clients that have a batch and are not known to be lost, ascending.
         num_samples: the number of training samples of every client, by rank.
         losses: the mean training loss of each client's last round, by rank; empty unless the rule `needs_losses`.
+        state: with `has_state`, a dict that is kept between rounds and saved with the run; it takes numbers and numpy
+            arrays, also in containers. Otherwise None.
     """
 
     round: int
     ranks: Sequence[int]
     num_samples: Sequence[int]
     losses: Mapping[int, float]
+    state: dict[Any, Any] | None = None
 
 
 @dataclass(frozen=True)
@@ -37,14 +42,26 @@ class ClientSelection:
         choose: `(candidates, num, generator) -> ranks`, at least one of `candidates.ranks`. `num` is the number that
             `client_fraction` asks for, at most the number of candidates. The numpy generator is seeded for the round.
         needs_losses: whether clients send their training loss with each update.
+        has_state: whether `choose` keeps something in `candidates.state`.
     """
 
     choose: Callable[[Candidates, int, np.random.Generator], Iterable[int]]
     needs_losses: bool = False
+    has_state: bool = False
 
-    def chosen(self, candidates: Candidates, num: int, generator: np.random.Generator) -> list[int]:
-        """Return the result of `choose` in ascending order; raise `StrategyError` for an invalid result."""
-        ranks = sorted(int(rank) for rank in self.choose(candidates, min(num, len(candidates.ranks)), generator))
+    def new_state(self) -> dict[Any, Any] | None:
+        """Return `Candidates.state` for the first round."""
+        return {} if self.has_state else None
+
+    def chosen(self, candidates: Candidates, num: int, generator: np.random.Generator, seed: int = 0) -> list[int]:
+        """Return the result of `choose` in ascending order; raise `StrategyError` for an invalid result.
+
+        The global generators follow `seed` and the round.
+        """
+        from psgdsim.base.randomness.factory_rng import seeded_if_imported
+
+        with nullcontext() if is_built_in(self.choose) else seeded_if_imported(seed, f"clients {candidates.round}"):
+            ranks = sorted(int(rank) for rank in self.choose(candidates, min(num, len(candidates.ranks)), generator))
         if not ranks or len({*ranks} & {*candidates.ranks}) < len(ranks):
             raise StrategyError(
                 f"strategy.selection, round {candidates.round}: expected one or more different ranks of "

@@ -9,7 +9,7 @@ from typing import Any
 from psgdsim.base.arrays import trees
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
-from psgdsim.models.base import STATE_KEY
+from psgdsim.models.base import STATE_KEY, split_state
 from psgdsim.models.tuning import match_patterns
 
 
@@ -43,12 +43,27 @@ class ParameterSharing:
         """Return a model that combines `shared` with the local parameters of `params`."""
         return trees.replace_leaves(params, shared) if self.local else shared
 
+    def keeps_state(self, params: Params) -> bool:
+        """Whether some of the model's state is local."""
+        return bool(self.local and split_state(self.local_params(params))[1])
+
     def check(self, task: Task, _world_size: int) -> None:
-        """Raise `ValueError` if a pattern matches no parameter, or none is left to share."""
-        if self.local and not self.shared_params(task.backward.shapes):
+        """Raise `ValueError` if a pattern matches no parameter, or the clients would have nothing to send."""
+        if not self.local or split_uncoded(task, self.shared_params(task.backward.shapes))[0]:
+            return
+        if task.model.server_rule is None:
             raise ValueError(
                 f"strategy.local_parameters: expected some parameters to be shared; {list(self.local)} matches all"
             )
+        if not task.codec.is_identity or task.on_nonfinite is not None:
+            raise ValueError(
+                "strategy.local_parameters matches all, so no update is sent: remove codec and on_nonfinite"
+            )
+
+
+def split_uncoded(task: Task, shared: Any) -> tuple[Any, dict[str, Any]]:
+    """Split shared arrays into those that make up a client's update, and the state that travels beside it."""
+    return split_state(shared) if task.model.state == "separate" else (shared, {})
 
 
 def _state_name_aliases(names: Collection[str]) -> dict[str, str]:

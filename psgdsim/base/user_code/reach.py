@@ -1,4 +1,4 @@
-"""The Python variables and random generators that a codec's functions can reach, and their changes."""
+"""The Python variables and random generators that a user's functions can reach, and their changes."""
 
 from __future__ import annotations
 
@@ -9,15 +9,31 @@ from contextlib import contextmanager, suppress
 from types import CellType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.randomness.generators import generator_state
+from psgdsim.base.arrays.tensors import is_tensor
+from psgdsim.base.lazy import np
+from psgdsim.base.randomness.generators import generator_state, is_global_generator
 from psgdsim.base.user_code.content_hash import content_digest, global_generator_digests
 from psgdsim.base.user_code.functions import closure_cells, code_names
 from psgdsim.base.user_code.sources import is_library
-from psgdsim.codecs.base import Codec
-from psgdsim.codecs.host import HostFunctions
 
 MAX_ITEMS: Final = 10_000
 """Larger containers hold data, and are not searched."""
+
+MAX_WATCHED_NBYTES: Final = 2**20
+"""Larger arrays are not watched for changes in place."""
+
+_OWN_LIBRARIES: Final = ("psgdsim.", "jax.", "optax.")
+"""The functions of these packages are pure, apart from the user's functions in their closures."""
+
+
+class StatefulAdapter:
+    """Base class of an adapter that saves and restores the attributes of a user's object, so these may change.
+
+    Attributes:
+        make: the user's code that creates the object.
+    """
+
+    make: Any
 
 
 class _ContainerSnapshot(NamedTuple):
@@ -56,18 +72,19 @@ class ReachableVariable(NamedTuple):
 
 
 class ReachableState:
-    """A snapshot of the variables and random generators that a codec's functions can reach.
+    """A snapshot of the variables and random generators that the functions in `root` can reach.
 
     Attributes:
         has_user_code: whether any of the functions is not psgdsim's.
     """
 
-    def __init__(self, codec: Codec) -> None:
+    def __init__(self, root: object) -> None:
         self.has_user_code = False
         self._holders: list[_ContainerSnapshot] = []
         self._generators: dict[str, Any] = {}
+        self._arrays: list[tuple[str, Any, str]] = []  # name, array and hash
         seen: dict[int, object] = {}
-        todo: list[tuple[str, Any]] = [("", (codec.init, codec.encode, codec.decode, codec.reduction))]
+        todo: list[tuple[str, Any]] = [("", root)]
         while todo:
             name, value = todo.pop()
             if id(value) not in seen:
@@ -85,12 +102,14 @@ class ReachableState:
             return [(name, item) for item in value[:MAX_ITEMS]]
         if isinstance(value, CellType | dict | list | deque):
             return self._snapshot_container(name, value)
-        if isinstance(value, HostFunctions):  # its object's attributes are the codec's state
+        if isinstance(value, StatefulAdapter):
             self.has_user_code = True
             return [("", value.make)]
         if generator_state(value) is not None:
             self._generators[f"the generator {name!r}"] = value
             return []
+        if (isinstance(value, np.ndarray) or is_tensor(value)) and _is_watched(value):
+            self._arrays.append((name, value, content_digest(value)))
         return self._object_children(name, value)
 
     def _object_children(self, name: str, value: Any) -> list[tuple[str, Any]]:
@@ -104,7 +123,7 @@ class ReachableState:
     def _function_children(self, function: FunctionType) -> list[tuple[str, Any]]:
         cells = closure_cells(function)
         module_name = function.__globals__.get("__name__", "")
-        if module_name.startswith(("psgdsim.", "jax.")):
+        if module_name.startswith(_OWN_LIBRARIES):
             return cells
         self.has_user_code = True
         names, namespaces = set(code_names(function.__code__)), [function.__globals__]
@@ -125,6 +144,11 @@ class ReachableState:
         self._holders.append(_ContainerSnapshot(name, value, contents))
         return [(name or str(key), item) for key, item in contents.items()]
 
+    @property
+    def generators(self) -> list[Any]:
+        """The generators, without the libraries' global ones."""
+        return [generator for generator in self._generators.values() if not is_global_generator(generator)]
+
     def generator_digests(self) -> dict[str, str]:
         """Return a hash of each generator's present state, keyed by name."""
         own = {name: content_digest(generator_state(generator)) for name, generator in self._generators.items()}
@@ -139,6 +163,10 @@ class ReachableState:
                 if now.get(key, ...) is not holder.contents.get(key, ...):
                     yield ReachableVariable(holder, key)
 
+    def changed_array(self) -> str | None:
+        """Return the name of an array or tensor that has changed in place, if any."""
+        return next((name for name, array, digest in self._arrays if content_digest(array) != digest), None)
+
     def undo(self) -> None:
         """Restore the earlier values of all variables."""
         for holder, key in list(self.changed_variables()):
@@ -149,6 +177,12 @@ class ReachableState:
                 _set_entry(holder.value, key, holder.contents[key])
             elif isinstance(holder.value, dict):
                 del holder.value[key]
+
+
+def _is_watched(array: Any) -> bool:
+    with suppress(RuntimeError):  # sparse tensors have no size in bytes
+        return bool(array.nbytes <= MAX_WATCHED_NBYTES)
+    return False
 
 
 def _should_search(value: Any, module_name: str) -> bool:

@@ -1,0 +1,66 @@
+"""Call a user's plain Python so that it gives the same result in every process, run and resume."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from psgdsim.base.lazy import np
+from psgdsim.base.randomness.generators import generator_state, set_generator_state
+from psgdsim.base.user_code.purity import PurityRule
+from psgdsim.base.user_code.reach import ReachableState
+from psgdsim.base.user_code.sources import is_built_in
+
+_HARM: Final = "so the result would depend on earlier calls and on the mode"
+_STATE_ADVICE: Final = "compute the result from the arguments alone"
+_DRAW_ADVICE: Final = "draw from the global generators, as in np.random.rand(), which follow the scenario's seed"
+
+
+@contextlib.contextmanager
+def repeatable_draws(function: object, seed: int, purpose: str) -> Iterator[None]:
+    """Seed the global generators for a block; afterwards, rewind them and the generators that a function refers to."""
+    from psgdsim.base.randomness.factory_rng import seeded_if_imported
+
+    states = [(generator, generator_state(generator)) for generator in ReachableState(function).generators]
+    try:
+        with seeded_if_imported(seed, purpose):
+            yield
+    finally:
+        for generator, state in states:
+            set_generator_state(generator, state)
+
+
+class RepeatableFunction:
+    """A function that every process of a run calls for itself, such as a partition; equal calls give equal results.
+
+    Each call has `repeatable_draws`. The first raises `ImpureFunctionError` if two equal calls differ anyway.
+
+    Args:
+        subject: the function's name in errors, and the purpose of its random numbers.
+        seed: the scenario's seed.
+        function: psgdsim's own functions are simply called.
+    """
+
+    def __init__(self, subject: str, seed: int, function: Callable[..., Any]) -> None:
+        self._subject, self._seed, self._function = subject, seed, function
+        self._is_checked = False
+
+    def __call__(self, *arguments: Any) -> Any:
+        """Return the function's result."""
+        if is_built_in(self._function):
+            return self._function(*arguments)
+        if not self._is_checked:
+            rule = PurityRule(self._subject, _HARM, _STATE_ADVICE, _DRAW_ADVICE)
+            rule.check(self._function, lambda: self._call(*map(_copy_if_mutable, arguments)))
+            self._is_checked = True
+        return self._call(*arguments)
+
+    def _call(self, *arguments: Any) -> Any:
+        with repeatable_draws(self._function, self._seed, self._subject):
+            return self._function(*arguments)
+
+
+def _copy_if_mutable(argument: Any) -> Any:
+    return copy.deepcopy(argument) if isinstance(argument, np.ndarray | np.random.Generator) else argument

@@ -1,0 +1,78 @@
+"""The arguments of a user's `aggregate` function: the clients' replies and the server."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from psgdsim.models.base import ServerContext
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
+
+
+class Update(dict[str, Tensor]):
+    """A client's change of each tensor that it has sent, in the order of `named_parameters`, and then the buffers.
+
+    Looking up another tensor of the module, such as a frozen or a local one, gives zeros.
+    """
+
+    def __init__(self, changes: Tensors, module_tensors: Mapping[str, Tensor]) -> None:
+        super().__init__(changes)
+        self._module_tensors = module_tensors
+
+    def __missing__(self, name: str) -> Tensor:
+        tensor = self._module_tensors[name]
+        tied = (change for other, change in self.items() if self._module_tensors[other] is tensor)
+        return next(tied, torch.zeros_like(tensor))
+
+
+@dataclass(frozen=True)
+class Reply:
+    """What the server has received from one client.
+
+    Attributes:
+        rank: the client.
+        samples: the size of the client's data, by which FedAvg weights it.
+        steps: the number of batches that the client took in this round.
+        staleness: the number of server steps since the client received its model; 0 in `fedavg`.
+        update: the client's model minus the one that it received, after the codec and any attack: a dict of tensors
+            by name, in the order of `net.named_parameters()`, and then any buffers. Frozen and local tensors are
+            not listed, and read as zeros.
+        result: the dict that `train` returned. A returned loss, or that of psgdsim's own steps, is under `loss`.
+    """
+
+    rank: int
+    samples: int
+    steps: int
+    staleness: int
+    update: dict[str, Tensor]
+    result: dict[Any, Any]
+
+
+class Server:
+    """The server that an `aggregate` function runs on.
+
+    Attributes:
+        round: the server's step, from 1.
+        world_size: the number of clients.
+        total_samples: the size of all clients' data.
+        learning_rate: the clients' learning rate in this round, as in `Worker`.
+        state: a dict that is kept between rounds, and saved with the run. It takes what `Worker.state` takes.
+        broadcast: a dict of the same kind, which goes to each client with the model, and becomes `worker.broadcast`.
+    """
+
+    __slots__ = ("broadcast", "learning_rate", "round", "state", "total_samples", "world_size")
+
+    def __init__(self, context: ServerContext, state: dict[Any, Any], broadcast: dict[Any, Any]) -> None:
+        self.round, self.world_size = context.round, context.world_size
+        self.total_samples, self.learning_rate = context.total_samples, context.learning_rate
+        self.state, self.broadcast = state, broadcast
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name not in self.__slots__:
+            raise AttributeError(f"server.{name} cannot be set: keep it in server.state[{name!r}]")
+        object.__setattr__(self, name, value)
+
+
+AggregateFn = Callable[[Any, list[Reply], Server], Any]
+"""`(module, replies, server)` -> a dict of numbers, or None."""

@@ -1,0 +1,145 @@
+"""One call of a sweep or a plan: decide which finished runs to reuse, and which processes compute the others."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from psgdsim.base.errors import ScenarioError, format_count, format_list
+from psgdsim.base.output.log import logger, warn
+from psgdsim.base.output.wording import cli_or_python
+from psgdsim.runs.probe import has_user_code
+from psgdsim.runs.results.provenance import count_versions
+from psgdsim.runs.results.read import load_existing_runs
+from psgdsim.runs.sweeps import outdated
+from psgdsim.runs.sweeps.executors import SweepExecutor
+from psgdsim.runs.sweeps.plan import SweepJob
+from psgdsim.runs.sweeps.probes import SweepProbes, stored_probe
+from psgdsim.runs.sweeps.reuse import match_finished_runs
+from psgdsim.runs.sweeps.table import SweepRecord
+from psgdsim.runs.sweeps.workers import InlineWorker, SweepWorker
+
+
+class ReusePolicy(NamedTuple):
+    """The arguments of `sweep` that decide which finished runs count."""
+
+    reuse: bool = True
+    recompute_old: bool = False
+
+
+class ReusableRuns(NamedTuple):
+    """The jobs with folder names and probes, the finished runs by name, and the folders of the outdated ones."""
+
+    jobs: list[SweepJob]
+    reused: dict[str, SweepRecord]
+    outdated_folders: set[Path]
+
+
+class SweepSession:
+    """The decisions of one call.
+
+    Args:
+        folder: the sweep's folder.
+        workers: the workers from `executor`.
+
+    Attributes:
+        is_local: whether the jobs compute on this machine.
+        workers: the workers that are to compute the jobs.
+        reused: the runs of earlier calls that this call has reused, and their jobs.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        executor: SweepExecutor,
+        workers: Sequence[SweepWorker],
+        policy: ReusePolicy,
+        *,
+        is_local: bool,
+    ) -> None:
+        self._folder, self._executor, self._policy, self.is_local = folder, executor, policy, is_local
+        self.workers = workers
+        self.reused: dict[Path, SweepJob] = {}
+        self._computed: set[Path] = set()
+        self._stale: dict[Path, str] = {}
+        self._probes = SweepProbes(folder, workers)
+
+    def find_reusable(self, folder: Path, mode: str, planned: Sequence[SweepJob], *, is_quiet: bool) -> ReusableRuns:
+        """Find the runs to reuse in the sweep's folder or a subfolder."""
+        known_stale = set(self._stale)
+        found = self._match(folder, mode, planned)
+        if self._needs_this_process(found.jobs):
+            self.workers = [InlineWorker()]
+            self._probes, self._stale, known_stale = SweepProbes(self._folder, self.workers), {}, set()
+            found = self._match(folder, mode, planned)
+        if len(found.reused) < len(found.jobs) and (stale := self._stale.keys() - known_stale):
+            logger.info(_stale_line({path: self._stale[path] for path in sorted(stale)}))
+        if found.outdated_folders and not is_quiet:
+            warn("outdated-run", outdated.reuse_warning(outdated.outdated_runs(sorted(found.outdated_folders))))
+        self._computed |= {folder / job.name for job in found.jobs if job.name not in found.reused}
+        self.reused |= {folder / job.name: job for job in found.jobs if folder / job.name not in self._computed}
+        return found
+
+    def _match(self, folder: Path, mode: str, planned: Sequence[SweepJob]) -> ReusableRuns:
+        while True:  # leaving out a run may uncover another copy of it
+            jobs, reused = match_finished_runs(planned, folder, mode, is_local=self.is_local, stale=self._stale)
+            earlier = {folder / job.name: job for job in jobs if job.name in reused}
+            earlier = {path: job for path, job in earlier.items() if path not in self._computed}
+            if self._move_aside(folder, [*earlier]):
+                continue
+            if not (stale := self._probes.stale_runs(earlier)):
+                break
+            self._stale |= stale
+        probed = {job.name: job for job in self._probes.with_probes([job for job in jobs if job.name not in reused])}
+        jobs = [probed.get(job.name) or job._replace(probe=stored_probe(folder / job.name)) for job in jobs]
+        return ReusableRuns(jobs, reused, {run.folder for run in outdated.outdated_runs(earlier)})
+
+    def _move_aside(self, folder: Path, earlier: Sequence[Path]) -> bool:
+        """Move away the runs that the policy does not reuse; return whether there were any."""
+        if not self._policy.reuse:
+            runs = list(load_existing_runs(earlier))
+            description = format_count(len(runs), "finished run")
+        else:
+            runs = outdated.outdated_runs(earlier) if self._policy.recompute_old else []
+            description = f"runs of psgdsim {count_versions(runs)}"
+        if runs:
+            outdated.move_aside(runs, folder)
+            logger.info(f"recomputing {description}; the old ones are in {folder / outdated.FOLDER}")
+        return bool(runs)
+
+    def _needs_this_process(self, jobs: Sequence[SweepJob]) -> bool:
+        """Whether the workers' copy of the user's code differs from this process's; raise if it must not."""
+        if isinstance(self.workers[0], InlineWorker):
+            return False
+        constant, result = self._probes.differences_from_caller(jobs)
+        if not (constant or result):
+            return False
+        problem = f"they import the code anew, and then differ from this process in {constant or result}"
+        advice = "write the value into the file, or make it an argument of the part, which a sweep can vary"
+        if not self._executor.need:
+            logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
+            return True
+        if result:
+            raise ScenarioError(f"{self._executor.need} needs other processes, but {problem}; {advice}")
+        warn("changed-input", f"the runs are computed in other processes, but {problem}; {advice}")
+        return False
+
+    def reuse_line(self, total: int | None = None) -> str:
+        """Return a line on the reused runs, and on how they were checked; `total` is the number of all runs."""
+        names = format_list([folder.name for folder in self.reused], 3, "; ")
+        count = f"{len(self.reused)} of {total} runs" if total else format_count(len(self.reused), "run")
+        line = f"{count} {'is' if count == '1 run' else 'are'} there already, and reused: {names}"
+        probes = [job.probe for job in self.reused.values() if has_user_code(job.resolved)]
+        if not probes:
+            return line
+        num_unchecked = sum(probe is None or probe.error is not None for probe in probes)
+        check = "the first updates and a small evaluation came out the same again"
+        if num_unchecked:
+            check = f"for {num_unchecked} of them, only the hash of your code could be compared"
+        return f"{line}; {check}; {cli_or_python('--no-reuse', 'reuse=False')} computes all anew"
+
+
+def _stale_line(stale: dict[Path, str]) -> str:
+    differences = format_list(list(dict.fromkeys(stale.values())), 3)
+    return f"not reusing {format_count(len(stale), 'finished run')}: your code now differs from theirs in {differences}"
