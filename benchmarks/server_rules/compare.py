@@ -1,17 +1,17 @@
 """Compare the methods in `published.py` with public implementations, with real mode, and with a resumed run.
 
-    python benchmarks/server_rules/compare.py FOLDER
+    python benchmarks/server_rules/compare.py [--clones FOLDER] [--methods NAME ...] [--modes sim real]
 
 FOLDER has clones of JYWa/FedNova, Divyansh03/FedExP, yuetan031/FedProto and zhmzm/FLTrust_pytorch. Their functions and
 training loops run unchanged, on our model and data, and on the CPU.
 """
 
+import argparse
 import ast
 import contextlib
 import copy
 import inspect
 import io
-import sys
 import tempfile
 import threading
 import warnings
@@ -154,23 +154,30 @@ def resumed(name, mode):
     return psgdsim.resume(half.folder, overrides={"max_steps": ROUNDS}, quiet=True)
 
 
-def main(folder):
-    """Print the largest difference in any parameter."""
-    print("method    lines: server + client   moved   public   real mode   resumed: sim, real")
-    for name in METHODS:
+def report(name, clones, modes):
+    """Print a method's lines, and the largest difference in any parameter from each other way to compute it."""
+    ours = published.weights(published.run(name, name))
+    start = parameters_to_vector(Net().parameters()).detach()
+    others = {"start": start.repeat(len(ours) // len(start))}
+    if clones is not None:
         with warnings.catch_warnings(action="ignore"), contextlib.redirect_stdout(io.StringIO()):
-            nets = globals()[f"their_{name.lower()}"](folder)
-        theirs = torch.cat([parameters_to_vector(net.parameters()).detach() for net in nets])
-        ours = published.weights(published.run(name, name))
-        others = [published.run(name, f"{name}-real", "real"), resumed(name, "sim"), resumed(name, "real")]
-        start = parameters_to_vector(Net().parameters()).detach().repeat(len(nets))
-        gaps = [(ours - vector).abs().max().item() for vector in (start, theirs, *map(published.weights, others))]
-        functions = [getattr(published, name.lower() + suffix, None) for suffix in ("", "_train")]
-        lines = " + ".join(str(count_lines(function) if function else 0) for function in functions)
-        print(f"{name:9} {lines:24} {gaps[0]:<7.2f} {gaps[1]:<8.1e} {gaps[2]:<11g} {gaps[3]:g}, {gaps[4]:g}")
+            nets = globals()[f"their_{name.lower()}"](clones)
+        others["public"] = torch.cat([parameters_to_vector(net.parameters()).detach() for net in nets])
+    if "real" in modes:
+        others["real"] = published.weights(published.run(name, f"{name}-real", "real"))
+    others |= {f"resumed {mode}": published.weights(resumed(name, mode)) for mode in modes}
+    functions = [getattr(published, name.lower() + suffix, None) for suffix in ("", "_train")]
+    server, client = (count_lines(function) if function else 0 for function in functions)
+    gaps = ", ".join(f"{label} {(ours - vector).abs().max():.2g}" for label, vector in others.items())
+    print(f"{name:9} lines: server {server:2}, client {client:2}; difference from: {gaps}")
 
 
 if __name__ == "__main__":
-    clones = Path(sys.argv[1]).resolve()
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--clones", type=lambda text: Path(text).resolve())
+    parser.add_argument("--methods", nargs="+", choices=METHODS, default=list(METHODS))
+    parser.add_argument("--modes", nargs="+", choices=["sim", "real"], default=["sim", "real"])
+    options = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch, contextlib.chdir(scratch):
-        main(clones)
+        for method in options.methods:
+            report(method, options.clones, options.modes)

@@ -200,7 +200,10 @@ class UserRound(NamedTuple):
 
 
 class ClientReply(NamedTuple):
-    """A client's reply to a `ServerRule`; `result` has the bytes from a `UserRound`, or else the training loss."""
+    """A client's reply to a `ServerRule`; the client has begun with the shared parameters `received`.
+
+    `result` has the bytes from a `UserRound`, or else the training loss.
+    """
 
     rank: int
     samples: int
@@ -208,6 +211,7 @@ class ClientReply(NamedTuple):
     staleness: int
     update: Params
     result: Any
+    received: Params
 
 
 class ServerContext(NamedTuple):

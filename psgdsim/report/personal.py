@@ -36,9 +36,11 @@ def metric_column(result: StoredRun, metric: str) -> str:
 
 def personal_warnings(results: Collection[StoredRun], metric: str | None) -> Iterator[str]:
     """Yield warnings about how runs with personal models are scored."""
+    if len({bool(run.summary.get("scores_clients")) for run in results}) > 1:
+        yield "some runs' test scores are means over their clients, from evaluate= with a worker, and others' are not"
     personal_runs = [run for run in results if is_personal(run)]
     if not all(map(_has_client_scores, personal_runs)):
-        yield "runs with local_parameters have only the scores of the server's untrained copy: set evaluate.per_worker"
+        yield "runs with local_parameters have only the scores of the server's untrained copy: compute them again"
     if personal_runs and metric in CLIENT_MEAN_COLUMNS.values():
         shared = any(metric_column(run, str(metric)) != metric for run in results)
         suffix = "; runs without evaluate.per_worker have their one model's score there" if shared else ""

@@ -87,7 +87,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         **_efficiency_rows(summary),
         **model_rows(summary),
         "per device": _format_memory(summary.get("device_memory")),
-        **_score_rows(final, scenario),
+        **_score_rows(summary, scenario),
         "perplexity": _format_number(final.get("test_perplexity"), ".4g"),
         **{name: _format_number(final.get(name), ".6g") for name in summary.get("metrics", ())},
         **_privacy_rows(summary.get("privacy")),
@@ -100,13 +100,13 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
     return {name: value for name, value in rows.items() if value is not None}
 
 
-def _score_rows(final: Mapping[str, Any], scenario: Mapping[str, Any]) -> dict[str, str | None]:
+def _score_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dict[str, str | None]:
     """Return the rows with accuracy and loss; personal models are judged by their clients' scores."""
     is_personal = bool((scenario.get("strategy") or {}).get("local_parameters"))
-    rows = {}
+    final, rows = summary.get("final") or {}, {}
     for name, form in (("test_accuracy", ".4f"), ("test_loss", ".6g"), ("train_loss", ".6g")):
         text, mean = (_format_number(final.get(column), form) for column in (name, CLIENT_MEAN_COLUMNS.get(name, "")))
-        if is_personal and mean is not None:
+        if (is_personal or summary.get("scores_clients")) and mean is not None:
             text = f"{mean}, the mean of the clients' personal models"
         elif is_personal and text is not None:
             text = f"{text}, of the server's model without the personal layers"

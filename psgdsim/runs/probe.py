@@ -21,7 +21,8 @@ from psgdsim.base.errors import Interrupted, first_line, format_error
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.system.machine import cpu_description
-from psgdsim.base.user_code.content_hash import content_digest, module_constants
+from psgdsim.base.user_code.content_hash import content_digest, factory_digest, module_constants
+from psgdsim.base.user_code.outside_inputs import environment_digests, recording_reads
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment, build
@@ -47,7 +48,7 @@ class Probe(NamedTuple):
 
     Attributes:
         scenario: the probed scenario, as JSON.
-        constants: the result of `user_constants`.
+        constants: the result of `user_constants`, and a hash of each file that the user's code has read.
         machine: all that affects rounding; empty for an accelerator.
         results: lists of numbers, keyed by what they describe.
         data: a hash of the samples that are in memory.
@@ -69,7 +70,7 @@ class Probe(NamedTuple):
         return None
 
     def changed_constant(self, other: Probe) -> str | None:
-        """Return the name of a constant or function that has two values."""
+        """Return the name of a variable, function or file that has two values."""
         return next((name for name, value in self.constants.items() if other.constants.get(name, value) != value), None)
 
     def changed_result(self, other: Probe) -> str | None:
@@ -121,22 +122,24 @@ def probed_scenario(resolved: Scenario) -> str:
 
 
 def user_constants(resolved: Scenario) -> dict[str, str]:
-    """Return the `module_constants` of a scenario's objects and parts, which may act only after the probed steps."""
+    """Return hashes of the variables that a scenario's objects and parts use, which may act only after the probe."""
     objects = [wrapper.value for wrapper in scenario_objects(resolved).values()]
     factories = [spec.part.factory for spec in all_part_specs(resolved) if not spec.part.is_built_in]
-    return module_constants([objects, factories])
+    functions = factory_digest([objects, factories])[1]
+    return module_constants(functions) | environment_digests(functions)
 
 
 def run_probe(text: str, like: Scenario) -> Probe:
     """Compute the probe of a `probed_scenario` here, silently; `like` is of its group, and has the objects."""
     probe = Probe(text, user_constants(like))
     try:
-        with contextlib.redirect_stdout(io.StringIO()):
-            return context_with_digests().run(_with_results, probe, like)
+        with contextlib.redirect_stdout(io.StringIO()), recording_reads() as files:
+            computed = context_with_digests().run(_with_results, probe, like)
     except Interrupted:
         raise
     except Exception as error:  # the run itself reports it
         return probe._replace(error=first_line(format_error(error)))
+    return computed._replace(constants={**probe.constants, **files})
 
 
 def _with_results(probe: Probe, like: Scenario) -> Probe:

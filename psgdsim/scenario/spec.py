@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import lru_cache, partial, reduce
-from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, Union, cast, get_args, get_origin
 from weakref import WeakKeyDictionary
 
 from pydantic import BaseModel, Field, GetCoreSchemaHandler, GetJsonSchemaHandler, Strict, create_model
@@ -22,7 +22,7 @@ from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, Val
 from psgdsim.base.errors import PsgdsimError, correct_typo, name_hint
 from psgdsim.base.parts.registry import REQUIRED, PartParameter, PartRegistry, RegisteredPart
 from psgdsim.base.parts.settings import Settings
-from psgdsim.base.user_code.repeatable import repeatable_draws
+from psgdsim.base.user_code.repeatable import call_loader, repeatable_draws
 from psgdsim.base.xla.jit import enable_jit_cache
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart, datasets, partitions
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, FAMILY_BY_PRODUCT
@@ -120,6 +120,12 @@ class DataSpec(PartSpec):
             as_batches: whether to prefer `DatasetPart.load_batches`.
             demand: for a loader that has a parameter of this name.
         """
+        load = partial(self._load_seeded, seed, demand, as_batches=as_batches)
+        if _is_built_in(self.part):
+            return load()
+        return cast(Dataset, call_loader(f"data {self.kind!r}: it", self.part.factory, load))
+
+    def _load_seeded(self, seed: int, demand: DataDemand | None, *, as_batches: bool) -> Dataset:
         with self._seed_scope(seed):
             part: DatasetPart = self.build_anew(seed)
             if part.load_batches is None or not (as_batches or part.load is part.load_batches):

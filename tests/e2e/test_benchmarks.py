@@ -171,7 +171,12 @@ def ten_thousand(results):
     assert [results[run]["samples"] for run in ("one_round", "all_rounds")] == [40 * 32, 2 * 40 * 32]
 
 
+def server_rules(output):
+    assert re.search(r"FedNova .* start 0\.\d+, resumed sim 0\n", output)
+
+
 TINY = {
+    "server_rules/compare.py": ("--methods FedNova --modes sim", server_rules),
     "chat_data.py": (f"{shlex.quote(str(INSTRUCTIONS))} --rows 9", chat_data),
     "collectives.py": (
         "--workers 3 --strategies diloco --models sized --computes random --ways direct --seconds 0",
@@ -223,6 +228,7 @@ REAL = {
     *(script for script in SCRIPTS if script.startswith("real/")),
 }
 WITH_PYTORCH = {
+    "server_rules/compare.py",
     "chat_data.py",
     "large_script.py",
     "script_cost.py",
@@ -263,5 +269,5 @@ def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
     command = [bin_folder / "python", "-c", AS_SCRIPT, FOLDER / script, *shlex.split(arguments)]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stderr
-    is_text = check in (notices, distant_coordinator, many_cores, many_ranks, estimates)
+    is_text = check in (notices, distant_coordinator, many_cores, many_ranks, estimates, server_rules)
     check(ended.stdout if is_text else json.loads(ended.stdout)["results"])

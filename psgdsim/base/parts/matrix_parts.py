@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 
 from psgdsim.base.errors import format_error, format_value
 from psgdsim.base.lazy import np
+from psgdsim.base.user_code.purity import find_impurity
 from psgdsim.base.user_code.sources import is_built_in
 
 
@@ -37,13 +38,19 @@ class MatrixPart:
         """Call the function with `parameters`, and with the supplied arguments that the signature accepts.
 
         Raises:
-            ValueError: the function fails.
+            ValueError: the function fails, or its result differs between calls.
         """
         arguments = {name: value for name, value in supplied.items() if self.has_argument(name)}
         if is_built_in(self.function):
             return self.function(**self.parameters, **arguments)
-        try:
+
+        def call() -> Any:
             return self.function(**copy.deepcopy(self.parameters | arguments))  # each call gets a fresh generator
+
+        if find_impurity(self.function, call) is not None:  # each process of a real run calls the function itself
+            raise self.error(f"two calls gave different matrices, so workers would disagree; {self.randomness_advice}")
+        try:
+            return call()
         except Exception as error:
             raise self.error(format_error(error)) from error
 
@@ -51,12 +58,9 @@ class MatrixPart:
         """Return the function's result in float64, with the axes `(worker, block, ...)`.
 
         Raises:
-            ValueError: the result is no such matrix, or differs between calls.
+            ValueError: the result is no such matrix.
         """
         matrix = self._as_array(self.call(**supplied))
-        # Each process of a real run calls the function itself.
-        if not np.array_equal(matrix, self._as_array(self.call(**supplied))):
-            raise self.error(f"two calls gave different matrices, so workers would disagree; {self.randomness_advice}")
         world_size = supplied["world_size"]
         if matrix.ndim < 2 or len(matrix) != world_size or not matrix.size:
             expected = f"a row for each of the {world_size} workers, and a column for each block"

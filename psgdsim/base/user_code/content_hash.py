@@ -13,7 +13,7 @@ import importlib
 import inspect
 import math
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
@@ -79,15 +79,15 @@ def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
     return _hash_object_graph(factory, parts_of), functions
 
 
-def module_constants(root: object) -> dict[str, str]:
-    """Return a short hash of each number, text, function and class of the user's modules that an object's code uses.
+def module_constants(functions: Iterable[FunctionType]) -> dict[str, str]:
+    """Return a short hash of each number, text, function and class of the user's modules that some functions use.
 
     The keys are `MODULE.NAME`. Code that looks names up, as with `getattr`, may use all of a module's. Variables that
     the code assigns do not count, nor do those of a notebook, most of which are unrelated.
     """
     used: dict[str, Any] = {}
     assigned: set[str] = set()
-    for function in factory_digest(root)[1]:
+    for function in functions:
         code, home = function.__code__, function.__globals__
         assigned |= {f"{home.get('__name__')}.{name}" for name in _bytecode_operands(code, "STORE_GLOBAL")}
         used |= dict(_used_constants(function))

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
+from psgdsim.base.randomness.factory_rng import seeded_if_imported
 from psgdsim.base.randomness.generators import generator_state, set_generator_state
 from psgdsim.base.user_code.purity import PurityRule
 from psgdsim.base.user_code.reach import ReachableState
@@ -21,8 +22,6 @@ _DRAW_ADVICE: Final = "draw from the global generators, as in np.random.rand(), 
 @contextlib.contextmanager
 def repeatable_draws(function: object, seed: int, purpose: str) -> Iterator[None]:
     """Seed the global generators for a block; afterwards, rewind them and the generators that a function refers to."""
-    from psgdsim.base.randomness.factory_rng import seeded_if_imported
-
     states = [(generator, generator_state(generator)) for generator in ReachableState(function).generators]
     try:
         with seeded_if_imported(seed, purpose):
@@ -30,6 +29,20 @@ def repeatable_draws(function: object, seed: int, purpose: str) -> Iterator[None
     finally:
         for generator, state in states:
             set_generator_state(generator, state)
+
+
+def stateless_rule(subject: str) -> PurityRule:
+    """Return the rule for a function that has `repeatable_draws`."""
+    return PurityRule(subject, _HARM, _STATE_ADVICE, _DRAW_ADVICE)
+
+
+def call_loader(subject: str, root: object, load: Callable[[], Any]) -> Any:
+    """Return the result of a slow call; check its purity only if it has changed a number that `root` refers to."""
+    before = ReachableState(root)
+    result = load()
+    if any(type(variable.value) in (int, float) for variable in before.changed_variables()):
+        stateless_rule(subject).check(root, load)
+    return result
 
 
 class RepeatableFunction:
@@ -52,8 +65,7 @@ class RepeatableFunction:
         if is_built_in(self._function):
             return self._function(*arguments)
         if not self._is_checked:
-            rule = PurityRule(self._subject, _HARM, _STATE_ADVICE, _DRAW_ADVICE)
-            rule.check(self._function, lambda: self._call(*map(_copy_if_mutable, arguments)))
+            stateless_rule(self._subject).check(self._function, lambda: self._call(*map(_copy_if_mutable, arguments)))
             self._is_checked = True
         return self._call(*arguments)
 

@@ -81,6 +81,7 @@ def prepare_model(
     if importlib.util.find_spec("torch") is None:
         raise ValueError(f"needs PyTorch: {install_command('torch')}")
     allow_loader_processes()
+    devices.keep_autocast_dtypes()
     build = functools.partial(_build_model, model, problem, create, fit, _UserCode(optimizer, aggregate))
     return cpu_redirect.build_on_cpu_if_possible(build) if is_only_checking() else build()
 

@@ -94,10 +94,21 @@ def torch_scope(seed: int, device: Any = None) -> Iterator[None]:
         torch.set_num_threads(num_threads())
         if kind != "meta" and torch.is_autocast_enabled(kind):  # it would reach only the thread that started the run
             stack.enter_context(torch.autocast(kind, enabled=False))
+        if kind in _autocast_dtypes:
+            stack.callback(torch.set_autocast_dtype, kind, torch.get_autocast_dtype(kind))
+            torch.set_autocast_dtype(kind, _autocast_dtypes[kind])
         torch.clear_autocast_cache()  # it has the parameters of the previous call
         if kind not in ("cpu", "meta"):
             _make_repeatable(device, seed, stack)
         yield
+
+
+_autocast_dtypes: dict[str, Any] = {}
+
+
+def keep_autocast_dtypes() -> None:
+    """Let every `torch_scope` have this thread's default dtypes of autocast, which PyTorch keeps for each thread."""
+    _autocast_dtypes.update({kind: torch.get_autocast_dtype(kind) for kind in ("cpu", "cuda")})
 
 
 def reseed(seed: int, device: Any) -> None:

@@ -2,28 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any
 
 from psgdsim.models.base import ServerContext
-from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
+from psgdsim.models.pytorch.tensors import Tensor, Tensors
 
 
 class Update(dict[str, Tensor]):
-    """A client's change of each tensor that it has sent, in the order of `named_parameters`, and then the buffers.
+    """A client's change of each parameter; the buffers can be looked up too, but are not listed."""
 
-    Looking up another tensor of the module, such as a frozen or a local one, gives zeros.
-    """
-
-    def __init__(self, changes: Tensors, module_tensors: Mapping[str, Tensor]) -> None:
-        super().__init__(changes)
-        self._module_tensors = module_tensors
+    def __init__(self, parameters: Tensors, others: Tensors) -> None:
+        super().__init__(parameters)
+        self._others = others
 
     def __missing__(self, name: str) -> Tensor:
-        tensor = self._module_tensors[name]
-        tied = (change for other, change in self.items() if self._module_tensors[other] is tensor)
-        return next(tied, torch.zeros_like(tensor))
+        return self._others[name]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Update, (dict(self), self._others)
 
 
 @dataclass(frozen=True)
@@ -35,9 +33,9 @@ class Reply:
         samples: the size of the client's data, by which FedAvg weights it.
         steps: the number of batches that the client took in this round.
         staleness: the number of server steps since the client received its model; 0 in `fedavg`.
-        update: the client's model minus the one that it received, after the codec and any attack: a dict of tensors
-            by name, in the order of `net.named_parameters()`, and then any buffers. Frozen and local tensors are
-            not listed, and read as zeros.
+        update: the client's model minus the one that it received, after the codec and any attack. It is a dict with
+            the keys of `net.named_parameters()`, in their order; buffers can be looked up too. Whatever was not sent,
+            such as a frozen or local tensor, is zeros.
         result: the dict that `train` returned. A returned loss, or that of psgdsim's own steps, is under `loss`.
     """
 
@@ -47,6 +45,11 @@ class Reply:
     staleness: int
     update: dict[str, Tensor]
     result: dict[Any, Any]
+    _received: Callable[[], Tensors] = field(repr=False)
+
+    def state_dict(self) -> dict[str, Tensor]:
+        """Return the client's model as the server knows it: the model that the client received, plus `update`."""
+        return {name: tensor + self.update[name] for name, tensor in self._received().items()}
 
 
 class Server:

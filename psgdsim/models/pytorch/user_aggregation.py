@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from psgdsim.base import rng
 from psgdsim.base.arrays.tensors import to_numpy
-from psgdsim.base.errors import PsgdsimError, format_error
+from psgdsim.base.errors import PsgdsimError, format_error, value_errors_as
 from psgdsim.base.lazy import np
+from psgdsim.base.state.serialiser import UnsavableValueError
 from psgdsim.base.types import Params
 from psgdsim.base.user_code.purity import PurityRule
 from psgdsim.models.base import ClientReply, ServerContext, ServerStep
 from psgdsim.models.pytorch import worker_state
 from psgdsim.models.pytorch.devices import torch_scope
+from psgdsim.models.pytorch.mutations import swap_data
 from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.server import AggregateFn, Reply, Server, Update
 from psgdsim.models.pytorch.tensors import Tensors, cast_like, to_scalar_tensor, to_tensor, torch
@@ -46,7 +49,7 @@ class TorchServerRule:
         try:
             return self._step(before, replies, context)
         except Exception as error:  # user code can raise anything
-            text = " ".join(format_error(error).split()).removeprefix("ValueError: aggregate: ")
+            text = str(error) if isinstance(error, UnsavableValueError) else " ".join(format_error(error).split())
             raise PsgdsimError(f"model: aggregate: {text}; in round {context.round}") from None
 
     def _step(self, before: ServerStep, replies: Sequence[ClientReply], context: ServerContext) -> ServerStep:
@@ -54,47 +57,68 @@ class TorchServerRule:
         with torch_scope(rng.derive(network.problem.seed, "aggregate", context.round) % 2**31, network.device):
             start = {name: to_tensor(array) for name, array in before.params.items()}
             server = Server(context, self._unpack(before.state), self._unpack(before.broadcast))
-            with network.use_tensors(start, is_changed=True), network.forbid_mutation(may_train=True):
+            frozen = {name: network.tensor(name).data for name in network.constants}
+            with network.use_tensors(start, is_changed=True), swap_data([*map(network.tensor, frozen)], torch.clone):
                 with lend_module(network.module):
-                    values = self._aggregate(network.module, [self._to_reply(reply) for reply in replies], server)
+                    values = self._aggregate(network.module, self._to_replies(replies), server)
                     state = worker_state.pack_state(server.state, "server.state")
                     broadcast = worker_state.pack_state(server.broadcast, "server.broadcast")
-                self._check_local_parameters(start)
+                local = {name: network.original_data[name] for name in sorted(network.trained.keys() - start.keys())}
+                self._check_unchanged(local, "strategy.local_parameters keeps on the clients")
+                self._check_unchanged(frozen, "is frozen")
                 params = self._read_params(start, replies)
             return ServerStep(params, state, broadcast, _encode_metrics(values))
 
     def _unpack(self, packed: Any) -> dict[Any, Any]:
         return worker_state.unpack_state(np.asarray(packed), self._network.device)
 
-    def _to_reply(self, reply: ClientReply) -> Reply:
+    def _to_replies(self, replies: Sequence[ClientReply]) -> list[Reply]:
         network, module = self._network, self._network.module
-        changes = {id(network.tensor(name)): to_tensor(array) for name, array in reply.update.items()}
-        tensors = (*module.named_parameters(), *module.named_buffers())
-        sent = {name: cast_like(changes[id(tensor)], tensor) for name, tensor in tensors if id(tensor) in changes}
-        with_ties = (*module.named_parameters(remove_duplicate=False), *module.named_buffers(remove_duplicate=False))
-        update = Update(sent, dict(with_ties))
-        result = self._unpack(reply.result) if reply.result.dtype == np.uint8 else {"loss": float(reply.result)}
-        return Reply(reply.rank, reply.samples, reply.steps, reply.staleness, update, result)
+        tensors = dict(
+            (*module.named_parameters(remove_duplicate=False), *module.named_buffers(remove_duplicate=False))
+        )
+        sent_as = {id(network.tensor(name)): name for name in replies[0].update}
+        names = {name: sent_as[id(tensor)] for name, tensor in tensors.items() if id(tensor) in sent_as}
+        unsent = {name: tensor for name, tensor in tensors.items() if name not in names}
+        zeros = {name: torch.zeros_like(tensor) for name, tensor in unsent.items()}
+        initial = {id(network.tensor(name)): data for name, data in network.original_data.items()}
+        constants = {name: initial.get(id(tensor), tensor.data) for name, tensor in unsent.items()}
+        saved = [name for name in module.state_dict() if name in tensors]
 
-    def _check_local_parameters(self, shared: Tensors) -> None:
-        network = self._network
-        for name in sorted(network.trained.keys() - shared.keys()):
-            if not torch.equal(network.tensor(name), network.original_data[name]):
-                raise PsgdsimError(
-                    f"it changes {name!r}, which strategy.local_parameters keeps on the clients; to reach them, put "
-                    "values into server.broadcast"
-                )
+        def by_module_name(arrays: Params, others: Tensors) -> Tensors:
+            return others | {name: cast_like(to_tensor(arrays[sent]), tensors[name]) for name, sent in names.items()}
+
+        def received(params: Params) -> Tensors:
+            whole = by_module_name(params, constants)
+            return {name: whole[name] for name in saved}
+
+        def to_reply(reply: ClientReply) -> Reply:
+            changes = by_module_name(reply.update, zeros)
+            update = Update({name: changes.pop(name) for name, _ in module.named_parameters()}, changes)
+            result = self._unpack(reply.result) if reply.result.dtype == np.uint8 else {"loss": float(reply.result)}
+            numbers = reply.rank, reply.samples, reply.steps, reply.staleness
+            return Reply(*numbers, update, result, partial(received, reply.received))
+
+        return [to_reply(reply) for reply in replies]
+
+    def _check_unchanged(self, before: Tensors, reason: str) -> None:
+        for name, old in before.items():
+            tolerance = (
+                10 * torch.finfo(old.dtype).eps if old.is_floating_point() else 0
+            )  # a mean of equal values rounds
+            new = self._network.tensor(name).detach()
+            if not torch.allclose(new.to_dense(), old.to_dense(), rtol=tolerance, equal_nan=True):
+                raise PsgdsimError(f"it changes {name!r}, which {reason}; only server.broadcast reaches the clients")
 
     def _read_params(self, start: Tensors, replies: Sequence[ClientReply]) -> Params:
         """Return the module's shared tensors; a buffer that is unchanged gets the mean of the replies."""
-        params = {name: self._network.tensor(name).detach().to("cpu", old.dtype) for name, old in start.items()}
-        total = sum(reply.samples for reply in replies)
-        for name in start.keys() & self._network.state:
-            if torch.equal(params[name], start[name]):
-                params[name] = start[name] + sum(
-                    to_tensor(each.update[name]) * (each.samples / total) for each in replies
-                )
-        return {name: np.array(to_numpy(tensor)) for name, tensor in params.items()}
+        network, total = self._network, sum(reply.samples for reply in replies)
+        params = {name: network.tensor(name).detach() for name in start}
+        for name in start.keys() & network.state:
+            if torch.equal(params[name], cast_like(start[name], params[name])):
+                changes = (reply.samples / total * to_tensor(reply.update[name]) for reply in replies)
+                params[name] = start[name] + sum(changes)
+        return {name: np.array(to_numpy(tensor.to("cpu", start[name].dtype))) for name, tensor in params.items()}
 
 
 def _encode_metrics(values: Any) -> np.ndarray:
@@ -106,5 +130,6 @@ def _encode_metrics(values: Any) -> np.ndarray:
             f"expected it to return a dict of numbers, or None; got a {got}. Change the module that it is given, as "
             "with net.load_state_dict"
         )
-    numbers = {name: to_scalar_tensor("aggregate", name, value).item() for name, value in (values or {}).items()}
+    with value_errors_as(PsgdsimError):
+        numbers = {name: to_scalar_tensor("result", name, value).item() for name, value in (values or {}).items()}
     return np.frombuffer(msgspec.msgpack.encode(numbers), np.uint8)

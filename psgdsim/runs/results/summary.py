@@ -134,6 +134,8 @@ def summarize(
         summary["final"]["test_perplexity"] = math.exp(min(loss, MAX_LOSS))
     if experiment.task.model.stateful_apply is not None:
         summary["model_state"] = experiment.task.model.state
+    if experiment.task.model.scores_clients:
+        summary["scores_clients"] = True
     summary |= (
         _parameter_counts(experiment) | _privacy_entries(experiment, steps) | _ring_comparison(experiment, summary)
     )

@@ -19,7 +19,7 @@ from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity, with_former_hashes
 from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
 from psgdsim.runs.sweeps.table import RECORD_FILE, SweepRecord, read_records
-from psgdsim.scenario.file_digests import file_hash
+from psgdsim.scenario.file_digests import file_hash, has_changed
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.stored import scenario_data
@@ -54,6 +54,16 @@ def match_finished_runs(
             if run.settings != job.settings:
                 reused[run.folder.name].write()
     return jobs, reused
+
+
+def changed_inputs(earlier: Sequence[SweepRecord], jobs: Sequence[SweepJob]) -> list[str]:
+    """Return the names of the inputs in which jobs differ from the latest earlier runs with the same settings."""
+    latest = {str(record.settings): record for record in sorted(earlier, key=lambda each: each.folder.stat().st_mtime)}
+    names: dict[str, None] = {}
+    for job in jobs:
+        if (record := latest.get(str(job.settings))) and (identity := read_identity(record.folder)):
+            names |= {name: None for name, digest in job.inputs.items() if has_changed(identity.inputs, name, digest)}
+    return list(names)
 
 
 def _adopt_orphan_runs(folder: Path, jobs: Mapping[str, SweepJob]) -> None:

@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any, Final, Literal, TextIO
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error, first_line, format_count
+from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error, first_line, format_count, format_list
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import log_progress, logger
 from psgdsim.base.output.wording import cli_or_python
@@ -49,6 +49,7 @@ from psgdsim.runs.sweeps.plan import (
 )
 from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.runs.sweeps.result import StoredSweep
+from psgdsim.runs.sweeps.reuse import changed_inputs
 from psgdsim.runs.sweeps.row_warnings import row_warnings
 from psgdsim.runs.sweeps.session import ReusableRuns, ReusePolicy, SweepSession
 from psgdsim.runs.sweeps.table import (
@@ -315,9 +316,12 @@ def _run_missing(
     missing = group_by_values(
         job.with_source(None) if job.reused_run.source in old else job for job in jobs if job.name not in reused
     )
-    if num_others := sum(record.error is None and record.folder.name not in reused for record in read_records(folder)):
-        reason = "with other settings, code, data, mode or device"
-        say(f"{TABLE_FILE} leaves out {format_count(num_others, 'earlier run')} {reason}; nothing is deleted")
+    if others := [
+        record for record in read_records(folder) if record.error is None and record.folder.name not in reused
+    ]:
+        changed = format_list(changed_inputs(others, missing), 3)
+        reason = "with other settings, code, data, mode or device" + (changed and f" (changed: {changed})")
+        say(f"{TABLE_FILE} leaves out {format_count(len(others), 'earlier run')} {reason}; nothing is deleted")
     for name in [RUNNING_FOLDER, *(job.name for job in missing)]:
         if (folder / name).is_dir():  # `match_finished_runs` gives a job no folder that holds anything of value
             shutil.rmtree(folder / name, ignore_errors=name == RUNNING_FOLDER)

@@ -142,4 +142,5 @@ class SweepSession:
 
 def _stale_line(stale: dict[Path, str]) -> str:
     differences = format_list(list(dict.fromkeys(stale.values())), 3)
-    return f"not reusing {format_count(len(stale), 'finished run')}: your code now differs from theirs in {differences}"
+    runs = format_count(len(stale), "finished run")
+    return f"not reusing {runs}: your code, or what it reads, now differs in {differences}"

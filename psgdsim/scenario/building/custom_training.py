@@ -116,7 +116,7 @@ def custom_training_lines(scenario: Scenario, model: Model) -> Iterator[str]:
         yield "model: its running means are not sent; evaluations recompute them from all clients' samples"
     if model.server_rule is not None:
         buffers = "; buffers that it leaves unchanged get the mean" if model.has_shared_state else ""
-        yield f"model: its aggregate function replaces the server's mean{buffers}"
+        yield f"model: its aggregate function replaces the server's mean and the weights in it{buffers}"
         if model.own_round is not None and any(spec.build().falsifies_updates for spec in scenario.faults):
             yield "faults: a byzantine client falsifies reply.update, but not reply.result"
     if model.scores_clients:

@@ -12,6 +12,7 @@ from psgdsim.base.lazy import jnp, np
 from psgdsim.base.randomness.factory_rng import seeded_if_imported
 from psgdsim.base.types import Params
 from psgdsim.base.user_code.purity import COMPILED_ONCE, PurityRule, find_impurity, traced_behaviour
+from psgdsim.base.user_code.repeatable import stateless_rule
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.task import Task
 from psgdsim.scenario.schema import Scenario
@@ -29,8 +30,7 @@ def check_parts(scenario: Scenario, task: Task, params: Params) -> None:
 
     Codecs have `check_codecs`. The functions that need a run's values are checked when they are first called.
     """
-    specs = iter_specs([scenario.model, scenario.optimizer, scenario.strategy, scenario.compute])
-    for spec in specs:
+    for spec in iter_specs(list(dict(scenario).values())):
         if not spec.part.is_built_in and (check := _CHECKS.get(spec.part.family)) is not None:
             check(f"scenario {scenario.name!r}: {spec.part.family} {spec.kind!r}: it", spec, scenario, task, params)
 
@@ -110,6 +110,10 @@ def _check_compute(subject: str, spec: PartSpec, scenario: Scenario, _task: Task
     PurityRule(subject, _OUTLIVES_RUN, state_advice, "draw from the generator of start").check(spec.part.factory, times)
 
 
+def _check_disturbance(subject: str, spec: PartSpec, scenario: Scenario, _task: Task, _params: Params) -> None:
+    stateless_rule(subject).check(spec.part.factory, partial(spec.build, scenario.seed))
+
+
 _CHECKS: Final[dict[str, Callable[[str, PartSpec, Scenario, Task, Params], None]]] = {
     "model": _check_model,
     "optimizer": _check_optimizer,
@@ -117,6 +121,8 @@ _CHECKS: Final[dict[str, Callable[[str, PartSpec, Scenario, Task, Params], None]
     "delay compensation": _check_compensation,
     "client selection": _check_selection,
     "compute model": _check_compute,
+    "change": _check_disturbance,
+    "fault": _check_disturbance,
 }
 """The check of each family, by `PartRegistry.name`."""
 

@@ -399,6 +399,8 @@ def divergence_warning(experiment: Experiment, outcome: Outcome) -> str | None:
         if experiment.scenario.on_nonfinite == "skip"
         else "or leave out updates that are not finite with on_nonfinite: skip"
     )
+    if experiment.task.model.server_rule is not None:
+        advice = "or look for a division by 0 in aggregate"
     return f"the training has diverged: {where} NaN or infinity{since}; lower optimizer.learning_rate, {advice}"
 
 
@@ -418,6 +420,21 @@ def _nonfinite_results(outcome: Outcome) -> Iterator[str]:
 
 def _is_finite(value: Any) -> bool:
     return value is None or (math.isfinite(value) if isinstance(value, float) else bool(np.isfinite(value).all()))
+
+
+def _idle_server_rule(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Warn if the model's own server rule has left the shared parameters as they began."""
+    if experiment.task.model.server_rule is None or not outcome.models:
+        return None
+    local = {name for saved in outcome.personal.values() for name in saved}
+    initial, final = (split_state(params)[0] for params in (experiment.initial_models()[0], outcome.models[0]))
+    shared = initial.keys() - local
+    if not shared or not all(np.array_equal(initial[name], final[name]) for name in shared):
+        return None
+    return (
+        "model: aggregate has never changed the module that it is given, and only that module is sent. If it builds "
+        "another one, end with net.load_state_dict(other.state_dict())"
+    )
 
 
 def _unused_codec(experiment: Experiment, outcome: Outcome) -> str | None:
@@ -586,6 +603,7 @@ CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     divergence_warning: "diverged",
     no_learning_warning: "not-learning",
     early_model_warning: "early-model",
+    _idle_server_rule: "no-effect",
     _unused_codec: "no-effect",
     _unused_codec_rate: "no-effect",
     late_event_warning: "late-events",

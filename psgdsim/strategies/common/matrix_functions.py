@@ -13,6 +13,7 @@ from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.errors import PsgdsimError, StrategyError, format_error
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.output.log import logger
+from psgdsim.base.randomness.factory_rng import seeded_if_imported
 from psgdsim.base.state.serialiser import UnsavableValueError
 from psgdsim.base.state.snapshots import ObjectSnapshotter
 from psgdsim.base.types import Array, PyTree
@@ -87,7 +88,8 @@ class MatrixFunctionRunner:
             traces.append(traced_behaviour(call, shapes))
             return traces[-1]
 
-        impurity = find_impurity(self._function.user_code, behaviour, is_compiled=True)
+        with seeded_if_imported(self._seed, "trial"):
+            impurity = find_impurity(self._function.user_code, behaviour, is_compiled=True)
         self._is_traceable = bool(traces)
         self._is_compiled = self._is_traceable and impurity is None
         if not self._is_compiled:
@@ -116,8 +118,6 @@ class MatrixFunctionRunner:
         return unravel_update(jnp.asarray(vector), updates[0]), state
 
     def _call_with_state(self, matrix: np.ndarray, state: Any, seed: int, arguments: Sequence[Any]) -> tuple[Any, Any]:
-        from psgdsim.base.randomness.factory_rng import seeded_if_imported
-
         own_matrix = jnp.asarray(matrix) if self._is_traceable else matrix.copy()
         try:
             with seeded_if_imported(seed, self._function.family):

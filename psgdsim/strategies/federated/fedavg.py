@@ -268,7 +268,7 @@ def _cohort_note(clients: ClientSettings, world_size: int) -> str:
     flower = replace(clients, rounds_down=True, min_active=2).num_active(world_size)
     if num == paper == flower:
         return ""
-    other = "as in Flower" if num == flower else f"Flower would take {flower} (rounding: down, min_clients: 2)"
+    other = "as in Flower" if num == flower else f"Flower's defaults take {flower} (rounding: down, min_clients: 2)"
     return f"strategy: a round has {num} of {world_size} clients; {other}"
 
 

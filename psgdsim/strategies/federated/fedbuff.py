@@ -202,7 +202,7 @@ class _BufferServer(FederatedServer):
                 update = await node.compute(ADD_CORRECTION, reply.update, 1.0, call.params, self._model.params)
                 reply = reply._replace(update=update)
             self._staleness[client] = number - call.number
-            replies.append(self._as_client_reply(client, reply, self._staleness[client]))
+            replies.append(self._as_client_reply(client, reply, call.params, self._staleness[client]))
         await self._apply_buffer(replies, number)
         node.record(staleness=sum(reply.staleness for reply in replies) / buffer.size)
         return buffer.size

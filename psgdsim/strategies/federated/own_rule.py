@@ -44,7 +44,7 @@ class OwnServerRule:
         """Return the shared parameters after the server's step `number`, and record the rule's metrics."""
         # Plain numbers would make a simulation trace the kernel again for each value.
         numbers = np.array([(reply.rank, reply.samples, reply.steps, reply.staleness) for reply in replies])
-        contents = [(reply.update, reply.result) for reply in replies]
+        contents = [(reply.update, reply.result, reply.received) for reply in replies]
         arguments = params, self._state, self.broadcast, contents, numbers, np.array(number)
         params, state, broadcast, metrics = await self._node.compute(self._kernel, *arguments)
         self.snapshot = state, broadcast

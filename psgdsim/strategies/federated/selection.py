@@ -12,6 +12,7 @@ from psgdsim.base.errors import StrategyError, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.parts.settings import Count
+from psgdsim.base.randomness.factory_rng import seeded_if_imported
 from psgdsim.base.user_code.sources import is_built_in
 
 
@@ -58,8 +59,6 @@ class ClientSelection:
 
         The global generators follow `seed` and the round.
         """
-        from psgdsim.base.randomness.factory_rng import seeded_if_imported
-
         with nullcontext() if is_built_in(self.choose) else seeded_if_imported(seed, f"clients {candidates.round}"):
             ranks = sorted(int(rank) for rank in self.choose(candidates, min(num, len(candidates.ranks)), generator))
         if not ranks or len({*ranks} & {*candidates.ranks}) < len(ranks):

@@ -13,7 +13,7 @@ from typing import Any
 from psgdsim.base import rng
 from psgdsim.base.errors import RecvTimeout
 from psgdsim.base.state.copies import writable_copy
-from psgdsim.base.types import PyTree
+from psgdsim.base.types import Params, PyTree
 from psgdsim.core.node import Message, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
@@ -160,9 +160,9 @@ class FederatedServer(ABC):
         )
         return reply._replace(update=await self._workers.decode(message.src, reply.update, self._coded_params))
 
-    def _as_client_reply(self, client: int, reply: TrainReply, staleness: int) -> ClientReply:
+    def _as_client_reply(self, client: int, reply: TrainReply, received: Params, staleness: int) -> ClientReply:
         update = reply.update | reply.state_change if reply.state_change else reply.update
-        return ClientReply(client, self._rows[client], reply.steps or 0, staleness, update, reply.result)
+        return ClientReply(client, self._rows[client], reply.steps or 0, staleness, update, reply.result, received)
 
 
 @dataclass(frozen=True)
@@ -253,7 +253,7 @@ class FedAvgServer(FederatedServer):
         if not replies:
             return
         if self._own_rule is not None:
-            given = [self._as_client_reply(client, reply, 0) for client, reply in replies.items()]
+            given = [self._as_client_reply(client, reply, self._model.params, 0) for client, reply in replies.items()]
             await self._model.move_to(await self._own_rule.next_params(self._model.params, given, number))
             return
         weights = [self._weights[client] for client in replies]

@@ -1,0 +1,90 @@
+"""The files and environment variables that the user's code reads, which no hash of the code covers."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import os
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from types import FrameType, FunctionType
+from typing import Any, Final
+
+from psgdsim.base.user_code.functions import code_names, nested_code
+from psgdsim.base.user_code.sources import is_library, top_level_name
+
+MAX_FILES: Final = 32
+"""Further files are samples of a data set."""
+
+MAX_HASHED_NBYTES: Final = 2**24
+"""A larger file counts by its first bytes and its size."""
+
+_UNRELATED_VARIABLES: Final = re.compile(r"^(CUDA|JAX|OMP|PSGDSIM|SLURM|XLA)_|KEY|PASS|SECRET|TOKEN")
+"""Variables that differ between the processes of one run, and secrets, of which not even a hash is stored."""
+
+_UNRELATED_FILES: Final = re.compile(r"\.pyc?$|-packages[/\\]|^/(dev|proc|sys)/")
+
+_recordings: Final[list[list[str]]] = []
+
+
+def environment_digests(functions: Iterable[FunctionType]) -> dict[str, str]:
+    """Return a short hash of each environment variable that a function names, whether or not it is set."""
+    names = set()
+    for function in functions:
+        if {"environ", "getenv"} & {*code_names(function.__code__)}:
+            constants = (constant for code in nested_code(function.__code__) for constant in code.co_consts)
+            names |= {name for name in constants if isinstance(name, str) and name.isidentifier() and name.isupper()}
+    related = sorted(name for name in names if not _UNRELATED_VARIABLES.search(name))
+    return {f"${name}": _short_hash(ascii(os.environ.get(name)).encode()) for name in related}
+
+
+@contextlib.contextmanager
+def recording_reads() -> Iterator[dict[str, str]]:
+    """Yield a dict that gets, after the block, a short hash of each file that the user's code has opened to read."""
+    _install_hook()
+    paths: list[str] = []
+    digests: dict[str, str] = {}
+    _recordings.append(paths)
+    try:
+        yield digests
+    finally:
+        _recordings.pop()
+    for path in paths:
+        with contextlib.suppress(OSError), Path(path).open("rb") as file:
+            digests[path] = _short_hash(file.read(MAX_HASHED_NBYTES) + str(Path(path).stat().st_size).encode())
+
+
+def _short_hash(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()[:12]
+
+
+@functools.cache  # a hook cannot be removed
+def _install_hook() -> None:
+    sys.addaudithook(_record_open)
+
+
+def _record_open(event: str, arguments: tuple[Any, ...]) -> None:
+    if not _recordings or event != "open" or len(_recordings[-1]) >= MAX_FILES:
+        return
+    path, _, flags = arguments
+    if isinstance(path, int) or flags & (os.O_WRONLY | os.O_RDWR):
+        return
+    name = os.fsdecode(path)
+    is_new = name not in _recordings[-1] and not _UNRELATED_FILES.search(name)
+    if is_new and _is_called_by_user(sys._getframe(1)) and Path(name).is_file():  # noqa: SLF001 - documented
+        _recordings[-1].append(name)
+
+
+def _is_called_by_user(frame: FrameType | None) -> bool:
+    """Whether the user's code, and not psgdsim or an import, has called the library that a frame is in."""
+    while frame is not None:
+        module = frame.f_globals.get("__name__") or "psgdsim"
+        if top_level_name(module) in ("psgdsim", "importlib"):
+            return False
+        if not is_library(module):
+            return True
+        frame = frame.f_back
+    return False

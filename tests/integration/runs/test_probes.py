@@ -1,0 +1,171 @@
+"""Finished runs with the user's code are reused only if that code still computes the same."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+import psgdsim
+from psgdsim.base.user_code.content_hash import content_digest
+from psgdsim.errors import PsgdsimError
+from psgdsim.runs.probe import Probe
+from psgdsim.runs.results.identity import OBJECT_PREFIX, read_identity
+
+RATES = {"optimizer.learning_rate": [0.1, 0.2]}
+SCENARIO = {
+    "name": "probed",
+    "world_size": 2,
+    "batch_size": 4,
+    "max_steps": 6,
+    "data": {"kind": "digits"},
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "strategy": {"kind": "all_reduce"},
+    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
+    "evaluate": {"every": None, "max_rows": 32},
+}
+PLUGIN = """
+from psgdsim.codecs import register_codec, stateless
+import jax
+
+SCALE = 1.0
+
+@register_codec("{name}")
+def scaled():
+    return stateless(lambda update, key: jax.tree.map(lambda leaf: SCALE * leaf, update), lambda payload, like: payload)
+"""
+
+
+@pytest.fixture(autouse=True)
+def _in_a_new_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+
+
+def scaled_model(read_scale):
+    plain = psgdsim.models.softmax_regression()
+    return replace(plain, apply=lambda params, inputs: read_scale() * plain.apply(params, inputs), stages=())
+
+
+def sweep(read_scale, **options):
+    said = []
+    result = psgdsim.sweep(SCENARIO, RATES, model=scaled_model(read_scale), announce=said.append, **options)
+    return result, "\n".join(said)
+
+
+def hashes(result):
+    return [run.summary["params_sha256"] for run in result.runs]
+
+
+def from_a_hidden_variable():
+    return float(os.environ["_".join(["probed", "scale"]).upper()])
+
+
+def test_a_change_that_no_hash_covers_is_computed_again_and_its_reversal_is_not(monkeypatch):
+    monkeypatch.setenv("PROBED_SCALE", "1")
+    first, _ = sweep(from_a_hidden_variable)
+    monkeypatch.setenv("PROBED_SCALE", "1.0001")
+    second, said = sweep(from_a_hidden_variable)
+    assert second.reused == ()
+    assert not {*hashes(first)} & {*hashes(second)}
+    assert "not reusing 2 finished runs: your code, or what it reads, now differs in the first updates" in said
+    monkeypatch.setenv("PROBED_SCALE", "1")
+    third, said = sweep(from_a_hidden_variable)
+    assert hashes(third) == hashes(first)
+    assert third.reused == ("learning_rate=0.1", "learning_rate=0.2")
+    assert "2 of 2 runs are there already, and reused: learning_rate=0.1; learning_rate=0.2; the first updates" in said
+
+
+def _with_late_effects():
+    """Read what might act only after the probed steps."""
+    return 1.0 + 0 * len(Path("milestones.json").read_text(encoding="utf-8") + os.environ.get("PROBED_WARM_UP", ""))
+
+
+@pytest.mark.parametrize("changed", ["milestones.json", "$PROBED_WARM_UP"])
+def test_a_file_or_a_variable_that_the_code_reads_counts_without_an_early_effect(changed, monkeypatch):
+    Path("milestones.json").write_text("[30]", encoding="utf-8")
+    psgdsim.run(SCENARIO, model=scaled_model(_with_late_effects), out="run", quiet=True)
+    psgdsim.run(SCENARIO, model=scaled_model(_with_late_effects), out="run", quiet=True)
+    if changed.startswith("$"):
+        monkeypatch.setenv(changed[1:], "5")
+    else:
+        Path(changed).write_text("[40]", encoding="utf-8")
+    with pytest.raises(PsgdsimError, match="its run differs in what your code computes") as error:
+        psgdsim.run(SCENARIO, model=scaled_model(_with_late_effects), out="run", quiet=True)
+    assert changed in str(error.value)
+
+
+def test_without_reuse_the_finished_runs_are_kept_aside():
+    first, _ = sweep(lambda: 1.0)
+    second, said = sweep(lambda: 1.0, reuse=False)
+    assert second.reused == ()
+    assert "recomputing 2 finished runs" in said
+    assert (
+        sorted(path.name for path in (second.folder / "outdated").iterdir()) == [*first.settings] == [*second.settings]
+    )
+
+
+def test_a_plan_says_what_it_has_reused():
+    def plan(**options):
+        said = []
+        scenario = SCENARIO | {"max_steps": 2, "sweep": {"grid": {"optimizer.learning_rate": [0.1]}}}
+        psgdsim.plan(scenario, model=scaled_model(lambda: 1.0), seeds=1, target_loss=9.0, announce=said.append, **options)
+        return "\n".join(said)
+
+    assert "reused" not in plan()
+    assert "there already, and reused" in plan()
+    assert "reused" not in plan(reuse=False)
+
+
+def _with_a_variable_set(module):
+    Path(f"{module}.py").write_text(PLUGIN.format(name=module), encoding="utf-8")
+    importlib.import_module(module).SCALE = 0.0
+    model = {"kind": "softmax_regression", "weights": "zeros"}
+    return SCENARIO | {"plugins": [module], "model": model, "codec": module}
+
+
+def test_a_variable_set_in_a_plugin_is_refused_if_other_processes_must_compute():
+    with pytest.raises(PsgdsimError, match=r"jobs=2 needs other processes.*probed_jobs\.SCALE.*write the value"):
+        psgdsim.sweep(_with_a_variable_set("probed_jobs"), RATES, jobs=2, quiet=True)
+
+
+def test_a_variable_set_in_a_plugin_is_used():
+    said = []
+    runs = psgdsim.sweep(_with_a_variable_set("probed_here"), RATES, announce=said.append).runs
+    assert not any(array.any() for run in runs for array in run.params.values())
+    assert "one by one in this process" in said[0]
+    assert "are one experiment: they have exactly the same results" in said[-1]
+
+
+def _with_an_attribute():
+    return 1.0 + 0 * range(3).step
+
+
+def test_a_global_that_only_shares_an_attributes_name_does_not_count_and_older_runs_are_recognised(monkeypatch):
+    monkeypatch.setattr(sys.modules[__name__], "step", 1, raising=False)
+    first, _ = sweep(_with_an_attribute)
+    monkeypatch.setattr(sys.modules[__name__], "step", 2)
+    assert len(sweep(_with_an_attribute)[0].reused) == 2
+    former = content_digest(scaled_model(_with_an_attribute), is_former=True)
+    for run in first.runs:
+        identity = read_identity(run.folder)
+        assert identity.inputs[f"{OBJECT_PREFIX}model"] != former
+        old = replace(identity, inputs={f"{OBJECT_PREFIX}model": former}, version="0.22.0", probe=None)
+        old.write(run.folder)
+        record = run.folder / "sweep.json"
+        record.write_text(json.dumps(json.loads(record.read_bytes()) | {"key": old.key}), encoding="utf-8")
+    again, said = sweep(_with_an_attribute)
+    assert len(again.reused) == 2
+    assert "for 2 of them, only the hash of your code could be compared" in said
+
+
+@pytest.mark.parametrize(("machine", "change", "differs"), [("a", 1e-6, True), ("b", 1e-6, False), ("b", 1e-2, True)])
+def test_another_machine_may_round_differently(machine, change, differs):
+    stored = Probe("{}", {}, "a", {"the first updates": [1.0, None]})
+    now = stored._replace(machine=machine, results={"the first updates": [1.0 + change, None]})
+    assert stored.difference(now) == ("the first updates" if differs else None)
