@@ -122,6 +122,8 @@ def common_changes(
     if experiment.strategy.models.is_personal and CLIENT_MEAN_COLUMNS.get(metric) in goals:
         metric = CLIENT_MEAN_COLUMNS[metric]
         notes.append(f"personal models are judged by {metric}, the mean of the clients' scores")
+    if task.model.server_rule is not None:
+        notes.append("each method has the model's aggregate= in place of its mean, so FedAvg stands for your rule")
     every = task.schedule.evaluate_every
     is_by_time = base.evaluate.seconds is not None
     if is_by_time:  # no one interval suits both the fastest and the slowest of the methods and networks

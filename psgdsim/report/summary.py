@@ -68,7 +68,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
     rows = {
         "status": status and styled_status(status),
         "mode": _format_mode(summary, is_emulated=is_real and not has_own_clock),
-        "method": _format_method(scenario),
+        "method": _format_method(summary, scenario),
         **script_rows(summary),
         "workers": _format_workers(summary),
         "network": _format_network(summary, scenario, has_own_clock=has_own_clock),
@@ -127,10 +127,11 @@ def _format_mode(summary: Mapping[str, Any], *, is_emulated: bool) -> str | None
     return summary.get("mode") and _ENGINES.get(summary.get("engine", ""), "simulation")
 
 
-def _format_method(scenario: Mapping[str, Any]) -> str | None:
+def _format_method(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> str | None:
     if not scenario.get("strategy"):
         return None
-    return method_name(scenario["strategy"], scenario.get("codec") or {"kind": "identity"})
+    name = method_name(scenario["strategy"], scenario.get("codec") or {"kind": "identity"})
+    return f"{name}, with the model's own aggregate" if summary.get("own_aggregate") else name
 
 
 def _format_workers(summary: Mapping[str, Any]) -> str | None:

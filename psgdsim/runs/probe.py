@@ -13,6 +13,7 @@ import math
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from importlib import metadata
+from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
@@ -21,14 +22,15 @@ from psgdsim.base.errors import Interrupted, first_line, format_error
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.system.machine import cpu_description
-from psgdsim.base.user_code.content_hash import content_digest, factory_digest, module_constants
+from psgdsim.base.user_code.content_hash import content_digest, module_constants, user_objects
 from psgdsim.base.user_code.outside_inputs import environment_digests, recording_reads
+from psgdsim.base.user_code.reach import ReachableState
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.parts.local_code import context_with_digests
 from psgdsim.scenario.reading.objects import SourceWithObjects, scenario_objects
-from psgdsim.scenario.reading.user_parts import all_part_specs
+from psgdsim.scenario.reading.user_parts import all_part_specs, user_parts_of
 
 MAX_STEPS: Final = 32
 """A probe has two rounds, because state shows only in the second, but at most this many steps."""
@@ -123,15 +125,18 @@ def probed_scenario(resolved: Scenario) -> str:
 
 def user_constants(resolved: Scenario) -> dict[str, str]:
     """Return hashes of the variables that a scenario's objects and parts use, which may act only after the probe."""
-    objects = [wrapper.value for wrapper in scenario_objects(resolved).values()]
-    factories = [spec.part.factory for spec in all_part_specs(resolved) if not spec.part.is_built_in]
-    functions = factory_digest([objects, factories])[1]
+    functions = [value for value in _user_code(resolved) if isinstance(value, FunctionType)]
     return module_constants(functions) | environment_digests(functions)
+
+
+def _user_code(resolved: Scenario) -> list[Any]:
+    objects = [wrapper.value for wrapper in scenario_objects(resolved).values()]
+    return user_objects([objects, [part.factory for part in user_parts_of(resolved)]])
 
 
 def run_probe(text: str, like: Scenario) -> Probe:
     """Compute the probe of a `probed_scenario` here, silently; `like` is of its group, and has the objects."""
-    probe = Probe(text, user_constants(like))
+    probe, variables = Probe(text, user_constants(like)), ReachableState(tuple(_user_code(like)))
     try:
         with contextlib.redirect_stdout(io.StringIO()), recording_reads() as files:
             computed = context_with_digests().run(_with_results, probe, like)
@@ -139,6 +144,8 @@ def run_probe(text: str, like: Scenario) -> Probe:
         raise
     except Exception as error:  # the run itself reports it
         return probe._replace(error=first_line(format_error(error)))
+    finally:
+        variables.undo()  # the user's code may keep a log of a run
     return computed._replace(constants={**probe.constants, **files})
 
 

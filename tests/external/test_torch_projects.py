@@ -106,7 +106,11 @@ def trained(project, batches, out):
     """Return a run, the initial module, the workers' samples, and each worker's batches."""
     net, shards = project.start()
     result = psgdsim.run(
-        project.scenario, **project.objects, out=out, stage=lambda name: name == "saving" or batches.clear()
+        project.scenario,
+        **project.objects,
+        out=out,
+        reuse=False,
+        stage=lambda name: name == "saving" or batches.clear(),
     )
     return result, net, shards, [[each for each in batches if each[0][0] in shard] for shard in shards]
 

@@ -558,7 +558,7 @@ def test_a_plan_has_the_methods_that_the_code_allows(brings, baseline, tiny):
 
 def test_wrong_labels_are_refused_with_an_optimizer(run):
     faults = [{"kind": "byzantine", "ranks": [0], "attack": {"kind": "label_flip"}}]
-    with pytest.raises(ScenarioError, match="expected a model without optimizer="):
+    with pytest.raises(ScenarioError, match="expected a model without train= or optimizer="):
         run({"optimizer": own.adam_with_decay}, faults=faults)
 
 

@@ -415,6 +415,25 @@ def test_dropped_stale_updates_keep_every_law(tmp_path, monkeypatch, capsys):
     _check_laws(Case(plain_scenario(3) | {"seed": 0, "strategy": strategy}, tmp_path), monkeypatch, capsys)
 
 
+def test_parts_with_python_state_keep_every_law(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    strategy = {"kind": "fedavg", "local_steps": 1, "selection": "a_turn", "client_weights": "equal"}
+    parts = {
+        "plugins": ["stateful_parts"],
+        "faults": [{"kind": "byzantine", "ranks": [0], "attack": "a_growing_noise"}],
+    }
+    _check_laws(Case(plain_scenario(3) | {"seed": 0, "strategy": strategy} | parts, tmp_path), monkeypatch, capsys)
+
+
+@pytest.mark.extra
+def test_a_server_rule_in_pytorch_keeps_every_law(tmp_path, monkeypatch, capsys):
+    own = pytest.importorskip("own_server_rule")
+    monkeypatch.chdir(tmp_path)
+    parts = {"plugins": [own.__name__], "model": {"kind": f"{own.__name__}.on_digits"}}
+    strategy = {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 2}
+    _check_laws(Case(plain_scenario(3) | {"seed": 0, "strategy": strategy} | parts, tmp_path), monkeypatch, capsys)
+
+
 def test_one_worker_keeps_every_law(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     _check_laws(Case(plain_scenario(1) | {"seed": 0}, tmp_path), monkeypatch, capsys)

@@ -71,3 +71,12 @@ def evaluate(net, batches, worker):
 
 model = psgdsim.models.from_torch(make, train=train, aggregate=aggregate, evaluate=evaluate)
 data = psgdsim.data.from_torch(CLIENTS, TESTS)
+
+
+def _with_momentum(net, replies, server):
+    for name, parameter in net.named_parameters():
+        server.state[name] = 0.5 * server.state.get(name, 0) + sum(reply.update[name] for reply in replies)
+        parameter.data += server.state[name]
+
+
+on_digits = psgdsim.models.from_torch(lambda: nn.Sequential(nn.Flatten(), nn.Linear(64, 10)), aggregate=_with_momentum)

@@ -18,6 +18,7 @@ from contextlib import suppress
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
+from psgdsim.base.arrays.tensors import is_tensor
 from psgdsim.base.lazy import np
 from psgdsim.base.randomness.generators import generator_state, global_generators, is_global_generator
 from psgdsim.base.user_code.functions import closure_values, code_names, nested_code
@@ -77,6 +78,22 @@ def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
         return _object_parts(value) + _factory_only_parts(value)
 
     return _hash_object_graph(factory, parts_of), functions
+
+
+def user_objects(root: object) -> list[Any]:
+    """Return the user's functions, and the objects of the user's classes, that an object refers to."""
+    found = []
+
+    def parts_of(value: Any) -> list[Any]:
+        if isinstance(value, FunctionType) and not is_library(value.__globals__.get("__name__", "")):
+            found.append(value)
+            return _user_function_parts(value)
+        if not is_library(type(value).__module__):
+            found.append(value)
+        return [] if isinstance(value, np.ndarray) or is_tensor(value) else _object_parts(value)
+
+    _hash_object_graph(root, parts_of)
+    return found
 
 
 def module_constants(functions: Iterable[FunctionType]) -> dict[str, str]:

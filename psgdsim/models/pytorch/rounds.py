@@ -51,7 +51,7 @@ def run_round(network: TorchNetwork, tensors: Tensors) -> dict[str, Any]:
         values = _to_metrics(result, is_replying=is_replying)
         # Both may refer to gradients, which are dropped afterwards.
         packed = worker_state.pack_state(worker.state)
-        packed_result = worker_state.pack_state(result if is_replying else {}, "the result of train")
+        packed_result = worker_state.pack_state(result, "the result of train") if is_replying else np.zeros(0, np.uint8)
     runs = [(rows, len([*group])) for rows, group in itertools.groupby(batches.taken)]
     report = np.frombuffer(msgspec.msgpack.encode(RoundReport(runs, values)), np.uint8)
     return network.trained | network.current_state() | {".state": packed, ".report": report, ".result": packed_result}

@@ -132,10 +132,7 @@ def summarize(
     }
     if experiment.task.model.facts.is_language and (loss := summary["final"]["test_loss"]) is not None:
         summary["final"]["test_perplexity"] = math.exp(min(loss, MAX_LOSS))
-    if experiment.task.model.stateful_apply is not None:
-        summary["model_state"] = experiment.task.model.state
-    if experiment.task.model.scores_clients:
-        summary["scores_clients"] = True
+    summary |= _model_entries(experiment)
     summary |= (
         _parameter_counts(experiment) | _privacy_entries(experiment, steps) | _ring_comparison(experiment, summary)
     )
@@ -282,6 +279,17 @@ def replace_nonfinite(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [replace_nonfinite(item) for item in value]
     return None if isinstance(value, float) and not math.isfinite(value) else value
+
+
+def _model_entries(experiment: Experiment) -> dict[str, Any]:
+    """Return how the model's state was treated, and which of its own functions have replaced psgdsim's."""
+    model = experiment.task.model
+    entries = {
+        "model_state": model.stateful_apply is not None and model.state,
+        "own_aggregate": model.server_rule is not None,
+        "scores_clients": model.scores_clients,
+    }
+    return {key: value for key, value in entries.items() if value}
 
 
 def _ring_comparison(experiment: Experiment, summary: Mapping[str, Any]) -> dict[str, Any]:

@@ -213,8 +213,8 @@ class RunJobs:
         is_silent = self.is_quiet or below is not None
         log = logger.debug if is_silent else logger.info
         reusable = session.find_reusable(folder, mode, planned, is_quiet=is_silent)
-        if reusable.reused:
-            log(session.reuse_line(len(planned)))
+        for line in session.reuse_lines(len(planned)) if reusable.reused else ():
+            log(line)
         missing = [job for job in reusable.jobs if job.name not in reusable.reused]
         workers = assign_shares(session.workers, missing, mode, log) if session.is_local else session.workers
         return _run_missing(mode, folder, workers, self.hosts, reusable, is_quiet=is_silent, on_done=self.on_done)
@@ -248,8 +248,8 @@ def sweep_session(
         finally:
             for worker in workers:
                 worker.stop()
-        if is_quiet and session.reused:
-            logger.info(session.reuse_line())
+        for line in session.reuse_lines() if is_quiet and session.reused else ():
+            logger.info(line)
 
 
 def _read_hosts(path: str | os.PathLike[str], mode: str, executor: str) -> HostsFile:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -125,19 +125,17 @@ class SweepSession:
         warn("changed-input", f"the runs are computed in other processes, but {problem}; {advice}")
         return False
 
-    def reuse_line(self, total: int | None = None) -> str:
-        """Return a line on the reused runs, and on how they were checked; `total` is the number of all runs."""
-        names = format_list([folder.name for folder in self.reused], 3, "; ")
-        count = f"{len(self.reused)} of {total} runs" if total else format_count(len(self.reused), "run")
-        line = f"{count} {'is' if count == '1 run' else 'are'} there already, and reused: {names}"
-        probes = [job.probe for job in self.reused.values() if has_user_code(job.resolved)]
-        if not probes:
-            return line
-        num_unchecked = sum(probe is None or probe.error is not None for probe in probes)
-        check = "the first updates and a small evaluation came out the same again"
-        if num_unchecked:
+    def reuse_lines(self, total: int | None = None) -> Iterator[str]:
+        """Yield how the reused runs with the user's code were checked, and the number of reused runs, of `total`."""
+        probes = {folder.name: job.probe for folder, job in self.reused.items() if has_user_code(job.resolved)}
+        check = "their first updates and a small evaluation came out the same again"
+        if num_unchecked := sum(probe is None or probe.error is not None for probe in probes.values()):
             check = f"for {num_unchecked} of them, only the hash of your code could be compared"
-        return f"{line}; {check}; {cli_or_python('--no-reuse', 'reuse=False')} computes all anew"
+        if probes:
+            anew = cli_or_python("--no-reuse", "reuse=False")
+            yield f"reusing {format_list([*probes], 3, '; ')}: {check}; {anew} computes all anew"
+        count = f"{len(self.reused)} of {total} runs" if total else format_count(len(self.reused), "run")
+        yield f"{count} {'is' if count == '1 run' else 'are'} there already"
 
 
 def _stale_line(stale: dict[Path, str]) -> str:

@@ -422,6 +422,17 @@ def _is_finite(value: Any) -> bool:
     return value is None or (math.isfinite(value) if isinstance(value, float) else bool(np.isfinite(value).all()))
 
 
+def _idle_attackers(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Warn if the workers of a byzantine fault have sent no update from its first step on."""
+    last_rows = {report.rank: report.rows[-1] for report in outcome.reports if report.rows}
+    for i, fault in enumerate(experiment.faults):
+        if isinstance(fault, ByzantineFault):
+            rows = [last_rows[rank] for rank in fault.ranks or () if rank in last_rows]
+            if all(max(row["step"], row.get("version") or 0) < fault.falsification.first_step for row in rows):
+                return f"faults.{i} has changed nothing, because no worker had a step as {fault}"
+    return None
+
+
 def _idle_server_rule(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn if the model's own server rule has left the shared parameters as they began."""
     if experiment.task.model.server_rule is None or not outcome.models:
@@ -603,6 +614,7 @@ CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     divergence_warning: "diverged",
     no_learning_warning: "not-learning",
     early_model_warning: "early-model",
+    _idle_attackers: "late-events",
     _idle_server_rule: "no-effect",
     _unused_codec: "no-effect",
     _unused_codec_rate: "no-effect",

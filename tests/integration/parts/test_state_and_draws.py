@@ -325,3 +325,10 @@ def test_a_byzantine_fault_acts_or_is_an_error(is_encoding, run_with):
     else:
         with pytest.raises(PsgdsimError, match=r"byzantine workers were honest.*node\.compute\(task\.encode"):
             run()
+
+
+@pytest.mark.parametrize(("at_step", "is_idle"), [(4, False), (5, True)])
+def test_a_byzantine_fault_after_the_last_step_gets_a_warning(at_step, is_idle, tmp_path):
+    faults = [{"kind": "byzantine", "ranks": [0], "at_step": at_step}]
+    summary = psgdsim.run(BASE | {"faults": faults}, out=tmp_path / "run", quiet=True).summary
+    assert ("late-events" in summary.get("remark_codes", ())) == is_idle

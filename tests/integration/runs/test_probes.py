@@ -16,6 +16,7 @@ from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.errors import PsgdsimError
 from psgdsim.runs.probe import Probe
 from psgdsim.runs.results.identity import OBJECT_PREFIX, read_identity
+from psgdsim.strategies import ClientSelection, register_client_selection
 
 RATES = {"optimizer.learning_rate": [0.1, 0.2]}
 SCENARIO = {
@@ -78,7 +79,7 @@ def test_a_change_that_no_hash_covers_is_computed_again_and_its_reversal_is_not(
     third, said = sweep(from_a_hidden_variable)
     assert hashes(third) == hashes(first)
     assert third.reused == ("learning_rate=0.1", "learning_rate=0.2")
-    assert "2 of 2 runs are there already, and reused: learning_rate=0.1; learning_rate=0.2; the first updates" in said
+    assert "reusing learning_rate=0.1; learning_rate=0.2: their first updates and a small evaluation" in said
 
 
 def _with_late_effects():
@@ -114,12 +115,14 @@ def test_a_plan_says_what_it_has_reused():
     def plan(**options):
         said = []
         scenario = SCENARIO | {"max_steps": 2, "sweep": {"grid": {"optimizer.learning_rate": [0.1]}}}
-        psgdsim.plan(scenario, model=scaled_model(lambda: 1.0), seeds=1, target_loss=9.0, announce=said.append, **options)
+        psgdsim.plan(
+            scenario, model=scaled_model(lambda: 1.0), seeds=1, target_loss=9.0, announce=said.append, **options
+        )
         return "\n".join(said)
 
-    assert "reused" not in plan()
-    assert "there already, and reused" in plan()
-    assert "reused" not in plan(reuse=False)
+    assert "there already" not in plan()
+    assert "there already" in plan()
+    assert "there already" not in plan(reuse=False)
 
 
 def _with_a_variable_set(module):
@@ -169,3 +172,17 @@ def test_another_machine_may_round_differently(machine, change, differs):
     stored = Probe("{}", {}, "a", {"the first updates": [1.0, None]})
     now = stored._replace(machine=machine, results={"the first updates": [1.0 + change, None]})
     assert stored.difference(now) == ("the first updates" if differs else None)
+
+
+def test_a_probe_leaves_no_entries_in_the_users_own_log():
+    rounds = []
+
+    def choose(candidates, _num, _generator):
+        rounds.append(candidates.round)
+        return [0]
+
+    scenario = SCENARIO | {"model": "softmax_regression", "strategy": {"kind": "fedavg", "selection": "probed_log"}}
+    register_client_selection("probed_log")(lambda: ClientSelection(choose))
+    run = psgdsim.run(scenario, out="run", overrides={"strategy.local_steps": 1}, quiet=True)
+    assert read_identity(run.folder).probe["error"] is None
+    assert rounds == [1, 2, 3, 4, 5, 6]
