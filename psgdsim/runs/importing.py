@@ -12,9 +12,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, first_line
+from psgdsim.base.output.wording import is_command_line
 from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.system.streams import reserve_stdout
+from psgdsim.base.user_code.content_hash import factory_digest, module_constants
 from psgdsim.base.user_code.sources import is_users, module_path, source_files, top_level_name
 from psgdsim.real.launchers.devices import device_environments
 from psgdsim.scenario import Scenario
@@ -24,6 +26,8 @@ from psgdsim.scenario.reading.objects import ANONYMOUS, UserObjects, find_object
 from psgdsim.scenario.reading.user_parts import user_parts_of, with_all_plugins
 
 _DECORATORS: Final = {"model": "register_model", "data": "register_dataset"}
+
+SET_VARIABLE_ADVICE: Final = "write the value into the file, or make it an argument of the part, and so a key"
 
 _PART_ADVICE: Final = (
     "put its code in a file such as my_parts.py (in a notebook, begin the cell with %%writefile my_parts.py), "
@@ -44,6 +48,26 @@ def require_importable(objects: UserObjects, scenarios: Sequence[Scenario], need
         scenarios = [scenario for scenario in scenarios if scenario.real.processes == "local"]
     if (problem := _find_problem(objects, scenarios)) is not None:
         raise ScenarioError(f"{need} needs other processes, but {problem.reason}; {problem.advice}")
+
+
+def require_unchanged_modules(scenario: Scenario) -> None:
+    """Raise `ScenarioError` if this process has set a variable of a part's module, which real ranks import anew."""
+    names = [(part.family, part.name) for part in user_parts_of(scenario)]
+    if is_command_line() or scenario.real.processes != "local" or not (own := _part_constants(names)):
+        return
+    answers = []
+    for _ in range(2):  # a variable such as a time stamp differs in every process
+        answer = _digests_in_subprocess(modules=with_all_plugins(scenario).plugins, constants_of=names)
+        answers.append(json.loads(answer[0] or "{}") if isinstance(answer, list) else {})
+        changed = [name for name in own if own[name] != answers[0].get(name, own[name]) == answers[-1].get(name)]
+        if not changed:
+            return
+    raise ScenarioError(f"real mode needs other processes, but they import another {changed[0]}; {SET_VARIABLE_ADVICE}")
+
+
+def _part_constants(names: Sequence[tuple[str, str]]) -> dict[str, str]:
+    parts = [FAMILY_BY_NAME[family].get(name) for family, name in names]
+    return module_constants(factory_digest([part.factory for part in parts if part is not None])[1])
 
 
 def why_not_importable(objects: UserObjects, scenarios: Sequence[Scenario]) -> str | None:
@@ -124,12 +148,20 @@ def _digests_in_subprocess(**question: object) -> list[str | None] | str:
 
 
 def _import_and_hash(
-    modules: Sequence[str] = (), objects: Sequence[tuple[str, str]] = (), parts: Sequence[tuple[str, str]] = ()
+    modules: Sequence[str] = (),
+    objects: Sequence[tuple[str, str]] = (),
+    parts: Sequence[tuple[str, str]] = (),
+    constants_of: Sequence[tuple[str, str]] = (),
 ) -> list[str | None]:
-    """Import `modules`; return the hashes of objects (key, kind) and parts (family, name), None for missing ones."""
+    """Import `modules`; return the hashes of objects (key, kind) and parts (family, name), None for missing ones.
+
+    With the parts `constants_of`, return only their `module_constants`, as JSON.
+    """
     import_installed_plugins()
     for module in modules:
         import_plugin(module, has_objects=True)
+    if constants_of:
+        return [json.dumps(_part_constants(constants_of))]
     return [*(_object_digest(*entry) for entry in objects), *(_part_digest(*entry) for entry in parts)]
 
 

@@ -18,7 +18,7 @@ from psgdsim.runs import fork_guard, preflight
 from psgdsim.runs.console import console
 from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import RunStart
-from psgdsim.runs.importing import require_importable
+from psgdsim.runs.importing import require_importable, require_unchanged_modules
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.reuse import finished_run, store_probe
 from psgdsim.runs.tracking.background import track_in_background
@@ -122,6 +122,7 @@ def _prepare_for_children(resolved: Scenario, mode: Mode) -> None:
     occupy_standard_streams()
     if mode == "real":
         require_importable(scenario_objects(resolved), [resolved], "real mode")
+        require_unchanged_modules(resolved)
     elif fork_guard.is_needed():
         require_importable(scenario_objects(resolved), [resolved], "a run in a fork that has used jax")
 

@@ -15,6 +15,7 @@ from psgdsim.errors import PsgdsimError
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.report.summary import summary_rows
 from psgdsim.scenario.building import model as model_building
+from psgdsim.strategies.federated.fedopt import ServerModel
 
 torch = pytest.importorskip("torch")
 own = pytest.importorskip("own_server_rule")
@@ -301,6 +302,7 @@ def test_fedbn_keeps_each_clients_statistics_and_averages_the_others(changes, se
         )
         assert_close(ours, theirs, 2e-4 if "dtype" in settings else 1e-5)
     assert result.summary["model_state"] == "separate"
+    assert "training loss rose" not in result.said
 
 
 def test_personal_models_are_judged_by_the_clients_scores(run):
@@ -325,6 +327,13 @@ def test_a_run_that_recomputed_its_local_statistics_still_opens(run, monkeypatch
         before = old.module(client=1).state_dict()
     assert_close(old.module(client=1).state_dict(), before, 0)
     assert "such a run kept no running means" in caplog.text
+
+
+def test_a_server_resumes_from_a_checkpoint_without_the_separate_statistics():
+    model = ServerModel(None, SimpleNamespace(model=SimpleNamespace(state="separate")), None, None)
+    model.snapshot = {"1.bias": 0, "state/2.running_mean": 0}
+    model.restore({"1.bias": 1})
+    assert model.params == {"1.bias": 1, "state/2.running_mean": 0}
 
 
 def test_a_strategy_reads_a_clients_samples_in_the_form_of_its_model(run):

@@ -71,7 +71,9 @@ class Case:
 
     def run(self, name: str, progress: Any = None, stage: Any = None, **changes: Any) -> psgdsim.RunResult:
         scenario = self.scenario | {"execution": "exact"} | changes
-        return psgdsim.run(scenario, out=self.folder / name, progress=progress, stage=stage, check=False)
+        is_repeated = name == "plain"  # the others need no probe of a user's part
+        out = self.folder / name
+        return psgdsim.run(scenario, out=out, progress=progress, stage=stage, check=False, reuse=is_repeated)
 
     @property
     def saving(self) -> dict[str, Any]:
@@ -347,6 +349,8 @@ def _check_python(case: Case) -> None:
     assert psgdsim.run(run.scenario, out=run).summary == run.summary
     assert re.search(f">{run.summary['bytes']['total']:,}[ <]", run._repr_html_())
     assert run.plot().has_data()
+    if run.summary.get("own_aggregate"):  # one worker alone has no server
+        return
     source = SourceWithObjects(case.scenario, {})
     [alone] = baseline._plan_baselines(
         lambda setting: job_from_settings(source, setting, "sim"), [job_from_settings(source, {}, "sim")], 2
@@ -429,7 +433,7 @@ def test_parts_with_python_state_keep_every_law(tmp_path, monkeypatch, capsys):
 def test_a_server_rule_in_pytorch_keeps_every_law(tmp_path, monkeypatch, capsys):
     own = pytest.importorskip("own_server_rule")
     monkeypatch.chdir(tmp_path)
-    parts = {"plugins": [own.__name__], "model": {"kind": f"{own.__name__}.on_digits"}}
+    parts = {"plugins": [own.__name__], "model": {"kind": f"{own.__name__}.on_digits"}, "data": {"kind": "digits"}}
     strategy = {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 2}
     _check_laws(Case(plain_scenario(3) | {"seed": 0, "strategy": strategy} | parts, tmp_path), monkeypatch, capsys)
 

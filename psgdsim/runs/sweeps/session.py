@@ -9,6 +9,7 @@ from typing import NamedTuple
 from psgdsim.base.errors import ScenarioError, format_count, format_list
 from psgdsim.base.output.log import logger, warn
 from psgdsim.base.output.wording import cli_or_python
+from psgdsim.runs.importing import SET_VARIABLE_ADVICE
 from psgdsim.runs.probe import has_user_code
 from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.results.read import load_existing_runs
@@ -116,13 +117,12 @@ class SweepSession:
         if not (constant or result):
             return False
         problem = f"they import the code anew, and then differ from this process in {constant or result}"
-        advice = "write the value into the file, or make it an argument of the part, which a sweep can vary"
         if not self._executor.need:
             logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
             return True
         if result:
-            raise ScenarioError(f"{self._executor.need} needs other processes, but {problem}; {advice}")
-        warn("changed-input", f"the runs are computed in other processes, but {problem}; {advice}")
+            raise ScenarioError(f"{self._executor.need} needs other processes, but {problem}; {SET_VARIABLE_ADVICE}")
+        warn("changed-input", f"the runs are computed in other processes, but {problem}; {SET_VARIABLE_ADVICE}")
         return False
 
     def reuse_lines(self, total: int | None = None) -> Iterator[str]:

@@ -33,6 +33,8 @@ ADAM_RATE: Final = 0.005
 
 def no_learning_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     """Return a warning if the training loss ends far above the first loss, or at chance level."""
+    if experiment.strategy.models.is_personal:  # the loss is that of the server's model, which is not meant to learn
+        return None
     last = [row for row in outcome.evals if row["step"] == outcome.evals[-1]["step"] and row["train_loss"] is not None]
     if not last or not all(math.isfinite(row["train_loss"]) for row in last):
         return None  # NaN has its own message

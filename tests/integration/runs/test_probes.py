@@ -137,6 +137,11 @@ def test_a_variable_set_in_a_plugin_is_refused_if_other_processes_must_compute()
         psgdsim.sweep(_with_a_variable_set("probed_jobs"), RATES, jobs=2, quiet=True)
 
 
+def test_a_variable_set_in_a_plugin_is_refused_in_real_mode():
+    with pytest.raises(PsgdsimError, match=r"they import another probed_real\.SCALE; write the value"):
+        psgdsim.run(_with_a_variable_set("probed_real"), mode="real", quiet=True)
+
+
 def test_a_variable_set_in_a_plugin_is_used():
     said = []
     runs = psgdsim.sweep(_with_a_variable_set("probed_here"), RATES, announce=said.append).runs
