@@ -16,7 +16,8 @@ from psgdsim.base.output.wording import is_command_line
 from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.system.streams import reserve_stdout
-from psgdsim.base.user_code.content_hash import factory_digest, module_constants
+from psgdsim.base.user_code.content_hash import factory_digest
+from psgdsim.base.user_code.module_constants import module_constants
 from psgdsim.base.user_code.sources import is_users, module_path, source_files, top_level_name
 from psgdsim.real.launchers.devices import device_environments
 from psgdsim.scenario import Scenario

@@ -22,7 +22,8 @@ from psgdsim.base.errors import Interrupted, first_line, format_error
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.system.machine import cpu_description
-from psgdsim.base.user_code.content_hash import content_digest, module_constants, user_objects
+from psgdsim.base.user_code.content_hash import content_digest, user_objects
+from psgdsim.base.user_code.module_constants import module_constants
 from psgdsim.base.user_code.outside_inputs import environment_digests, recording_reads
 from psgdsim.base.user_code.reach import ReachableState
 from psgdsim.core.trace import Outcome

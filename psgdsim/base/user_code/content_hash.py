@@ -7,13 +7,11 @@ or a notebook's part can reach must stay; `tests/integration/compat/hashed_names
 from __future__ import annotations
 
 import dataclasses
-import dis
 import hashlib
-import importlib
 import inspect
 import math
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
@@ -21,7 +19,8 @@ from typing import Any, Final
 from psgdsim.base.arrays.tensors import is_tensor
 from psgdsim.base.lazy import np
 from psgdsim.base.randomness.generators import generator_state, global_generators, is_global_generator
-from psgdsim.base.user_code.functions import closure_values, code_names, nested_code
+from psgdsim.base.randomness.global_rng import RNG_LOCK
+from psgdsim.base.user_code.functions import bytecode_operands, closure_values, code_names, import_user_module
 from psgdsim.base.user_code.sources import is_library, is_users, top_level_name
 
 MAX_NBYTES: Final = 2**30
@@ -96,54 +95,11 @@ def user_objects(root: object) -> list[Any]:
     return found
 
 
-def module_constants(functions: Iterable[FunctionType]) -> dict[str, str]:
-    """Return a short hash of each number, text, function and class of the user's modules that some functions use.
-
-    The keys are `MODULE.NAME`. Code that looks names up, as with `getattr`, may use all of a module's. Variables that
-    the code assigns do not count, nor do those of a notebook, most of which are unrelated.
-    """
-    used: dict[str, Any] = {}
-    assigned: set[str] = set()
-    for function in functions:
-        code, home = function.__code__, function.__globals__
-        assigned |= {f"{home.get('__name__')}.{name}" for name in _bytecode_operands(code, "STORE_GLOBAL")}
-        used |= dict(_used_constants(function))
-    return {name: content_digest(parts)[:12] for name, parts in sorted(used.items()) if parts and name not in assigned}
-
-
-def _used_constants(function: FunctionType) -> Iterator[tuple[str, list[Any]]]:
-    code, home = function.__code__, function.__globals__
-    read = _bytecode_operands(code, "LOAD_GLOBAL", "LOAD_NAME")
-    values = [*closure_values(function).values(), *map(home.get, read)]
-    values += map(_import_user_module, _bytecode_operands(code, "IMPORT_NAME"))
-    spaces = [(home, list(home) if "globals" in read else read)]
-    for space in (vars(value) for value in values if isinstance(value, ModuleType)):
-        spaces.append((space, list(space) if {"getattr", "vars"} & {*read} else code_names(code)))
-    for space, names in spaces:
-        module = space.get("__name__", "")
-        if is_users(top_level_name(module)):
-            yield from (
-                (f"{module}.{name}", _constant_parts(space.get(name), module)) for name in names if name[:2] != "__"
-            )
-
-
-def _constant_parts(value: Any, module: str) -> list[Any]:
-    """Return a number or a text, or the code of a module's own function or class; else nothing."""
-    if type(value) in (bool, int, float, str):
-        return [value]
-    if isinstance(value, FunctionType):
-        return [value.__code__, value.__defaults__ and [part for part in value.__defaults__ if type(part) in _ATOMS]]
-    members = _class_attributes(value).values() if isinstance(value, type) and value.__module__ == module else ()
-    return [member.__code__ for member in members if isinstance(member, FunctionType)]
-
-
 def global_generator_digests() -> dict[str, str]:
     """Return a hash of the state of each imported library's global generator, by display name."""
-    return {
-        f"{library}'s global generator": content_digest(generator_state(generator))
-        for library, generator in global_generators().items()
-        if generator is not None
-    }
+    with RNG_LOCK:  # another thread may have seeded them for the length of a call
+        states = {name: generator_state(each) for name, each in global_generators().items() if each is not None}
+    return {f"{library}'s global generator": content_digest(state) for library, state in states.items()}
 
 
 class VariableWatch:
@@ -226,12 +182,12 @@ def _class_parts(kind: type) -> list[Any]:
         module = _HASHED_NAMES.get(kind.__module__, kind.__module__)
         stored_name = _HASHED_NAMES.get(f"{module}.{kind.__qualname__}")
         return [*stored_name.rsplit(".", 1)] if stored_name else [module, kind.__qualname__]
-    defined = _class_attributes(kind).items()
+    defined = class_attributes(kind).items()
     members = [(name, member) for name, member in defined if isinstance(member, FunctionType) or name[:2] != "__"]
     return [kind.__qualname__, kind.__bases__, *members]
 
 
-def _class_attributes(kind: type) -> dict[str, Any]:
+def class_attributes(kind: type) -> dict[str, Any]:
     """Return a class's attributes, without the wrapper that PyTorch gives an optimizer's `step` on first use."""
     attributes = dict(vars(kind))
     step = attributes.get("step")
@@ -255,7 +211,7 @@ def _function_parts(function: FunctionType, *, is_former: bool = False) -> list[
     if is_library(function.__globals__.get("__name__", "")):
         return parts
     names = code_names(function.__code__)
-    read = names if is_former else _bytecode_operands(function.__code__, "LOAD_GLOBAL", "LOAD_NAME")
+    read = names if is_former else bytecode_operands(function.__code__, "LOAD_GLOBAL", "LOAD_NAME")
     spaces = [function.__globals__]
     for space in spaces:  # it grows by the user's modules, for `nets.UNet`
         for value in (space[name] for name in names if name in space and (name in read or space is not spaces[0])):
@@ -269,7 +225,7 @@ def _function_parts(function: FunctionType, *, is_former: bool = False) -> list[
 def _user_function_parts(function: FunctionType) -> list[Any]:
     """Return the parts of a user's function for `factory_digest`."""
     code, space = function.__code__, function.__globals__
-    read = _bytecode_operands(code, "LOAD_GLOBAL", "LOAD_NAME")
+    read = bytecode_operands(code, "LOAD_GLOBAL", "LOAD_NAME")
     values = [
         *closure_values(function).values(),
         *((name, space[name]) for name in read if name in space and name[:2] != "__"),
@@ -277,23 +233,10 @@ def _user_function_parts(function: FunctionType) -> list[Any]:
     modules = [
         *closure_values(function).values(),
         *map(space.get, read),
-        *map(_import_user_module, _bytecode_operands(code, "IMPORT_NAME")),
+        *map(import_user_module, bytecode_operands(code, "IMPORT_NAME")),
     ]
     values += _module_attributes(modules, code_names(code))
     return [*values, code, function.__defaults__, function.__kwdefaults__, dict(vars(function))]
-
-
-def _bytecode_operands(code: CodeType, *operations: str) -> list[str]:
-    """Return the names that the bytecode `operations` use in a function and its nested functions."""
-    instructions = (instruction for inner in nested_code(code) for instruction in dis.get_instructions(inner))
-    return list(dict.fromkeys(instruction.argval for instruction in instructions if instruction.opname in operations))
-
-
-def _import_user_module(name: str) -> ModuleType | None:
-    """Return a user's module that a function imports; calling the function must not change the hash."""
-    with suppress(Exception):  # the function will report it
-        return importlib.import_module(name) if is_users(top_level_name(name)) else None
-    return None
 
 
 def _module_attributes(values: list[Any], names: list[str]) -> list[Any]:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import dis
+import importlib
 from collections.abc import Iterator
 from contextlib import suppress
-from types import CellType, CodeType, FunctionType
+from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
+
+from psgdsim.base.user_code.sources import is_users, top_level_name
 
 
 def nested_code(code: CodeType) -> Iterator[CodeType]:
@@ -34,3 +38,16 @@ def closure_values(function: FunctionType) -> dict[str, Any]:
         with suppress(ValueError):
             values[name] = cell.cell_contents
     return values
+
+
+def bytecode_operands(code: CodeType, *operations: str) -> list[str]:
+    """Return the names that the bytecode `operations` use in a function and its nested functions."""
+    instructions = (instruction for inner in nested_code(code) for instruction in dis.get_instructions(inner))
+    return list(dict.fromkeys(instruction.argval for instruction in instructions if instruction.opname in operations))
+
+
+def import_user_module(name: str) -> ModuleType | None:
+    """Return a user's module that a function imports; calling the function must not change the hash."""
+    with suppress(Exception):  # the function will report it
+        return importlib.import_module(name) if is_users(top_level_name(name)) else None
+    return None

@@ -12,6 +12,7 @@ from psgdsim.base import rng
 from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.errors import PsgdsimError, format_error, value_errors_as
 from psgdsim.base.lazy import np
+from psgdsim.base.randomness.global_rng import RNG_LOCK
 from psgdsim.base.state.serialiser import UnsavableValueError
 from psgdsim.base.types import Params
 from psgdsim.base.user_code.purity import PurityRule
@@ -45,7 +46,8 @@ class TorchServerRule:
         """Run the function; raise `PsgdsimError` if it fails."""
         # An accelerator may round differently in each call.
         if context.round <= NUM_CHECKED_ROUNDS and self._network.device.type == "cpu":
-            _PURITY.check(self._aggregate, lambda: self._step(before, replies, context))
+            with RNG_LOCK:  # a client that trains meanwhile may change variables too
+                _PURITY.check(self._aggregate, lambda: self._step(before, replies, context))
         try:
             return self._step(before, replies, context)
         except Exception as error:  # user code can raise anything

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import itertools
 import random
+import threading
+import time
 from dataclasses import replace
 
 import jax
@@ -13,6 +15,8 @@ import pytest
 
 import psgdsim
 from psgdsim import codecs, data, models, strategies, topologies
+from psgdsim.base.randomness.factory_rng import seeded_if_imported
+from psgdsim.base.user_code.purity import find_impurity
 from psgdsim.compute_times import ComputeTime
 from psgdsim.errors import PsgdsimError
 from psgdsim.metrics import Metric
@@ -332,3 +336,21 @@ def test_a_byzantine_fault_after_the_last_step_gets_a_warning(at_step, is_idle, 
     faults = [{"kind": "byzantine", "ranks": [0], "at_step": at_step}]
     summary = psgdsim.run(BASE | {"faults": faults}, out=tmp_path / "run", quiet=True).summary
     assert ("late-events" in summary.get("remark_codes", ())) == is_idle
+
+
+def test_the_draws_of_another_thread_are_not_blamed_on_a_pure_function():
+    has_seeded, calls = threading.Event(), itertools.count()
+
+    def train():
+        with seeded_if_imported(0, "a client's step"):
+            has_seeded.set()
+            time.sleep(0.1)
+
+    def behaviour():
+        if next(calls) == 1:
+            client.start()
+            has_seeded.wait()
+
+    client = threading.Thread(target=train)
+    assert find_impurity(lambda: None, behaviour) is None
+    client.join()

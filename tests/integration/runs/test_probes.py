@@ -13,6 +13,7 @@ import pytest
 
 import psgdsim
 from psgdsim.base.user_code.content_hash import content_digest
+from psgdsim.base.user_code.module_constants import module_constants
 from psgdsim.errors import PsgdsimError
 from psgdsim.runs.probe import Probe
 from psgdsim.runs.results.identity import OBJECT_PREFIX, read_identity
@@ -99,6 +100,31 @@ def test_a_file_or_a_variable_that_the_code_reads_counts_without_an_early_effect
     with pytest.raises(PsgdsimError, match="its run differs in what your code computes") as error:
         psgdsim.run(SCENARIO, model=scaled_model(_with_late_effects), out="run", quiet=True)
     assert changed in str(error.value)
+
+
+SETTINGS = """
+import argparse
+
+class Counts:
+    calls = 0
+
+args, counts = argparse.Namespace(decay_round=30, unread=1), Counts()
+"""
+
+
+def test_a_field_of_a_modules_settings_counts_if_the_code_only_reads_it():
+    Path("probed_settings.py").write_text(SETTINGS, encoding="utf-8")
+    config = importlib.import_module("probed_settings")
+
+    def decay_round():
+        config.counts.calls += 1
+        return config.args.decay_round
+
+    before = Probe("{}", module_constants([decay_round]))
+    config.args.unread = decay_round()
+    assert before.difference(Probe("{}", module_constants([decay_round]))) is None
+    config.args.decay_round = 40
+    assert before.difference(Probe("{}", module_constants([decay_round]))) == "probed_settings.args.decay_round"
 
 
 def test_without_reuse_the_finished_runs_are_kept_aside():
