@@ -9,6 +9,7 @@ The text that stands for the scenario is `PROGRAM WORLD_SIZE MULTICAST`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import itertools
 import os
@@ -167,6 +168,7 @@ def build(text):
         may_server_lead=False,
         initial_models=list,
         keeps_local=False,
+        seeded_programs=lambda *_: contextlib.nullcontext(),
         resumed=None,
         start_log=RankLog,
         end_time=lambda reports: max((each.rows[-1]["time"] for each in reports if each.rows), default=0.0),

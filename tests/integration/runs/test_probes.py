@@ -137,12 +137,13 @@ def test_without_reuse_the_finished_runs_are_kept_aside():
     )
 
 
+@pytest.mark.real
 def test_a_plan_says_what_it_has_reused():
     def plan(**options):
         said = []
         scenario = SCENARIO | {"max_steps": 2, "sweep": {"grid": {"optimizer.learning_rate": [0.1]}}}
         psgdsim.plan(
-            scenario, model=scaled_model(lambda: 1.0), seeds=1, target_loss=9.0, announce=said.append, **options
+            scenario | {"model": "softmax_regression"}, seeds=1, target_loss=9.0, announce=said.append, **options
         )
         return "\n".join(said)
 
@@ -158,16 +159,19 @@ def _with_a_variable_set(module):
     return SCENARIO | {"plugins": [module], "model": model, "codec": module}
 
 
+@pytest.mark.real
 def test_a_variable_set_in_a_plugin_is_refused_if_other_processes_must_compute():
     with pytest.raises(PsgdsimError, match=r"jobs=2 needs other processes.*probed_jobs\.SCALE.*write the value"):
         psgdsim.sweep(_with_a_variable_set("probed_jobs"), RATES, jobs=2, quiet=True)
 
 
+@pytest.mark.real
 def test_a_variable_set_in_a_plugin_is_refused_in_real_mode():
     with pytest.raises(PsgdsimError, match=r"they import another probed_real\.SCALE; write the value"):
         psgdsim.run(_with_a_variable_set("probed_real"), mode="real", quiet=True)
 
 
+@pytest.mark.real
 def test_a_variable_set_in_a_plugin_is_used():
     said = []
     runs = psgdsim.sweep(_with_a_variable_set("probed_here"), RATES, announce=said.append).runs
