@@ -83,3 +83,13 @@ def test_personal_models_and_an_adaptive_bound_survive_a_real_resume(tmp_path):
     for client in range(2):
         assert real.client_params(client)["bias"].tolist() == sim.client_params(client)["bias"].tolist()
     assert psgdsim.replay(real.folder).params_sha256 == real.summary["params_sha256"]
+
+
+def test_a_resume_keeps_the_rows_of_clients_that_end_their_step_after_the_server(tmp_path):
+    strategy = {"kind": "fedavg", "client_fraction": 1.0, "local_parameters": ["bias"]}
+    evaluate = {"every": "2 steps", "per_worker": True}  # a client scores its own model after sending
+    scenario = {**SCENARIO, **PATIENT, "world_size": 2, "strategy": strategy, "evaluate": evaluate, "max_steps": 2}
+    half = psgdsim.run(scenario | {"checkpoint": {"every": "2 steps"}}, mode="real", out=tmp_path / "real")
+    steps = psgdsim.resume(half.folder, overrides=["max_steps=3"]).steps
+    for client in range(2):
+        assert sorted(steps["version"][steps["rank"] == client]) == [1, 2, 3]

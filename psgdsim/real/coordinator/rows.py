@@ -65,8 +65,10 @@ class StepRowStore:
         if self._is_elastic:
             return bool(row["step"] > state.step)
         last = state.ranks[min(state.ranks)]["log"]["rows"][-1]
-        if row["rank"] not in state.ranks and None not in (row.get("version"), last.get("version")):
-            return bool(row["version"] > last["version"])
+        is_federated = self._experiment.strategy.steps.has_epochs  # a client's version is the server's step
+        version = state.step if is_federated else last.get("version")
+        if row["rank"] not in state.ranks and None not in (row.get("version"), version):
+            return bool(row["version"] > version)
         return bool(row["time"] > state.time)
 
     def attach(self, member: Member) -> None:
