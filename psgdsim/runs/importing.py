@@ -8,7 +8,8 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from types import FunctionType
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, first_line
@@ -16,15 +17,17 @@ from psgdsim.base.output.wording import is_command_line
 from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.system.streams import reserve_stdout
-from psgdsim.base.user_code.content_hash import factory_digest
+from psgdsim.base.user_code.content_hash import user_objects
 from psgdsim.base.user_code.module_constants import module_constants
 from psgdsim.base.user_code.sources import is_users, module_path, source_files, top_level_name
 from psgdsim.real.launchers.devices import device_environments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_installed_plugins, import_plugin
 from psgdsim.scenario.parts.local_code import code_digest, is_local
-from psgdsim.scenario.reading.objects import ANONYMOUS, UserObjects, find_object
+from psgdsim.scenario.reading.objects import ANONYMOUS, UserObject, UserObjects, find_object, scenario_objects
 from psgdsim.scenario.reading.user_parts import user_parts_of, with_all_plugins
+
+_Digests = list[str | None] | dict[str, str]
 
 _DECORATORS: Final = {"model": "register_model", "data": "register_dataset"}
 
@@ -51,24 +54,34 @@ def require_importable(objects: UserObjects, scenarios: Sequence[Scenario], need
         raise ScenarioError(f"{need} needs other processes, but {problem.reason}; {problem.advice}")
 
 
-def require_unchanged_modules(scenario: Scenario) -> None:
-    """Raise `ScenarioError` if this process has set a variable of a part's module, which real ranks import anew."""
-    names = [(part.family, part.name) for part in user_parts_of(scenario)]
-    if is_command_line() or scenario.real.processes != "local" or not (own := _part_constants(names)):
+def require_unchanged_modules(scenario: Scenario, need: str) -> None:
+    """Raise `ScenarioError` if this process has set a variable of a module that other processes import anew."""
+    if is_command_line():
         return
-    answers = []
-    for _ in range(2):  # a variable such as a time stamp differs in every process
-        answer = _digests_in_subprocess(modules=with_all_plugins(scenario).plugins, constants_of=names)
-        answers.append(json.loads(answer[0] or "{}") if isinstance(answer, list) else {})
-        changed = [name for name in own if own[name] != answers[0].get(name, own[name]) == answers[-1].get(name)]
-        if not changed:
-            return
-    raise ScenarioError(f"real mode needs other processes, but they import another {changed[0]}; {SET_VARIABLE_ADVICE}")
+    objects = scenario_objects(scenario)
+    parts = user_parts_of(scenario)
+    own = _constants(objects.values(), parts)
+    question = {
+        "modules": with_all_plugins(scenario).plugins,
+        "objects": [(key, obj.kind) for key, obj in objects.items()],
+        "parts": [(part.family, part.name) for part in parts],
+    }
+    first = _constants_in_subprocess(question) if own else {}
+    changed = [name for name, digest in own.items() if first.get(name, digest) != digest]
+    second = _constants_in_subprocess(question) if changed else {}
+    for name in changed:
+        if first[name] == second.get(name):  # a variable such as a time stamp differs in every process
+            raise ScenarioError(f"{need} needs other processes, but they import another {name}; {SET_VARIABLE_ADVICE}")
 
 
-def _part_constants(names: Sequence[tuple[str, str]]) -> dict[str, str]:
-    parts = [FAMILY_BY_NAME[family].get(name) for family, name in names]
-    return module_constants(factory_digest([part.factory for part in parts if part is not None])[1])
+def _constants(objects: Iterable[UserObject | None], parts: Iterable[RegisteredPart | None]) -> dict[str, str]:
+    code = user_objects([[obj.value for obj in objects if obj], [part.factory for part in parts if part]])
+    return module_constants(value for value in code if isinstance(value, FunctionType))
+
+
+def _constants_in_subprocess(question: Mapping[str, object]) -> dict[str, str]:
+    answer = _digests_in_subprocess(**question, wants_constants=True)
+    return answer if isinstance(answer, dict) else {}
 
 
 def why_not_importable(objects: UserObjects, scenarios: Sequence[Scenario]) -> str | None:
@@ -141,7 +154,7 @@ def _describe_part(part: RegisteredPart) -> str:
     return f"the {part.family} {part.name!r}"
 
 
-def _digests_in_subprocess(**question: object) -> list[str | None] | str:
+def _digests_in_subprocess(**question: object) -> _Digests | str:
     """Call `_import_and_hash` in a new process; return the result or an error message."""
     with start_module(__name__, variables=device_environments(None, 1)[0], stderr=subprocess.DEVNULL) as process:
         output = process.communicate(json.dumps(question))[0]
@@ -152,30 +165,28 @@ def _import_and_hash(
     modules: Sequence[str] = (),
     objects: Sequence[tuple[str, str]] = (),
     parts: Sequence[tuple[str, str]] = (),
-    constants_of: Sequence[tuple[str, str]] = (),
-) -> list[str | None]:
+    *,
+    wants_constants: bool = False,
+) -> _Digests:
     """Import `modules`; return the hashes of objects (key, kind) and parts (family, name), None for missing ones.
 
-    With the parts `constants_of`, return only their `module_constants`, as JSON.
+    With `wants_constants`, return their `module_constants` instead.
     """
     import_installed_plugins()
     for module in modules:
         import_plugin(module, has_objects=True)
-    if constants_of:
-        return [json.dumps(_part_constants(constants_of))]
-    return [*(_object_digest(*entry) for entry in objects), *(_part_digest(*entry) for entry in parts)]
+    found_objects = [_import_object(key, kind) for key, kind in objects]
+    found_parts = [FAMILY_BY_NAME[family].get(name) for family, name in parts]
+    if wants_constants:
+        return _constants(found_objects, found_parts)
+    object_digests = [None if obj is None else obj.digest for obj in found_objects]
+    return object_digests + [None if part is None else code_digest(part) for part in found_parts]
 
 
-def _object_digest(key: str, kind: str) -> str | None:
+def _import_object(key: str, kind: str) -> UserObject | None:
     module = kind.rpartition(".")[0]
     import_plugin(module, has_objects=True)
-    obj = find_object(key, kind, [module])
-    return None if obj is None else obj.digest
-
-
-def _part_digest(family: str, name: str) -> str | None:
-    part = FAMILY_BY_NAME[family].get(name)
-    return None if part is None else code_digest(part)
+    return find_object(key, kind, [module])
 
 
 def _main() -> None:

@@ -122,9 +122,12 @@ def _prepare_for_children(resolved: Scenario, mode: Mode) -> None:
     occupy_standard_streams()
     if mode == "real":
         require_importable(scenario_objects(resolved), [resolved], "real mode")
-        require_unchanged_modules(resolved)
+        if resolved.real.processes == "local":
+            require_unchanged_modules(resolved, "real mode")
     elif fork_guard.is_needed():
-        require_importable(scenario_objects(resolved), [resolved], "a run in a fork that has used jax")
+        need = "a run in a fork that has used jax"
+        require_importable(scenario_objects(resolved), [resolved], need)
+        require_unchanged_modules(resolved, need)
 
 
 def raise_if_failed(result: StoredRun, *, check: bool) -> StoredRun:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 import shutil
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.wording import is_command_line
@@ -22,6 +22,14 @@ from psgdsim.scenario.reading.user_parts import all_part_specs
 
 PROBE_FOLDER: Final = ".probes"
 """The subfolder of a sweep through which workers hand over their probes."""
+
+
+class CallerDifference(NamedTuple):
+    """A variable or result in which the workers' probe of a job differs from the calling process's."""
+
+    job: SweepJob
+    subject: str
+    is_in_results: bool
 
 
 class SweepProbes:
@@ -64,8 +72,8 @@ class SweepProbes:
         }
         return [job._replace(probe=probes.get(job.name)) for job in jobs]
 
-    def differences_from_caller(self, jobs: Iterable[SweepJob]) -> tuple[str | None, str | None]:
-        """Compare the workers' probes of jobs with this process's; return a differing constant and a differing result.
+    def differences_from_caller(self, jobs: Iterable[SweepJob]) -> Iterator[CallerDifference]:
+        """Compare the workers' probes of jobs with this process's, once for each set of the user's parts.
 
         A command has imported the user's code just as its workers do, and so compares nothing.
         """
@@ -75,9 +83,8 @@ class SweepProbes:
                 continue
             self._compared_parts.add(parts)
             own = _probe_of_caller(job.probe, job)
-            if any(differences := (own.changed_constant(job.probe), own.changed_result(job.probe))):
-                return differences
-        return None, None
+            if subject := own.difference(job.probe):
+                yield CallerDifference(job, subject, is_in_results=own.changed_result(job.probe) is not None)
 
     def _compute(self, jobs: Mapping[str, SweepJob]) -> None:
         """Compute the probes of the scenarios that are the keys of `jobs`, unless they are known."""

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from psgdsim.base.errors import ScenarioError, format_count, format_list
 from psgdsim.base.output.log import logger, warn
 from psgdsim.base.output.wording import cli_or_python
-from psgdsim.runs.importing import SET_VARIABLE_ADVICE
+from psgdsim.runs.importing import SET_VARIABLE_ADVICE, require_unchanged_modules
 from psgdsim.runs.probe import has_user_code
 from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.results.read import load_existing_runs
@@ -113,16 +113,16 @@ class SweepSession:
         """Whether the workers' copy of the user's code differs from this process's; raise if it must not."""
         if isinstance(self.workers[0], InlineWorker):
             return False
-        constant, result = self._probes.differences_from_caller(jobs)
-        if not (constant or result):
-            return False
-        problem = f"they import the code anew, and then differ from this process in {constant or result}"
-        if not self._executor.need:
-            logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
-            return True
-        if result:
-            raise ScenarioError(f"{self._executor.need} needs other processes, but {problem}; {SET_VARIABLE_ADVICE}")
-        warn("changed-input", f"the runs are computed in other processes, but {problem}; {SET_VARIABLE_ADVICE}")
+        need = self._executor.need
+        for difference in self._probes.differences_from_caller(jobs):
+            problem = f"they import the code anew, and then differ from this process in {difference.subject}"
+            if not need:
+                logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
+                return True
+            if difference.is_in_results:
+                raise ScenarioError(f"{need} needs other processes, but {problem}; {SET_VARIABLE_ADVICE}")
+            require_unchanged_modules(difference.job.resolved, need)  # the variable may act after the probe
+            warn("changed-input", f"the runs are computed in other processes, but {problem}; {SET_VARIABLE_ADVICE}")
         return False
 
     def reuse_lines(self, total: int | None = None) -> Iterator[str]:

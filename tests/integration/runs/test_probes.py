@@ -7,6 +7,7 @@ import json
 import os
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -169,6 +170,43 @@ def test_a_variable_set_in_a_plugin_is_refused_if_other_processes_must_compute()
 def test_a_variable_set_in_a_plugin_is_refused_in_real_mode():
     with pytest.raises(PsgdsimError, match=r"they import another probed_real\.SCALE; write the value"):
         psgdsim.run(_with_a_variable_set("probed_real"), mode="real", quiet=True)
+
+
+LATE_MODEL = """
+import dataclasses, os
+import psgdsim
+
+DECAY_ROUND, PROCESS = 30, os.getpid()
+plain = psgdsim.models.softmax_regression()
+
+def apply(params, inputs):
+    return plain.apply(params, inputs) + 0 * globals()["DECAY_ROUND"]
+
+model = dataclasses.replace(plain, apply=apply, stages=())
+"""
+
+
+def _late_model(name):
+    Path(f"{name}.py").write_text(LATE_MODEL, encoding="utf-8")
+    return importlib.import_module(name)
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("need", ["jobs", "real"])
+def test_a_set_variable_without_an_early_effect_is_refused_too(need):
+    module = _late_model(f"probed_late_{need}")
+    module.DECAY_ROUND = 40
+    start = partial(psgdsim.sweep, jobs=2, seeds=2) if need == "jobs" else partial(psgdsim.run, mode="real")
+    with pytest.raises(PsgdsimError, match=rf"{need}.* needs other processes, but they import another .*DECAY_ROUND"):
+        start(SCENARIO, model=module.model, quiet=True)
+
+
+@pytest.mark.real
+def test_a_variable_that_differs_in_every_process_only_gives_a_warning():
+    said = []
+    result = psgdsim.sweep(SCENARIO, RATES, model=_late_model("probed_pid").model, jobs=2, announce=said.append)
+    assert [run.summary["status"] for run in result.runs] == ["completed"] * 2
+    assert "differ from this process in probed_pid.PROCESS" in "".join(said)
 
 
 @pytest.mark.real
