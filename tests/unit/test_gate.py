@@ -227,6 +227,13 @@ def test_a_record_knows_new_rows_and_faulty_tests(tmp_path):
     assert found.changed_inputs() == set()
 
 
+def test_a_new_test_from_a_faster_machine_is_added_in_the_seconds_of_the_record():
+    old, new = (f"tests/unit/test_gate.py::{name}" for name in ("test_a_listed_name_must_match_a_test", "report"))
+    record = Durations.measured({old: 6.0}, [], "", "slow").extended({old: 2.0, new: 0.5})
+    assert (record.seconds(old), record.seconds(new), record.machine) == (6.0, 1.5, "slow")
+    assert not record.is_changed(new)
+
+
 @pytest.mark.parametrize(("table", "is_changed"), [("tool.importlinter", False), ("project", True)])
 def test_a_linter_setting_does_not_change_the_requirements(table, is_changed, tmp_path, monkeypatch):
     monkeypatch.setattr(durations, "ROOT", tmp_path)

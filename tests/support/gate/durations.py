@@ -9,7 +9,7 @@ import json
 import re
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -52,6 +52,15 @@ class Durations:
             digest = "faulty" if function in unproven else source_digest(function)
             tests.setdefault(function, (digest, {}))[1][row] = float(f"{round(seconds[test], 3):.2g}")
         return cls(date, machine, input_digests() | package_digests(), tests)
+
+    def extended(self, seconds: Mapping[str, float]) -> Durations:
+        """Return the record with the new and changed functions of a run, in the seconds of the recorded machine."""
+        changed = {split(test)[0] for test in seconds if self.is_changed(test)}
+        known = [test for test in seconds if split(test)[0] not in changed]
+        factor = sum(self.seconds(test) or 0.0 for test in known) / sum(seconds[test] for test in known)
+        scaled = {test: factor * seconds[test] for test in seconds if split(test)[0] in changed}
+        tests = self.tests | self.measured(scaled, (), self.date, self.machine).tests
+        return replace(self, tests=tests)
 
     def write(self, file: Path = FILE) -> None:
         """Write one line per test function, so that a diff can be read."""

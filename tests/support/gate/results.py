@@ -113,6 +113,15 @@ def record(folder: str) -> int:
     return 0
 
 
+def extend(folder: str) -> int:
+    """Add the new and changed tests that have passed to the file of durations, which keeps its machine."""
+    tests = _main_tests(folder)
+    unproven = {split(name)[0] for name, test in tests.items() if test["outcome"] != "passed"}
+    seconds = {name: test["seconds"] for name, test in tests.items() if split(name)[0] not in unproven}
+    Durations.read().extended(seconds).write()
+    return 0
+
+
 def _machine() -> str:
     facts = Path("/proc/cpuinfo")
     name = re.search(r"model name\s*: (.*)", facts.read_text(encoding="utf-8")) if facts.exists() else None
