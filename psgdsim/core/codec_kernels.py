@@ -98,7 +98,7 @@ class CodecKernels:
             return kernel.function(update, state, rank, step)
 
         name = " and ".join([*dict.fromkeys(hook.name for hook in self.postprocessors), "encode"])
-        return replace(kernel, name=name, function=encode, forwards=None, on_host=None)
+        return replace(kernel, name=name, function=encode, forwards=None, on_host=None, is_postprocessing=True)
 
     def _encode_kernel(self) -> Kernel:
         @functools.cache

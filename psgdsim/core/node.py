@@ -78,6 +78,7 @@ class Kernel:
         is_pure: whether the result depends only on the arguments, with no side effects. A simulation may then trace
             the kernel, share a result among ranks, and skip calls when a run resumes. An impure kernel runs once per
             call, on the program's own arrays and containers. With None, a function wrapped in `jax.jit` counts as pure.
+        is_postprocessing: set by psgdsim for an encoder that applies a `Postprocessor` or a byzantine fault first.
     """
 
     name: str
@@ -100,6 +101,7 @@ class Kernel:
     donating: Callable[..., Any] | None = None
     is_reduction: bool = False
     is_pure: bool | None = None
+    is_postprocessing: bool = False
 
     @cached_property
     def as_impure(self) -> Kernel | None:

@@ -437,11 +437,6 @@ class Task:
         """Whether any rank in this process has requested the codec's kernels."""
         return self.codec in self._used_codecs
 
-    @property
-    def has_uplink(self) -> bool:
-        """Whether a rank in this process has requested kernels that apply this task's `postprocessors`."""
-        return any({*self.postprocessors} <= {*coding.postprocessors} for coding in self._codec_kernel_cache)
-
     @cached_property
     def uplink(self) -> CodecKernels:
         """The codec's kernels for gradients and anything else that workers send."""

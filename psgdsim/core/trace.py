@@ -179,6 +179,7 @@ class RankLog:
     num_awaited: int = 0
     has_skipped_workers: bool = False
     work: dict[int, tuple[int, int]] = field(default_factory=dict)
+    has_postprocessed: bool = False
 
     def __post_init__(self) -> None:
         self._senders: set[int] = set()  # the awaited workers whose messages the current step has received
@@ -291,8 +292,9 @@ class RankLog:
         if src < self.num_awaited:
             self._senders.add(src)
 
-    def count_samples(self, kernel: Kernel, arguments: tuple[Any, ...]) -> None:
-        """Count the samples of a finished kernel; a gradient split over several kernels counts at the last kernel."""
+    def count_kernel(self, kernel: Kernel, arguments: tuple[Any, ...]) -> None:
+        """Record a finished kernel; the samples of a gradient in several kernels count at the last kernel."""
+        self.has_postprocessed |= kernel.is_postprocessing
         if kernel.rows is None:
             return
         if not kernel.continues:
@@ -418,6 +420,7 @@ class RankLog:
             "staleness": dict(self.staleness),
             "seconds": self._seconds[:],
             **({"work": dict(self.work)} if self.work else {}),
+            **({"has_postprocessed": True} if self.has_postprocessed else {}),
             **{name: getattr(self, name) for name in _SAVED_COUNTERS},
         }
 
@@ -429,6 +432,7 @@ class RankLog:
         self._num_reported = self.num_rows
         self.staleness = Counter(snapshot["staleness"])
         self.work = dict(snapshot.get("work", {}))
+        self.has_postprocessed = snapshot.get("has_postprocessed", False)
         self._seconds, self._at_step_start = snapshot["seconds"][:], snapshot["seconds"][:]
         for name in _SAVED_COUNTERS:
             setattr(self, name, snapshot.get(name, 0))  # checkpoints of release bba5c55 have no samples
@@ -473,6 +477,7 @@ class RankLog:
             has_several_blocks=self.has_several_blocks,
             has_skipped_workers=self.has_skipped_workers,
             work=dict(self.work),
+            has_postprocessed=self.has_postprocessed,
         )
 
 
@@ -508,6 +513,7 @@ class RankReport:
         has_skipped_workers: whether the rank is a server in lock step that ended a step with messages of only some
             workers.
         work: for each worker, the work that this server has received and used; see `Node.count_work`.
+        has_postprocessed: whether a `Postprocessor` or a byzantine fault has had an update of the rank.
     """
 
     rank: int
@@ -529,6 +535,7 @@ class RankReport:
     has_several_blocks: bool = False
     has_skipped_workers: bool = False
     work: dict[int, tuple[int, int]] = field(default_factory=dict)
+    has_postprocessed: bool = False
 
     def seconds_until(self, end: float) -> dict[str, float]:
         """Return `seconds` up to `end` [s]; a rank that worked for longer has all activities scaled down alike."""

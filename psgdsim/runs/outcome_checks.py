@@ -15,6 +15,7 @@ from psgdsim.core.metrics.base import ERROR_KEY
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.results.summary import last_evaluation, scored_rank
 from psgdsim.runs.workload import Mode
+from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.warnings.rules import divergence_warning
 
@@ -27,6 +28,11 @@ MAX_LAG: Final = 0.1
 UNREPLICATED_HINT: Final = "Strategy(..., models=Models(is_replicated=False))"
 SERVER_ONLY_HINT: Final = (
     "write Strategy(..., is_lock_step=False), and let workers call node.end_step(step) instead of node.checkpoint"
+)
+ENCODE_HINT: Final = (
+    "Before sending an update, write: "
+    "update, encoder = await node.compute(task.encode, update, encoder, node.rank, step), "
+    "starting from encoder = await node.compute(task.init_codec, params)"
 )
 
 
@@ -65,7 +71,7 @@ def validate_outcome(experiment: Experiment, mode: Mode, outcome: Outcome) -> No
     """Validate a run that seems to have completed, or explain why losing a rank ended the run."""
     if outcome.error is None:
         outcome.error = _replica_mismatch(experiment, mode, outcome) or _early_end_error(experiment, outcome)
-        outcome.error = outcome.error or _metric_error(outcome)
+        outcome.error = outcome.error or _metric_error(outcome) or _honest_attackers_error(experiment, outcome)
         _log_scored_rank(experiment, outcome)
         _warn_of_stragglers(experiment, outcome)
     elif _is_rank_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
@@ -77,6 +83,22 @@ def _metric_error(outcome: Outcome) -> PsgdsimError | None:
     """Return an error if a metric failed in the last evaluation."""
     problems = [row[ERROR_KEY] for row in last_evaluation(outcome.evals) if ERROR_KEY in row]
     return PsgdsimError(problems[0]) if problems else None
+
+
+def _honest_attackers_error(experiment: Experiment, outcome: Outcome) -> StrategyError | None:
+    """Return an error if byzantine workers have made steps in a user's strategy, but had no update to falsify."""
+    if experiment.scenario.strategy.part.is_built_in:
+        return None
+    for i, fault in enumerate(experiment.faults):
+        if not isinstance(fault, ByzantineFault) or fault.falsification.attack is not None:
+            continue
+        attackers = [report for report in outcome.reports if report.rank in (fault.ranks or ())]
+        if any(report.rows for report in attackers) and not any(report.has_postprocessed for report in attackers):
+            return StrategyError(
+                f"faults.{i}: the byzantine workers were honest, because they falsify what they pass to task.encode, "
+                f"which they never called. {ENCODE_HINT}"
+            )
+    return None
 
 
 def _is_rank_loss(error: Exception) -> bool:

@@ -194,7 +194,6 @@ CLIENT_ALIASES: Final[dict[str, AliasTarget]] = {
     "fraction_evaluate fraction_eval min_evaluate_clients": RejectedAlias(
         "the server evaluates; to score each client as well,", top_level="evaluate.per_worker: true"
     ),
-    "weighted": accept_only(False, RejectedAlias("only fedavg weights clients by their samples; remove it")),
 }
 """The names of Flower and of the papers, for all federated strategies."""
 

@@ -105,9 +105,8 @@ class TorchServerRule:
 
     def _check_unchanged(self, before: Tensors, reason: str) -> None:
         for name, old in before.items():
-            tolerance = (
-                10 * torch.finfo(old.dtype).eps if old.is_floating_point() else 0
-            )  # a mean of equal values rounds
+            # A mean of equal values rounds.
+            tolerance = 10 * torch.finfo(old.dtype).eps if old.is_floating_point() else 0
             new = self._network.tensor(name).detach()
             if not torch.allclose(new.to_dense(), old.to_dense(), rtol=tolerance, equal_nan=True):
                 raise PsgdsimError(f"it changes {name!r}, which {reason}; only server.broadcast reaches the clients")

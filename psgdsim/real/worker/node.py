@@ -171,7 +171,7 @@ class RealNode(Node):
             if result is NotImplemented:
                 executor = None if kernel.is_concurrent else self._executor
                 start, result = await loop.run_in_executor(executor, self._run_kernel, kernel, arguments)
-        self.log.count_samples(kernel, arguments)
+        self.log.count_kernel(kernel, arguments)
         self.log.add_event(activity, kernel.name, start)
         return result
 

@@ -451,14 +451,14 @@ def _idle_server_rule(experiment: Experiment, outcome: Outcome) -> str | None:
 def _unused_codec(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn if the codec was never used, as can happen with a user-defined strategy."""
     scenario = experiment.scenario
-    tasks = (experiment.task, experiment.clock_task)  # a retimed run only plays the second
-    if any(task.has_coded for task in tasks) or any(report.seconds["encode"] for report in outcome.reports):
-        return None
     kind = scenario.strategy.kind
-    if experiment.strategy.updates.is_postprocessed:
+    if experiment.strategy.updates.is_postprocessed and not any(report.has_postprocessed for report in outcome.reports):
         return Diagnostic(
             "no-effect", f"the postprocessor was never applied: strategy {kind!r} never calls task.encode", "strategy"
         )
+    tasks = (experiment.task, experiment.clock_task)  # a retimed run only plays the second
+    if any(task.has_coded for task in tasks) or any(report.seconds["encode"] for report in outcome.reports):
+        return None
     if not experiment.task.codec.is_identity:
         return Diagnostic(
             "no-effect",

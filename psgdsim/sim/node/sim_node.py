@@ -52,7 +52,7 @@ class SimNode(RankProcess):
         # Even a kernel that takes no time waits for its turn.
         if not kernel.is_concurrent and not (self.processor.is_idle and self.times.is_free(kernel)):
             await self._occupy_cpu(activity, self.times.timer(kernel, arguments, result))
-        self.log.count_samples(kernel, arguments)
+        self.log.count_kernel(kernel, arguments)
         self.log.add_event(activity, kernel.name, start)
         return result
 
@@ -65,7 +65,7 @@ class SimNode(RankProcess):
         for _ in range(num - 1):
             start = self.now
             await self._occupy_cpu("compute", timer)
-            self.log.count_samples(kernel, arguments)
+            self.log.count_kernel(kernel, arguments)
             self.log.add_event("compute", kernel.name, start)
         return await self.compute(kernel, *arguments)
 

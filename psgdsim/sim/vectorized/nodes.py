@@ -83,7 +83,7 @@ class ValueNode(LockStepNode):
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         if kernel.is_pure is False:  # the clock's programs would call it once more
             raise EngineNotApplicable(f"kernel {kernel.name!r} is not pure")
-        self.log.count_samples(kernel, arguments)  # this declines batches of different sizes
+        self.log.count_kernel(kernel, arguments)  # this declines batches of different sizes
         return call_kernel(self._run, self._values, kernel, arguments, self.log)
 
     async def read(self, value: PyTree) -> Any:

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
-from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import flatten_util, jax, np
 from psgdsim.base.types import Key, PyTree
 from psgdsim.base.user_code.repeatable import RepeatableFunction
@@ -18,13 +17,6 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.common.attacks import Attack, AttackerGroup
 from psgdsim.strategies.common.postprocessing import with_changed_task, with_postprocessor
-
-_NOTHING_TO_FALSIFY: Final = (
-    "faults: the byzantine workers were honest, because they falsify what they pass to task.encode, which this "
-    "strategy never calls. Before sending an update, write: "
-    "update, encoder = await node.compute(task.encode, update, encoder, node.rank, step), "
-    "starting from encoder = await node.compute(task.init_codec, params)"
-)
 
 
 @dataclass(frozen=True)
@@ -47,7 +39,9 @@ class ByzantineBehaviour:
         """Return a strategy in which the given workers are faulty."""
         attack = self.attack
         if attack is None:
-            return _with_falsified_updates(strategy, Postprocessor("falsify", self._falsify), ranks)
+            return with_changed_task(
+                strategy, partial(with_postprocessor, Postprocessor("falsify", self._falsify)), ranks
+            )
         if attack.forge is None:
             return with_changed_task(strategy, _make_relabeller(attack), ranks)
         return _with_attackers(strategy, AttackerGroup(frozenset(ranks), attack, self.first_step))
@@ -55,17 +49,6 @@ class ByzantineBehaviour:
     def _falsify(self, update: PyTree, context: UpdateContext) -> Any:
         key = context.key("byzantine", self.first_step)
         return _scale_and_add_noise(update, key, context.step, (self.factor, self.noise, self.first_step))
-
-
-def _with_falsified_updates(strategy: Strategy, falsify: Postprocessor, ranks: Collection[int]) -> Strategy:
-    """Return a strategy whose faulty workers falsify what they encode, and fail if their program encodes nothing."""
-
-    async def worker(node: Node, task: Task) -> None:
-        await strategy.program(node.rank, node.world_size)(node, task)
-        if node.rank in ranks and not task.has_uplink:
-            raise ScenarioError(_NOTHING_TO_FALSIFY)
-
-    return with_changed_task(replace(strategy, worker=worker), partial(with_postprocessor, falsify), ranks)
 
 
 def _with_attackers(strategy: Strategy, group: AttackerGroup) -> Strategy:

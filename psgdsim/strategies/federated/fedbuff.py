@@ -44,6 +44,7 @@ def fedbuff(
     on_peer_loss: FailOrDrop = "fail",
     drop_last: bool = False,
     local_steps: LocalSteps | None = None,
+    weighted: bool = False,
 ) -> Strategy:
     """Keep some clients training at all times, and apply their changes whenever a buffer is full: FedBuff.
 
@@ -60,8 +61,8 @@ def fedbuff(
     Source: Nguyen et al., "Federated Learning with Buffered Asynchronous Aggregation", AISTATS 2022, arXiv 2106.06639.
 
     Note:
-        Updates are not weighted by sample count, and a fast client may appear in a buffer more than once. The authors'
-        FLSim sums the updates, so FLSim's learning rate is the `server_optimizer` learning rate divided by K.
+        A fast client may appear in a buffer more than once. The authors' FLSim sums the updates, so FLSim's learning
+        rate is the `server_optimizer` learning rate divided by K.
 
     Args:
         client_fraction: share of the clients that trains at a time, C.
@@ -75,6 +76,8 @@ def fedbuff(
         on_peer_loss: `fail`, losing a client ends the run; `drop`, another one takes its place.
         drop_last: as in `fedavg`.
         local_steps: batches per update, instead of `local_epochs`.
+        weighted: whether an update is multiplied by its client's samples over the mean of all clients, as with FLSim's
+            `LinearExampleWeight`.
     """
     check_local_work(local_epochs, local_steps, default_epochs=1)
     clients = ClientSettings(
@@ -82,8 +85,8 @@ def fedbuff(
     )
     clients = replace(clients, drop_last=drop_last, local_steps=local_steps)
     buffer = _BufferSettings(buffer_size, lambda tau: (1 + tau) ** -staleness_decay, max_staleness, server_optimizer)
-    strategy = _buffered_strategy(clients, buffer)
-    updates = Updates(no_rule_reason=None, keys_of_mean=("staleness_decay",))
+    strategy = _buffered_strategy(clients, replace(buffer, is_weighted=weighted))
+    updates = Updates(no_rule_reason=None, keys_of_mean=("staleness_decay", "weighted"))
     return replace(strategy, updates=updates, describe=lambda *_: optimizer_note(server_optimizer))
 
 
@@ -102,6 +105,7 @@ def fedasync(
     on_peer_loss: FailOrDrop = "fail",
     drop_last: bool = False,
     local_steps: LocalSteps | None = None,
+    weighted: bool = False,
 ) -> Strategy:
     """Keep some clients training at all times, and mix each model into the server's on arrival: FedAsync.
 
@@ -128,6 +132,7 @@ def fedasync(
         on_peer_loss: as in `fedbuff`.
         drop_last: as in `fedavg`.
         local_steps: batches per update, instead of `local_epochs`.
+        weighted: as in `fedbuff`; a model's weight is then at most 1.
     """
 
     def weight(tau: float) -> float:
@@ -140,7 +145,7 @@ def fedasync(
         client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True
     )
     clients = replace(clients, drop_last=drop_last, local_steps=local_steps)
-    buffer = _BufferSettings(1, weight, max_staleness, mixes_models=True)
+    buffer = _BufferSettings(1, weight, max_staleness, mixes_models=True, is_weighted=weighted)
     return _buffered_strategy(clients, buffer)
 
 
@@ -161,6 +166,7 @@ class _BufferSettings:
         optimizer: applies the mean update; None adds the update directly.
         mixes_models: whether an update is taken relative to the current model instead of the model that the client
             received.
+        is_weighted: whether an update counts by its client's number of samples.
     """
 
     size: int
@@ -168,6 +174,7 @@ class _BufferSettings:
     max_staleness: int | None
     optimizer: Optimizer | None = None
     mixes_models: bool = False
+    is_weighted: bool = False
 
     def mean_weight(self, shares: Mapping[float, float]) -> float:
         """Return `Steps.mean_weight`."""
@@ -185,6 +192,7 @@ class _BufferServer(FederatedServer):
     def __init__(self, node: Node, task: Task, clients: ClientSettings, buffer: _BufferSettings) -> None:
         super().__init__(node, task, clients, buffer.optimizer)
         self._buffer = buffer
+        self._mean_samples = sum(self._rows) / node.world_size
         self._active: dict[int, TrainRequest] = {}
         self._call_counts: Counter[int] = Counter()
         self._staleness: dict[int, int] = {}  # of used updates, until reported to their clients
@@ -211,9 +219,16 @@ class _BufferServer(FederatedServer):
         if self._own_rule is not None:
             await self._model.move_to(await self._own_rule.next_params(self._model.params, replies, number))
             return
-        weights = [self._buffer.weight(reply.staleness) / self._buffer.size for reply in replies]
+        weights = [self._weight(reply) for reply in replies]
         updates = [reply.update for reply in replies]
         await self._model.apply_update(await self._node.compute(self._task.weighted_sum, weights, updates))
+
+    def _weight(self, reply: ClientReply) -> float:
+        buffer = self._buffer
+        weight = buffer.weight(reply.staleness) / buffer.size
+        if buffer.is_weighted:
+            weight *= reply.samples / self._mean_samples
+        return min(weight, 1.0) if buffer.mixes_models else weight
 
     async def _next_reply(self, number: int) -> tuple[int, TrainRequest, TrainReply]:
         """Return the next reply, after its client and its request."""

@@ -308,7 +308,7 @@ def test_a_generator_of_the_module_gives_every_run_the_same_data(run_with):
 def _plain_mean(is_encoding):
     async def worker(node, task):
         state, blocks = await node.compute(task.init, 0, None), task.blocks(3)
-        encoder = await node.compute(task.init_codec, state.params) if is_encoding else None
+        encoder = await node.compute(task.init_codec, state.params)
         for step in task.steps():
             _, [update] = await node.compute(task.gradients, [state.params], [blocks.ids(step, node.rank)])
             if is_encoding:
@@ -329,6 +329,12 @@ def test_a_byzantine_fault_acts_or_is_an_error(is_encoding, run_with):
     else:
         with pytest.raises(PsgdsimError, match=r"byzantine workers were honest.*node\.compute\(task\.encode"):
             run()
+
+
+def test_a_postprocessor_that_is_never_applied_gets_a_warning(run_with):
+    hook = strategies.Postprocessor("nothing", lambda update, _context: update)
+    run = run_with("strategies", lambda: strategies.postprocessed(_plain_mean(False), hook), {"strategy": MINE})
+    assert "no-effect:strategy" in run().summary["remark_codes"]
 
 
 @pytest.mark.parametrize(("at_step", "is_idle"), [(4, False), (5, True)])

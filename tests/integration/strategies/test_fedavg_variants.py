@@ -78,6 +78,21 @@ def test_equal_weights_give_the_plain_mean(tiny, tmp_path, monkeypatch):
     assert np.abs(equal - weights()).max() > 1e-3
 
 
+@pytest.mark.parametrize("strategy", [{"kind": "fedbuff", "buffer_size": 1}, {"kind": "fedasync", "mixing": 0.1}])
+def test_a_weighted_asynchronous_update_counts_by_its_clients_samples(strategy, tiny, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    data = {"kind": "digits", "partition": {"kind": "quantity_skew", "alpha": 1.0}}
+    model = {"kind": "softmax_regression", "weights": "zeros"}
+    one_update = tiny | {"data": data, "model": model, "strategy": strategy | {"local_steps": 1}, "max_steps": 1}
+    plain = psgdsim.run(one_update, quiet=True)
+    weighted = psgdsim.run(one_update, overrides={"strategy.weighted": True}, quiet=True)
+    blocks = build(plain.scenario).task.blocks(3)
+    sizes = np.array([len(blocks.shard(client)) for client in range(3)])
+    factor = sizes[int(plain.steps["rank"].min())] / sizes.mean()
+    assert abs(factor - 1) > 0.05
+    np.testing.assert_allclose(weighted.params["bias"], factor * plain.params["bias"], rtol=1e-5)
+
+
 def test_any_models_parameters_become_one_vector_and_back(tiny):
     task = build(scenario.from_dict(tiny)).task
     params = task.init.function(0, None).params
