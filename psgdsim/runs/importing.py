@@ -8,7 +8,8 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from types import FunctionType
 from typing import Final, NamedTuple
 
@@ -24,14 +25,14 @@ from psgdsim.real.launchers.devices import device_environments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_installed_plugins, import_plugin
 from psgdsim.scenario.parts.local_code import code_digest, is_local
-from psgdsim.scenario.reading.objects import ANONYMOUS, UserObject, UserObjects, find_object, scenario_objects
+from psgdsim.scenario.reading.objects import ANONYMOUS, UserObject, UserObjects, find_object
 from psgdsim.scenario.reading.user_parts import user_parts_of, with_all_plugins
-
-_Digests = list[str | None] | dict[str, str]
 
 _DECORATORS: Final = {"model": "register_model", "data": "register_dataset"}
 
-SET_VARIABLE_ADVICE: Final = "write the value into the file, or make it an argument of the part, and so a key"
+SET_VARIABLE_ADVICE: Final = (
+    "write the value into the module that uses it, or make it an argument of a registered part, and so a key"
+)
 
 _PART_ADVICE: Final = (
     "put its code in a file such as my_parts.py (in a notebook, begin the cell with %%writefile my_parts.py), "
@@ -45,43 +46,53 @@ class _ImportProblem(NamedTuple):
     reason: str
     advice: str
 
+    def as_error(self, need: str) -> ScenarioError:
+        """Return the error for the feature that needs other processes."""
+        return ScenarioError(f"{need} needs other processes, but {self.reason}; {self.advice}")
+
+
+class _ImportedCode(NamedTuple):
+    """The hashes of objects and parts in a new process, None for missing ones, and their `module_constants`."""
+
+    digests: list[str | None]
+    constants: dict[str, str]
+
 
 def require_importable(objects: UserObjects, scenarios: Sequence[Scenario], need: str) -> None:
     """Raise `ScenarioError` unless other processes can import the user's code; `need` names the feature."""
     if need == "real mode":  # the user decides what a manually started worker has registered
         scenarios = [scenario for scenario in scenarios if scenario.real.processes == "local"]
     if (problem := _find_problem(objects, scenarios)) is not None:
-        raise ScenarioError(f"{need} needs other processes, but {problem.reason}; {problem.advice}")
+        raise problem.as_error(need)
 
 
 def require_unchanged_modules(scenario: Scenario, need: str) -> None:
-    """Raise `ScenarioError` if this process has set a variable of a module that other processes import anew."""
-    if is_command_line():
+    """Raise `ScenarioError` if this process has set a variable of a part's module, which others import anew."""
+    if is_command_line() or not (parts := user_parts_of(scenario)):
         return
-    objects = scenario_objects(scenario)
-    parts = user_parts_of(scenario)
-    own = _constants(objects.values(), parts)
-    question = {
-        "modules": with_all_plugins(scenario).plugins,
-        "objects": [(key, obj.kind) for key, obj in objects.items()],
-        "parts": [(part.family, part.name) for part in parts],
-    }
-    first = _constants_in_subprocess(question) if own else {}
-    changed = [name for name, digest in own.items() if first.get(name, digest) != digest]
-    second = _constants_in_subprocess(question) if changed else {}
-    for name in changed:
-        if first[name] == second.get(name):  # a variable such as a time stamp differs in every process
-            raise ScenarioError(f"{need} needs other processes, but they import another {name}; {SET_VARIABLE_ADVICE}")
+    own = _constants((), parts)
+    names = [(part.family, part.name) for part in parts]
+    import_anew = partial(_import_in_subprocess, modules=with_all_plugins(scenario).plugins, parts=names)
+    if own and (problem := _set_variable_problem(own, import_anew(), import_anew)) is not None:
+        raise problem.as_error(need)
+
+
+def _set_variable_problem(
+    own: Mapping[str, str], first: _ImportedCode | str, import_anew: Callable[[], _ImportedCode | str]
+) -> _ImportProblem | None:
+    """Name a constant on which two new processes agree, and this one does not; a time stamp differs in all three."""
+    if isinstance(first, str):
+        return None
+    changed = [name for name, digest in own.items() if first.constants.get(name, digest) != digest]
+    if not changed or isinstance(second := import_anew(), str):
+        return None
+    name = next((name for name in changed if first.constants[name] == second.constants.get(name)), None)
+    return None if name is None else _ImportProblem(f"they import another {name}", SET_VARIABLE_ADVICE)
 
 
 def _constants(objects: Iterable[UserObject | None], parts: Iterable[RegisteredPart | None]) -> dict[str, str]:
     code = user_objects([[obj.value for obj in objects if obj], [part.factory for part in parts if part]])
     return module_constants(value for value in code if isinstance(value, FunctionType))
-
-
-def _constants_in_subprocess(question: Mapping[str, object]) -> dict[str, str]:
-    answer = _digests_in_subprocess(**question, wants_constants=True)
-    return answer if isinstance(answer, dict) else {}
 
 
 def why_not_importable(objects: UserObjects, scenarios: Sequence[Scenario]) -> str | None:
@@ -91,8 +102,8 @@ def why_not_importable(objects: UserObjects, scenarios: Sequence[Scenario]) -> s
 
 
 def _find_problem(objects: UserObjects, scenarios: Sequence[Scenario]) -> _ImportProblem | None:
-    if (reason := _object_import_problem(objects)) is not None:
-        return _ImportProblem(reason, _object_advice(objects))
+    if objects and (problem := _object_import_problem(objects)) is not None:
+        return problem
     needs = {(with_all_plugins(scenario).plugins, tuple(_parts_to_check(scenario))): None for scenario in scenarios}
     reasons = (_part_import_problem(modules, parts) for modules, parts in needs if parts)
     reason = next(filter(None, reasons), None)
@@ -108,20 +119,25 @@ def _object_advice(objects: UserObjects) -> str:
     )
 
 
-def _object_import_problem(objects: UserObjects) -> str | None:
+def _object_import_problem(objects: UserObjects) -> _ImportProblem | None:
+    advice = _object_advice(objects)
     if anonymous := [f"{key}=" for key, obj in objects.items() if obj.kind == ANONYMOUS]:
-        return f"they cannot import what was given as {' and '.join(anonymous)}"
-    if not objects:
-        return None
-    answer = _digests_in_subprocess(objects=[(key, obj.kind) for key, obj in objects.items()])
+        return _ImportProblem(f"they cannot import what was given as {' and '.join(anonymous)}", advice)
+    import_anew = partial(_import_in_subprocess, objects=[(key, obj.kind) for key, obj in objects.items()])
+    answer = import_anew()
     if isinstance(answer, str):
-        return f"they cannot import {' and '.join(obj.kind for obj in objects.values())} ({answer})"
-    pairs = zip(objects.values(), answer, strict=True)
-    other = next((obj.kind for obj, digest in pairs if obj.digest != digest), None)
-    return other and (
-        f"they import another {other} than this process has (does it depend on unseeded random numbers, as from "
-        "random_split, or on command-line arguments, or has it changed since it was created?)"
-    )
+        kinds = " and ".join(obj.kind for obj in objects.values())
+        return _ImportProblem(f"they cannot import {kinds} ({answer})", advice)
+    if (problem := _set_variable_problem(_constants(objects.values(), ()), answer, import_anew)) is not None:
+        return problem
+    for obj, digest in zip(objects.values(), answer.digests, strict=True):
+        if obj.digest != digest:
+            return _ImportProblem(
+                f"they import another {obj.kind} than this process has (does it depend on unseeded random numbers, as "
+                "from random_split, or on command-line arguments, or has it changed since it was created?)",
+                advice,
+            )
+    return None
 
 
 def _parts_to_check(scenario: Scenario) -> Iterator[RegisteredPart]:
@@ -139,10 +155,10 @@ def _part_import_problem(modules: Sequence[str], parts: Sequence[RegisteredPart]
     Even a local part may be imported: a script that has an object is among the plugins.
     """
     names = [(part.family, part.name) for part in parts]
-    answer = _digests_in_subprocess(modules=modules, parts=names) if modules else [None] * len(parts)
+    answer = _import_in_subprocess(modules=modules, parts=names) if modules else _ImportedCode([None] * len(parts), {})
     if isinstance(answer, str):
         return f"they cannot import {' and '.join(map(_describe_part, parts))} ({answer})"
-    for part, digest in zip(parts, answer, strict=True):
+    for part, digest in zip(parts, answer.digests, strict=True):
         if is_local(part) and digest != code_digest(part):
             return f"they cannot import {_describe_part(part)}, which is defined in a notebook cell or a script"
         if digest is None:
@@ -154,33 +170,28 @@ def _describe_part(part: RegisteredPart) -> str:
     return f"the {part.family} {part.name!r}"
 
 
-def _digests_in_subprocess(**question: object) -> _Digests | str:
+def _import_in_subprocess(**question: object) -> _ImportedCode | str:
     """Call `_import_and_hash` in a new process; return the result or an error message."""
     with start_module(__name__, variables=device_environments(None, 1)[0], stderr=subprocess.DEVNULL) as process:
         output = process.communicate(json.dumps(question))[0]
-    return json.loads(output) if output else "the process died"
+    answer = json.loads(output) if output else "the process died"
+    return answer if isinstance(answer, str) else _ImportedCode(*answer)
 
 
 def _import_and_hash(
     modules: Sequence[str] = (),
     objects: Sequence[tuple[str, str]] = (),
     parts: Sequence[tuple[str, str]] = (),
-    *,
-    wants_constants: bool = False,
-) -> _Digests:
-    """Import `modules`; return the hashes of objects (key, kind) and parts (family, name), None for missing ones.
-
-    With `wants_constants`, return their `module_constants` instead.
-    """
+) -> _ImportedCode:
+    """Import `modules`, and hash objects (key, kind) and parts (family, name)."""
     import_installed_plugins()
     for module in modules:
         import_plugin(module, has_objects=True)
     found_objects = [_import_object(key, kind) for key, kind in objects]
     found_parts = [FAMILY_BY_NAME[family].get(name) for family, name in parts]
-    if wants_constants:
-        return _constants(found_objects, found_parts)
-    object_digests = [None if obj is None else obj.digest for obj in found_objects]
-    return object_digests + [None if part is None else code_digest(part) for part in found_parts]
+    digests = [None if obj is None else obj.digest for obj in found_objects]
+    digests += [None if part is None else code_digest(part) for part in found_parts]
+    return _ImportedCode(digests, _constants(found_objects, found_parts))
 
 
 def _import_object(key: str, kind: str) -> UserObject | None:

@@ -12,7 +12,9 @@ import json
 import math
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from importlib import metadata
+from pathlib import Path
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
@@ -24,9 +26,10 @@ from psgdsim.base.system.limits import num_cores
 from psgdsim.base.system.machine import cpu_description
 from psgdsim.base.user_code.content_hash import content_digest, user_objects
 from psgdsim.base.user_code.module_constants import module_constants
-from psgdsim.base.user_code.outside_inputs import environment_digests, recording_reads
+from psgdsim.base.user_code.outside_inputs import OpenedFiles, environment_digests, file_digests
 from psgdsim.base.user_code.reach import ReachableState
 from psgdsim.core.trace import Outcome
+from psgdsim.runs.results.identity import read_identity
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.parts.local_code import context_with_digests
@@ -56,6 +59,7 @@ class Probe(NamedTuple):
         results: lists of numbers, keyed by what they describe.
         data: a hash of the samples that are in memory.
         error: why there are no results, if so.
+        run_files: a hash of each file that the user's code has read in the whole run, and has not written.
     """
 
     scenario: str
@@ -64,6 +68,7 @@ class Probe(NamedTuple):
     results: Mapping[str, Sequence[float | None]] = {}
     data: str = ""
     error: str | None = None
+    run_files: Mapping[str, str] = {}
 
     @classmethod
     def from_document(cls, document: Mapping[str, Any] | None) -> Probe | None:
@@ -75,6 +80,10 @@ class Probe(NamedTuple):
     def changed_constant(self, other: Probe) -> str | None:
         """Return the name of a variable, function or file that has two values."""
         return next((name for name, value in self.constants.items() if other.constants.get(name, value) != value), None)
+
+    def changed_file(self, digests: Mapping[str, str]) -> str | None:
+        """Return one of `run_files` that has another hash in `digests`."""
+        return next((path for path, digest in self.run_files.items() if digests.get(path, digest) != digest), None)
 
     def changed_result(self, other: Probe) -> str | None:
         """Return what two probes of one scenario disagree on, apart from constants."""
@@ -138,8 +147,9 @@ def _user_code(resolved: Scenario) -> list[Any]:
 def run_probe(text: str, like: Scenario) -> Probe:
     """Compute the probe of a `probed_scenario` here, silently; `like` is of its group, and has the objects."""
     probe, variables = Probe(text, user_constants(like)), ReachableState(tuple(_user_code(like)))
+    files = OpenedFiles()
     try:
-        with contextlib.redirect_stdout(io.StringIO()), recording_reads() as files:
+        with contextlib.redirect_stdout(io.StringIO()), files.recording():
             computed = context_with_digests().run(_with_results, probe, like)
     except Interrupted:
         raise
@@ -147,7 +157,19 @@ def run_probe(text: str, like: Scenario) -> Probe:
         return probe._replace(error=first_line(format_error(error)))
     finally:
         variables.undo()  # the user's code may keep a log of a run
-    return computed._replace(constants={**probe.constants, **files})
+    return computed._replace(constants={**probe.constants, **file_digests(files.paths)})
+
+
+def stored_probe(folder: Path) -> Probe | None:
+    """Return the probe of a run; None for a run without the user's code, or of psgdsim 0.22 or earlier."""
+    identity = read_identity(folder)
+    return None if identity is None else Probe.from_document(identity.probe)
+
+
+def store_probe(folder: Path, probe: Probe, run_files: Mapping[str, str]) -> None:
+    """Give an ended run a probe, and the hashes of the files that the user's code has read."""
+    if (identity := read_identity(folder)) is not None:
+        replace(identity, probe=probe._replace(run_files=run_files)._asdict()).write(folder)
 
 
 def _with_results(probe: Probe, like: Scenario) -> Probe:

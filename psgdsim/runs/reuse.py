@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+import time
+from collections.abc import Callable
 from pathlib import Path
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, format_list
 from psgdsim.base.output.log import logger, warn
+from psgdsim.base.user_code.outside_inputs import OpenedFiles, file_digests
 from psgdsim.runs import fork_guard
-from psgdsim.runs.probe import Probe, has_user_code, probed_scenario, run_probe, user_constants
+from psgdsim.runs.probe import Probe, has_user_code, probed_scenario, run_probe, store_probe, user_constants
 from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity, with_former_hashes
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
@@ -52,11 +54,18 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     return run
 
 
-def store_probe(resolved: Scenario, run: StoredRun) -> None:
-    """Give a completed simulation with the user's code the probe that `finished_run` repeats."""
-    identity = read_identity(run.folder)
-    if identity is not None and run.error is None and has_user_code(resolved) and not fork_guard.is_needed():
-        replace(identity, probe=run_probe(probed_scenario(resolved), resolved)._asdict()).write(run.folder)
+def run_with_probe(resolved: Scenario, simulate: Callable[[], StoredRun]) -> StoredRun:
+    """Make a run; if it has the user's code and completes, give it the probe that `finished_run` repeats."""
+    if not has_user_code(resolved):
+        return simulate()
+    files = OpenedFiles()
+    started = time.time()
+    with files.recording():
+        run = simulate()
+    if run.error is None:
+        run_files = file_digests(files.paths, unchanged_since=started)
+        store_probe(run.folder, run_probe(probed_scenario(resolved), resolved), run_files)
+    return run
 
 
 def _probe_differences(stored: Probe | None, resolved: Scenario) -> list[str]:
@@ -66,7 +75,7 @@ def _probe_differences(stored: Probe | None, resolved: Scenario) -> list[str]:
         now = stored._replace(constants=user_constants(resolved))
     else:
         now = run_probe(stored.scenario, resolved)
-    difference = stored.difference(now)
+    difference = stored.difference(now) or stored.changed_file(file_digests(stored.run_files))
     return [] if difference is None else [f"what your code computes ({difference})"]
 
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from psgdsim.base.user_code.outside_inputs import OpenedFiles
 from psgdsim.core.trace import Outcome, RunJournal
 from psgdsim.runs.results.identity import CODE_PREFIXES, RunIdentity
 from psgdsim.runs.retiming import retime
@@ -61,9 +62,14 @@ class ReusedRun(NamedTuple):
 
 
 class TaskCache:
-    """The task of a sweep worker's previous retimed run; loading and tracing take longer than retiming."""
+    """The task of a sweep worker's previous retimed run; loading and tracing take longer than retiming.
+
+    Attributes:
+        opened_files: the files of all of the worker's runs, because the user's code may cache what it has read.
+    """
 
     def __init__(self) -> None:
+        self.opened_files = OpenedFiles()
         self._cached: _CachedTask | None = None
 
     def experiment(self, scenario: Scenario, source: Path | None, clock: Clock) -> Experiment | None:

@@ -20,7 +20,7 @@ from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import RunStart
 from psgdsim.runs.importing import require_importable, require_unchanged_modules
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.reuse import finished_run, store_probe
+from psgdsim.runs.reuse import finished_run, run_with_probe
 from psgdsim.runs.tracking.background import track_in_background
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.runs.workload import Mode
@@ -106,14 +106,18 @@ def run(
         trackers = check_trackers(track)
         _prepare_for_children(resolved, mode)
         start = RunStart(written, warnings=tuple(full_source.notes))
+
+        def run_here() -> StoredRun:
+            with prepare(resolved, mode, start, machines, callbacks.stage) as prepared:
+                return execute(prepared, folder, start, callbacks.progress, is_named=out is not None)
+
         with track_in_background(folder, trackers):
             if mode == "sim" and fork_guard.is_needed():
                 result = fork_guard.simulate(resolved, start, folder, callbacks.progress, callbacks.stage)
+            elif may_reuse and out is not None:
+                result = run_with_probe(resolved, run_here)
             else:
-                with prepare(resolved, mode, start, machines, callbacks.stage) as prepared:
-                    result = execute(prepared, folder, start, callbacks.progress, is_named=out is not None)
-        if may_reuse and out is not None:
-            store_probe(resolved, result)
+                result = run_here()
     return raise_if_failed(replace(result, _objects=scenario_objects(resolved)), check=check)
 
 

@@ -28,6 +28,7 @@ from psgdsim.base.output.log import messages_to
 from psgdsim.base.system import budget
 from psgdsim.base.system.processes import PARENT_VARIABLE
 from psgdsim.base.system.streams import reserve_stdin, reserve_stdout
+from psgdsim.base.user_code.outside_inputs import OpenedFiles, file_digests
 
 if TYPE_CHECKING:
     from psgdsim.runs.results import StoredRun
@@ -160,15 +161,32 @@ def execute_request(
     cache: TaskCache | None = None,
 ) -> BaseException | None:
     """Serve a request in this process; return the error of a run that has failed."""
-    if request.mode != PROBE_MODE:
+    if request.probe is None:
         return _run_request(request, resolved, progress, stage, cache).error
-    from psgdsim.runs.probe import run_probe
+    from psgdsim.runs.probe import Probe, run_probe, store_probe
 
-    assert request.probe is not None
-    probe, folder = run_probe(request.probe["scenario"], resolved), Path(request.out)
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / PROBE_FILE).write_text(json.dumps(probe._asdict()), encoding="utf-8")
-    return None
+    probe, folder = Probe(**request.probe), Path(request.out)
+    if request.mode == PROBE_MODE:
+        document = run_probe(probe.scenario, resolved)._asdict()
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / PROBE_FILE).write_text(json.dumps(document), encoding="utf-8")
+        return None
+    files = OpenedFiles() if cache is None else cache.opened_files
+    started = time.time()
+    with files.recording():
+        run = _run_request(request, resolved, progress, stage, cache)
+    store_probe(run.folder, probe, file_digests(files.paths, unchanged_since=started) | _inherited_files(request))
+    return run.error
+
+
+def _inherited_files(request: RunRequest) -> dict[str, str]:
+    """Return `Probe.run_files` of the run whose values or checkpoint a request takes."""
+    from psgdsim.runs.probe import stored_probe
+    from psgdsim.runs.reused_run import ReusedRun
+
+    source = ReusedRun.from_document(request.head_start).source
+    probe = None if source is None else stored_probe(source)
+    return {} if probe is None else dict(probe.run_files)
 
 
 def _run_request(

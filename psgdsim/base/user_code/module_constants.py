@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import dis
 import inspect
+import sys
 from collections.abc import Iterable, Iterator
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from psgdsim.base.user_code.content_hash import class_attributes, content_digest
-from psgdsim.base.user_code.functions import bytecode_operands, closure_values, code_names, import_user_module
+from psgdsim.base.user_code.functions import (
+    bytecode_operands,
+    closure_values,
+    code_names,
+    import_user_module,
+    nested_code,
+)
 from psgdsim.base.user_code.sources import is_library, is_users, top_level_name
 
 _SETTING_TYPES: Final = (bool, int, float, str)
@@ -19,22 +27,49 @@ def module_constants(functions: Iterable[FunctionType]) -> dict[str, str]:
 
     The keys are `MODULE.NAME`, or `MODULE.NAME.FIELD` for an object that holds settings. Code that looks names up, as
     with `getattr`, may use all of a module's. Variables and fields that the code assigns do not count, nor do those of
-    a notebook, most of which are unrelated.
+    a notebook, most of which are unrelated. PyTorch's default dtypes count too.
     """
     used: dict[str, Any] = {}
     assigned: set[str] = set()
     assigned_fields: set[str] = set()
     fields: dict[tuple[str, str], Any] = {}
     for function in functions:
-        code, home = function.__code__, function.__globals__
-        assigned |= {f"{home.get('__name__')}.{name}" for name in bytecode_operands(code, "STORE_GLOBAL")}
+        code = function.__code__
+        assigned.update(_assigned_variables(function))
         if code.co_name not in ("__init__", "__post_init__"):
             assigned_fields.update(bytecode_operands(code, "STORE_ATTR"))
         for module, name, value in _used_variables(function):
             used[f"{module}.{name}"] = _constant_parts(value, module)
             fields |= {(f"{module}.{name}", key): item for key, item in _settings(value, code_names(code)).items()}
     used |= {f"{name}.{key}": [item] for (name, key), item in fields.items() if key not in assigned_fields}
+    used |= _torch_defaults()
     return {name: content_digest(parts)[:12] for name, parts in sorted(used.items()) if parts and name not in assigned}
+
+
+def _torch_defaults() -> dict[str, list[str]]:
+    if (torch := sys.modules.get("torch")) is None:
+        return {}
+    return {
+        "torch.get_default_dtype()": [str(torch.get_default_dtype())],
+        "torch.get_autocast_dtype()": [str(torch.get_autocast_dtype(kind)) for kind in ("cpu", "cuda")],
+    }
+
+
+def _assigned_variables(function: FunctionType) -> Iterator[str]:
+    """Yield `MODULE.NAME` for each global that a function assigns, also as `config.step = 1` or `config.step += 1`."""
+    home = function.__globals__
+    yield from (f"{home.get('__name__')}.{name}" for name in bytecode_operands(function.__code__, "STORE_GLOBAL"))
+    yield from (f"torch.get_{name[4:]}()" for name in code_names(function.__code__) if name.startswith("set_"))
+    for code in nested_code(function.__code__):
+        steps = list(dis.get_instructions(code))
+        for load, second, third in zip(steps, steps[1:], steps[2:], strict=False):
+            module = home.get(load.argval) if load.opname == "LOAD_GLOBAL" else None
+            if not isinstance(module, ModuleType):
+                continue
+            if second.opname == "STORE_ATTR":
+                yield f"{module.__name__}.{second.argval}"
+            elif (second.opname, third.opname) == ("COPY", "LOAD_ATTR"):
+                yield f"{module.__name__}.{third.argval}"
 
 
 def _settings(holder: Any, names: list[str]) -> dict[str, Any]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
+import math
+import mmap
 import os
 import re
 import sys
@@ -27,7 +29,9 @@ _UNRELATED_VARIABLES: Final = re.compile(r"^(CUDA|JAX|OMP|PSGDSIM|SLURM|XLA)_|KE
 
 _UNRELATED_FILES: Final = re.compile(r"\.pyc?$|-packages[/\\]|^/(dev|proc|sys)/")
 
-_recordings: Final[list[list[str]]] = []
+_MAX_PATH_NBYTES: Final = 4096
+
+_recordings: Final[list[OpenedFiles]] = []
 
 
 def environment_digests(functions: Iterable[FunctionType]) -> dict[str, str]:
@@ -41,20 +45,52 @@ def environment_digests(functions: Iterable[FunctionType]) -> dict[str, str]:
     return {f"${name}": _short_hash(ascii(os.environ.get(name)).encode()) for name in related}
 
 
-@contextlib.contextmanager
-def recording_reads() -> Iterator[dict[str, str]]:
-    """Yield a dict that gets, after the block, a short hash of each file that the user's code has opened to read."""
-    _install_hook()
-    paths: list[str] = []
-    digests: dict[str, str] = {}
-    _recordings.append(paths)
-    try:
-        yield digests
-    finally:
-        _recordings.pop()
+class OpenedFiles:
+    """The first `MAX_FILES` files that the user's code has opened to read, in this process or in its forks."""
+
+    def __init__(self) -> None:
+        self._lines = mmap.mmap(-1, MAX_FILES * _MAX_PATH_NBYTES + 1)  # forks share it
+
+    @property
+    def paths(self) -> list[str]:
+        """The paths, as the code has written them."""
+        return [os.fsdecode(line) for line in self._lines[: self._end].splitlines()]
+
+    @property
+    def _end(self) -> int:
+        return self._lines.find(b"\0", 0)
+
+    def wants(self, path: str) -> bool:
+        """Whether a path is new, and there is room for it."""
+        paths = self.paths
+        return len(paths) < MAX_FILES and path not in paths and len(os.fsencode(path)) < _MAX_PATH_NBYTES
+
+    def add(self, path: str) -> None:
+        """Add a path that the list `wants`."""
+        line = os.fsencode(path) + b"\n"
+        end = self._end
+        self._lines[end : end + len(line)] = line
+
+    @contextlib.contextmanager
+    def recording(self) -> Iterator[None]:
+        """Add the files that are opened during a block."""
+        _install_hook()
+        _recordings.append(self)
+        try:
+            yield
+        finally:
+            _recordings.remove(self)
+
+
+def file_digests(paths: Iterable[str], *, unchanged_since: float = math.inf) -> dict[str, str]:
+    """Return a short hash of each file that exists, and has not been written since a `time.time()`."""
+    digests = {}
     for path in paths:
         with contextlib.suppress(OSError), Path(path).open("rb") as file:
-            digests[path] = _short_hash(file.read(MAX_HASHED_NBYTES) + str(Path(path).stat().st_size).encode())
+            status = os.fstat(file.fileno())
+            if status.st_mtime <= unchanged_since:
+                digests[path] = _short_hash(file.read(MAX_HASHED_NBYTES) + str(status.st_size).encode())
+    return digests
 
 
 def _short_hash(data: bytes) -> str:
@@ -67,15 +103,16 @@ def _install_hook() -> None:
 
 
 def _record_open(event: str, arguments: tuple[Any, ...]) -> None:
-    if not _recordings or event != "open" or len(_recordings[-1]) >= MAX_FILES:
+    if not _recordings or event != "open":
         return
     path, _, flags = arguments
     if isinstance(path, int) or flags & (os.O_WRONLY | os.O_RDWR):
         return
     name = os.fsdecode(path)
-    is_new = name not in _recordings[-1] and not _UNRELATED_FILES.search(name)
-    if is_new and _is_called_by_user(sys._getframe(1)) and Path(name).is_file():  # noqa: SLF001 - documented
-        _recordings[-1].append(name)
+    for files in list(_recordings):
+        is_new = not _UNRELATED_FILES.search(name) and files.wants(name)
+        if is_new and _is_called_by_user(sys._getframe(1)) and Path(name).is_file():  # noqa: SLF001 - documented
+            files.add(name)
 
 
 def _is_called_by_user(frame: FrameType | None) -> bool:

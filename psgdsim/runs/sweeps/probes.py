@@ -11,9 +11,17 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.wording import is_command_line
+from psgdsim.base.user_code.outside_inputs import file_digests
 from psgdsim.runs import fork_guard
-from psgdsim.runs.probe import Probe, has_user_code, probe_group, probed_scenario, run_probe, user_constants
-from psgdsim.runs.results.identity import read_identity
+from psgdsim.runs.probe import (
+    Probe,
+    has_user_code,
+    probe_group,
+    probed_scenario,
+    run_probe,
+    stored_probe,
+    user_constants,
+)
 from psgdsim.runs.sweeps.plan import SweepJob
 from psgdsim.runs.sweeps.reuse import local_device_kind
 from psgdsim.runs.sweeps.workers import SweepWorker, run_all
@@ -44,17 +52,21 @@ class SweepProbes:
         self._folder, self._workers = folder / PROBE_FOLDER, workers
         self._by_scenario: dict[str, Probe | None] = {}
         self._scenario_of_group: dict[str, str] = {}
+        self._file_digests: dict[str, str] = {}
         self._compared_parts: set[frozenset[object]] = set()
 
     def stale_runs(self, runs: Mapping[Path, SweepJob]) -> dict[Path, str]:
         """Return the finished runs whose probes come out differently now, each with the difference."""
         stored = {folder: probe for folder in runs if (probe := stored_probe(folder)) is not None}
         self._compute({probe.scenario: runs[folder] for folder, probe in stored.items()})
+        paths = {path for probe in stored.values() for path in probe.run_files}
+        self._file_digests |= file_digests(paths - self._file_digests.keys())
         stale = {}
         for folder, probe in stored.items():
             self._scenario_of_group.setdefault(probe_group(runs[folder].resolved), probe.scenario)
             now = self._by_scenario[probe.scenario]
-            if difference := "whether its process survives" if now is None else probe.difference(now):
+            difference = "whether its process survives" if now is None else probe.difference(now)
+            if difference := difference or probe.changed_file(self._file_digests):
                 stale[folder] = difference
         return stale
 
@@ -102,12 +114,6 @@ class SweepProbes:
         with suppress(OSError):  # the process has died, as it will in the run
             document = json.loads((self._folder / job.name / PROBE_FILE).read_bytes())
             self._by_scenario[document["scenario"]] = Probe.from_document(document)
-
-
-def stored_probe(folder: Path) -> Probe | None:
-    """Return the probe of a run; None for a run without the user's code, or of psgdsim 0.22 or earlier."""
-    identity = read_identity(folder)
-    return None if identity is None else Probe.from_document(identity.probe)
 
 
 def _probe_of_caller(theirs: Probe, job: SweepJob) -> Probe:

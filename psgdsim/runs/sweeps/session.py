@@ -10,13 +10,13 @@ from psgdsim.base.errors import ScenarioError, format_count, format_list
 from psgdsim.base.output.log import logger, warn
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.runs.importing import SET_VARIABLE_ADVICE, require_unchanged_modules
-from psgdsim.runs.probe import has_user_code
+from psgdsim.runs.probe import has_user_code, stored_probe
 from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.sweeps import outdated
 from psgdsim.runs.sweeps.executors import SweepExecutor
 from psgdsim.runs.sweeps.plan import SweepJob
-from psgdsim.runs.sweeps.probes import SweepProbes, stored_probe
+from psgdsim.runs.sweeps.probes import SweepProbes
 from psgdsim.runs.sweeps.reuse import match_finished_runs
 from psgdsim.runs.sweeps.table import SweepRecord
 from psgdsim.runs.sweeps.workers import InlineWorker, SweepWorker

@@ -7,7 +7,7 @@ import json
 import os
 import sys
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
@@ -101,6 +101,58 @@ def test_a_file_or_a_variable_that_the_code_reads_counts_without_an_early_effect
     with pytest.raises(PsgdsimError, match="its run differs in what your code computes") as error:
         psgdsim.run(SCENARIO, model=scaled_model(_with_late_effects), out="run", quiet=True)
     assert changed in str(error.value)
+
+
+def _register_a_late_reader(name):
+    @cache
+    def late_client():
+        return int(Path("client.txt").read_text(encoding="utf-8"))
+
+    def choose(candidates, _num, _generator):
+        if candidates.round < 5:
+            return [0]
+        Path("scratch.txt").write_text(str(os.urandom(8)), encoding="utf-8")
+        Path("scratch.txt").read_text(encoding="utf-8")
+        return [late_client()]
+
+    register_client_selection(name)(lambda: ClientSelection(choose))
+    Path("client.txt").write_text("0", encoding="utf-8")
+    strategy = {"kind": "fedavg", "selection": name, "local_steps": 1}
+    return SCENARIO | {"model": "softmax_regression", "strategy": strategy}, late_client
+
+
+def test_a_file_that_a_sweep_reads_once_and_late_counts_for_all_runs_unless_they_write_it():
+    scenario, reader = _register_a_late_reader("probed_late_sweep")
+    settings = RATES | {"topology.latency": ["1 ms", "2 ms"]}
+    first = hashes(psgdsim.sweep(scenario, settings, quiet=True))
+    assert len(psgdsim.sweep(scenario, settings, quiet=True).reused) == 4
+    Path("client.txt").write_text("1", encoding="utf-8")
+    reader.cache_clear()
+    assert not {*first} & {*hashes(psgdsim.sweep(scenario, settings, quiet=True))}
+
+
+def test_a_file_that_a_run_reads_late_counts():
+    scenario, _ = _register_a_late_reader("probed_late_run")
+    psgdsim.run(scenario, out="run", quiet=True)
+    Path("client.txt").write_text("1", encoding="utf-8")
+    with pytest.raises(PsgdsimError, match=r"what your code computes \(client\.txt\)"):
+        psgdsim.run(scenario, out="run", quiet=True)
+
+
+def test_a_modules_variable_that_the_code_assigns_is_no_setting():
+    Path("probed_state.py").write_text("last, calls, rate = 0, 0, 0.1", encoding="utf-8")
+    source = "import probed_state as s\ndef train(self):\n s.last = 1\n s.calls += 1\n self.rate = s.rate"
+    Path("probed_train.py").write_text(source, encoding="utf-8")
+    names = module_constants([importlib.import_module("probed_train").train])
+    assert [name for name in names if name.startswith("probed")] == ["probed_state.rate"]
+
+
+@pytest.mark.extra
+def test_the_default_dtype_of_autocast_is_a_setting():
+    torch = pytest.importorskip("torch")
+    before = Probe("{}", module_constants([]))
+    with torch.autocast("cpu", torch.float16):
+        assert before.difference(Probe("{}", module_constants([]))) == "torch.get_autocast_dtype()"
 
 
 SETTINGS = """
