@@ -224,12 +224,16 @@ class ServerContext(NamedTuple):
 
 
 class ServerStep(NamedTuple):
-    """A server before or after a step: its shared parameters, and vectors of bytes; `metrics` is in MessagePack."""
+    """A server before or after a step: its shared parameters, and vectors of bytes.
+
+    `metrics` is in MessagePack. `has_read_updates` says whether the step has looked at the update of any reply.
+    """
 
     params: Params
     state: Any
     broadcast: Any
     metrics: Any = None
+    has_read_updates: Any = None
 
 
 ServerRule = Callable[[ServerStep, Sequence[ClientReply], ServerContext], ServerStep]

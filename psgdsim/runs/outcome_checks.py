@@ -18,6 +18,7 @@ from psgdsim.runs.workload import Mode
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.warnings.rules import divergence_warning
+from psgdsim.strategies.federated.own_rule import IGNORES_UPDATES_COLUMN
 
 MAX_DRIFT: Final = 1e-3
 """The largest `Outcome.drift` that rounding explains."""
@@ -72,6 +73,7 @@ def validate_outcome(experiment: Experiment, mode: Mode, outcome: Outcome) -> No
     if outcome.error is None:
         outcome.error = _replica_mismatch(experiment, mode, outcome) or _early_end_error(experiment, outcome)
         outcome.error = outcome.error or _metric_error(outcome) or _honest_attackers_error(experiment, outcome)
+        outcome.error = outcome.error or _ignored_attackers_error(experiment, outcome)
         _log_scored_rank(experiment, outcome)
         _warn_of_stragglers(experiment, outcome)
     elif _is_rank_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
@@ -99,6 +101,21 @@ def _honest_attackers_error(experiment: Experiment, outcome: Outcome) -> Strateg
                 f"which they never called. {ENCODE_HINT}"
             )
     return None
+
+
+def _ignored_attackers_error(experiment: Experiment, outcome: Outcome) -> PsgdsimError | None:
+    """Return an error if byzantine clients have falsified updates that the model's `aggregate` has never read."""
+    index = next((i for i, fault in enumerate(experiment.faults) if fault.falsifies_updates), None)
+    if index is None or experiment.task.model.server_rule is None:
+        return None
+    rows = chain_rows([report.rows for report in outcome.reports if report.rank == experiment.world_size])
+    ignored = [row.get(IGNORES_UPDATES_COLUMN) for row in rows if row.get("clients")]
+    if not ignored or not ignored[-1]:
+        return None
+    return PsgdsimError(
+        f"faults.{index}: byzantine clients falsify reply.update, which aggregate has never read; "
+        "let train return wrong values for some values of worker.rank instead"
+    )
 
 
 def _is_rank_loss(error: Exception) -> bool:

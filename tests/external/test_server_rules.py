@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
 import itertools
 from types import SimpleNamespace
 
@@ -246,6 +247,28 @@ def test_what_cannot_work_is_refused(model, changes, message, run):
         return
     with pytest.raises((PsgdsimError, ValueError), match=message):
         run({"aggregate": mean} | model, **changes)
+
+
+def _copy_first_model_in_second_round(net, replies, server):
+    if server.round == 2:
+        copies = [dataclasses.replace(reply, samples=1) for reply in copy.deepcopy(replies)]
+        net.load_state_dict(copies[0].state_dict())
+
+
+@pytest.mark.parametrize(
+    ("mode", "changes"),
+    [("sim", {}), ("sim", {"strategy": FEDBUFF, "trace": "off"}), pytest.param("real", {}, marks=pytest.mark.real)],
+    ids=str,
+)
+def test_an_attack_on_updates_that_the_rule_never_reads_is_an_error(mode, changes, run):
+    faults = [{"kind": "byzantine", "ranks": [0]}]
+    with pytest.raises(PsgdsimError, match=r"faults\.0: byzantine clients falsify reply\.update, which aggregate"):
+        run(own.from_results, mode=mode, faults=faults, **changes)
+
+
+def test_one_read_update_lets_an_attack_act(run):
+    result = run({"aggregate": _copy_first_model_in_second_round}, faults=[{"kind": "byzantine", "ranks": [0]}])
+    assert result.steps["step"][result.steps["ignores_updates"] == 1].tolist() == [1]
 
 
 def test_a_log_of_the_rule_has_each_round_once(run):

@@ -80,3 +80,15 @@ def _with_momentum(net, replies, server):
 
 
 on_digits = psgdsim.models.from_torch(lambda: nn.Sequential(nn.Flatten(), nn.Linear(64, 10)), aggregate=_with_momentum)
+
+
+def _return_model(net, batches, worker):
+    train(net, batches, worker)
+    return {"model": net.state_dict()}
+
+
+def _take_first_result(net, replies, _server):
+    net.load_state_dict(replies[0].result["model"])
+
+
+from_results = psgdsim.models.from_torch(make, train=_return_model, aggregate=_take_first_result)

@@ -10,7 +10,7 @@ from psgdsim.models.base import ServerContext
 from psgdsim.models.pytorch.tensors import Tensor, Tensors
 
 
-class Update(dict[str, Tensor]):
+class ClientUpdate(dict[str, Tensor]):
     """A client's change of each parameter; the buffers can be looked up too, but are not listed."""
 
     def __init__(self, parameters: Tensors, others: Tensors) -> None:
@@ -21,7 +21,7 @@ class Update(dict[str, Tensor]):
         return self._others[name]
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Update, (dict(self), self._others)
+        return ClientUpdate, (dict(self), self._others)
 
 
 @dataclass(frozen=True)
@@ -46,6 +46,13 @@ class Reply:
     update: dict[str, Tensor]
     result: dict[Any, Any]
     _received: Callable[[], Tensors] = field(repr=False)
+    _on_update_read: Callable[[int], None] | None = field(default=None, repr=False)
+
+    def __getattribute__(self, name: str) -> Any:
+        # `update` is no property, so that `dataclasses.replace` can set it.
+        if name in ("update", "__dict__") and self._on_update_read is not None:
+            self._on_update_read(self.rank)
+        return object.__getattribute__(self, name)
 
     def state_dict(self) -> dict[str, Tensor]:
         """Return the client's model as the server knows it: the model that the client received, plus `update`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -21,7 +21,7 @@ from psgdsim.models.pytorch import worker_state
 from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.mutations import swap_data
 from psgdsim.models.pytorch.network import TorchNetwork
-from psgdsim.models.pytorch.server import AggregateFn, Reply, Server, Update
+from psgdsim.models.pytorch.server import AggregateFn, ClientUpdate, Reply, Server
 from psgdsim.models.pytorch.tensors import Tensors, cast_like, to_scalar_tensor, to_tensor, torch
 from psgdsim.models.pytorch.worker import lend_module
 
@@ -59,22 +59,23 @@ class TorchServerRule:
         with torch_scope(rng.derive(network.problem.seed, "aggregate", context.round) % 2**31, network.device):
             start = {name: to_tensor(array) for name, array in before.params.items()}
             server = Server(context, self._unpack(before.state), self._unpack(before.broadcast))
+            read_ranks: set[int] = set()
             frozen = {name: network.tensor(name).data for name in network.constants}
             with network.use_tensors(start, is_changed=True), swap_data([*map(network.tensor, frozen)], torch.clone):
                 with lend_module(network.module):
-                    values = self._aggregate(network.module, self._to_replies(replies), server)
+                    values = self._aggregate(network.module, self._to_replies(replies, read_ranks.add), server)
                     state = worker_state.pack_state(server.state, "server.state")
                     broadcast = worker_state.pack_state(server.broadcast, "server.broadcast")
                 local = {name: network.original_data[name] for name in sorted(network.trained.keys() - start.keys())}
                 self._check_unchanged(local, "strategy.local_parameters keeps on the clients")
                 self._check_unchanged(frozen, "is frozen")
                 params = self._read_params(start, replies)
-            return ServerStep(params, state, broadcast, _encode_metrics(values))
+            return ServerStep(params, state, broadcast, _encode_metrics(values), np.array(bool(read_ranks)))
 
     def _unpack(self, packed: Any) -> dict[Any, Any]:
         return worker_state.unpack_state(np.asarray(packed), self._network.device)
 
-    def _to_replies(self, replies: Sequence[ClientReply]) -> list[Reply]:
+    def _to_replies(self, replies: Sequence[ClientReply], on_update_read: Callable[[int], None]) -> list[Reply]:
         network, module = self._network, self._network.module
         tensors = dict(
             (*module.named_parameters(remove_duplicate=False), *module.named_buffers(remove_duplicate=False))
@@ -96,10 +97,10 @@ class TorchServerRule:
 
         def to_reply(reply: ClientReply) -> Reply:
             changes = by_module_name(reply.update, zeros)
-            update = Update({name: changes.pop(name) for name, _ in module.named_parameters()}, changes)
+            update = ClientUpdate({name: changes.pop(name) for name, _ in module.named_parameters()}, changes)
             result = self._unpack(reply.result) if reply.result.dtype == np.uint8 else {"loss": float(reply.result)}
             numbers = reply.rank, reply.samples, reply.steps, reply.staleness
-            return Reply(*numbers, update, result, partial(received, reply.received))
+            return Reply(*numbers, update, result, partial(received, reply.received), on_update_read)
 
         return [to_reply(reply) for reply in replies]
 

@@ -11,7 +11,7 @@ import msgspec
 from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.state.serialiser import TreeWriter, from_outline
-from psgdsim.models.pytorch.server import Update
+from psgdsim.models.pytorch.server import ClientUpdate
 from psgdsim.models.pytorch.tensors import torch
 
 
@@ -50,7 +50,7 @@ class _WorkerStateWriter(TreeWriter):
         if isinstance(value, tuple) and hasattr(value, "_fields"):
             return ["namedtuple", type(value).__name__, value._fields, super().write(value, path)]
         # A `state_dict` is a dict, as in a message.
-        if type(value) is Update or (type(value) is OrderedDict and hasattr(value, "_metadata")):
+        if type(value) is ClientUpdate or (type(value) is OrderedDict and hasattr(value, "_metadata")):
             value = dict(value)
         return super().write(value, path)
 

@@ -14,6 +14,9 @@ from psgdsim.core.task import Task
 from psgdsim.models.base import ClientReply, ServerContext, ServerRule, ServerStep
 from psgdsim.strategies.common.own_rounds import scheduled_rate
 
+IGNORES_UPDATES_COLUMN: Final = "ignores_updates"
+"""Marks the server's rows for as long as the rule has not read any update."""
+
 
 class OwnServerRule:
     """A server's calls of a model's `ServerRule`.
@@ -27,6 +30,7 @@ class OwnServerRule:
         blocks = task.blocks(node.world_size)
         self._total_samples = sum(len(blocks.shard(client)) for client in range(node.world_size))
         self._kernel: Final = Kernel("aggregate", self._step)
+        self._has_read_updates = False
         self._state: Any = np.zeros(0, np.uint8)
         self.broadcast: Any = np.zeros(0, np.uint8)
 
@@ -46,9 +50,12 @@ class OwnServerRule:
         numbers = np.array([(reply.rank, reply.samples, reply.steps, reply.staleness) for reply in replies])
         contents = [(reply.update, reply.result, reply.received) for reply in replies]
         arguments = params, self._state, self.broadcast, contents, numbers, np.array(number)
-        params, state, broadcast, metrics = await self._node.compute(self._kernel, *arguments)
+        params, state, broadcast, metrics, has_read = await self._node.compute(self._kernel, *arguments)
         self.snapshot = state, broadcast
         self._node.record(**msgspec.msgpack.decode((await self._node.read(metrics)).tobytes()))
+        self._has_read_updates |= bool(await self._node.read(has_read))
+        if not self._has_read_updates:
+            self._node.record(**{IGNORES_UPDATES_COLUMN: 1})
         return params
 
     def _step(self, params: Params, state: Any, broadcast: Any, contents: Any, numbers: Array, number: Array) -> Any:
