@@ -49,7 +49,7 @@ TOLERANCE: Final = 1e-3
 """Relative tolerances; another CPU, library or number of threads rounds differently, and a GPU may in each call."""
 
 
-class Probe(NamedTuple):
+class CodeProbe(NamedTuple):
     """The results of a probe, as plain data.
 
     Attributes:
@@ -71,13 +71,13 @@ class Probe(NamedTuple):
     run_files: Mapping[str, str] = {}
 
     @classmethod
-    def from_document(cls, document: Mapping[str, Any] | None) -> Probe | None:
+    def from_document(cls, document: Mapping[str, Any] | None) -> CodeProbe | None:
         """Read the result of `_asdict`; None if there is none, or if it is damaged."""
         with contextlib.suppress(TypeError):
             return cls(**document) if document else None
         return None
 
-    def changed_constant(self, other: Probe) -> str | None:
+    def changed_constant(self, other: CodeProbe) -> str | None:
         """Return the name of a variable, function or file that has two values."""
         return next((name for name, value in self.constants.items() if other.constants.get(name, value) != value), None)
 
@@ -85,7 +85,7 @@ class Probe(NamedTuple):
         """Return one of `run_files` that has another hash in `digests`."""
         return next((path for path, digest in self.run_files.items() if digests.get(path, digest) != digest), None)
 
-    def changed_result(self, other: Probe) -> str | None:
+    def changed_result(self, other: CodeProbe) -> str | None:
         """Return what two probes of one scenario disagree on, apart from constants."""
         if self.error or other.error:
             return None if self.error and other.error else f"whether it fails ({self.error or other.error})"
@@ -97,7 +97,7 @@ class Probe(NamedTuple):
         unequal = (name for name in names if not _are_close(self.results.get(name), other.results.get(name), tolerance))
         return next(unequal, None)
 
-    def difference(self, other: Probe) -> str | None:
+    def difference(self, other: CodeProbe) -> str | None:
         """Return what two probes of one scenario disagree on; None if they agree."""
         return self.changed_constant(other) or self.changed_result(other)
 
@@ -144,9 +144,9 @@ def _user_code(resolved: Scenario) -> list[Any]:
     return user_objects([objects, [part.factory for part in user_parts_of(resolved)]])
 
 
-def run_probe(text: str, like: Scenario) -> Probe:
+def run_probe(text: str, like: Scenario) -> CodeProbe:
     """Compute the probe of a `probed_scenario` here, silently; `like` is of its group, and has the objects."""
-    probe, variables = Probe(text, user_constants(like)), ReachableState(tuple(_user_code(like)))
+    probe, variables = CodeProbe(text, user_constants(like)), ReachableState(tuple(_user_code(like)))
     files = OpenedFiles()
     try:
         with contextlib.redirect_stdout(io.StringIO()), files.recording():
@@ -157,22 +157,23 @@ def run_probe(text: str, like: Scenario) -> Probe:
         return probe._replace(error=first_line(format_error(error)))
     finally:
         variables.undo()  # the user's code may keep a log of a run
-    return computed._replace(constants={**probe.constants, **file_digests(files.paths)})
+    constants = {**user_constants(like), **probe.constants}  # the probe may have imported further modules
+    return computed._replace(constants=constants | file_digests(files.paths))
 
 
-def stored_probe(folder: Path) -> Probe | None:
+def stored_probe(folder: Path) -> CodeProbe | None:
     """Return the probe of a run; None for a run without the user's code, or of psgdsim 0.22 or earlier."""
     identity = read_identity(folder)
-    return None if identity is None else Probe.from_document(identity.probe)
+    return None if identity is None else CodeProbe.from_document(identity.probe)
 
 
-def store_probe(folder: Path, probe: Probe, run_files: Mapping[str, str]) -> None:
+def store_probe(folder: Path, probe: CodeProbe, run_files: Mapping[str, str]) -> None:
     """Give an ended run a probe, and the hashes of the files that the user's code has read."""
     if (identity := read_identity(folder)) is not None:
         replace(identity, probe=probe._replace(run_files=run_files)._asdict()).write(folder)
 
 
-def _with_results(probe: Probe, like: Scenario) -> Probe:
+def _with_results(probe: CodeProbe, like: Scenario) -> CodeProbe:
     from psgdsim.sim.run import run_sim
 
     experiment = build(scenario.read(SourceWithObjects(json.loads(probe.scenario), scenario_objects(like))))

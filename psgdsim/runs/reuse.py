@@ -11,7 +11,7 @@ from psgdsim.base.errors import PsgdsimError, format_list
 from psgdsim.base.output.log import logger, warn
 from psgdsim.base.user_code.outside_inputs import OpenedFiles, file_digests
 from psgdsim.runs import fork_guard
-from psgdsim.runs.probe import Probe, has_user_code, probed_scenario, run_probe, store_probe, user_constants
+from psgdsim.runs.probe import CodeProbe, has_user_code, probed_scenario, run_probe, store_probe, user_constants
 from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity, with_former_hashes
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
@@ -33,7 +33,7 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     if run.summary["status"] != "completed":
         return None
     wanted = with_former_hashes(compute_identity(resolved, "sim"), resolved, stored)
-    probe = Probe.from_document(stored.probe)
+    probe = CodeProbe.from_document(stored.probe)
     if differences := _differing_keys(run, stored, wanted) or _probe_differences(probe, resolved):
         raise PsgdsimError(
             f"{folder}: its run differs in {format_list(differences, 5)}; a run never overwrites: choose another out=, "
@@ -68,7 +68,7 @@ def run_with_probe(resolved: Scenario, simulate: Callable[[], StoredRun]) -> Sto
     return run
 
 
-def _probe_differences(stored: Probe | None, resolved: Scenario) -> list[str]:
+def _probe_differences(stored: CodeProbe | None, resolved: Scenario) -> list[str]:
     if stored is None:
         return []
     if fork_guard.is_needed():  # this process cannot compute

@@ -50,7 +50,7 @@ class RunRequest(NamedTuple):
     """A run to execute: the scenario (resolved and as written), mode, folder, hosts and parts of `RunStart`.
 
     `modules` register parts of the scenario, and are not listed in `plugins`. `share` is a `budget.MachineShare`.
-    `probe` is a `Probe` as plain data, which the run stores.
+    `probe` is a `CodeProbe` as plain data, which the run stores.
     """
 
     text: str
@@ -163,9 +163,9 @@ def execute_request(
     """Serve a request in this process; return the error of a run that has failed."""
     if request.probe is None:
         return _run_request(request, resolved, progress, stage, cache).error
-    from psgdsim.runs.probe import Probe, run_probe, store_probe
+    from psgdsim.runs.probe import CodeProbe, run_probe, store_probe
 
-    probe, folder = Probe(**request.probe), Path(request.out)
+    probe, folder = CodeProbe(**request.probe), Path(request.out)
     if request.mode == PROBE_MODE:
         document = run_probe(probe.scenario, resolved)._asdict()
         folder.mkdir(parents=True, exist_ok=True)
@@ -180,7 +180,7 @@ def execute_request(
 
 
 def _inherited_files(request: RunRequest) -> dict[str, str]:
-    """Return `Probe.run_files` of the run whose values or checkpoint a request takes."""
+    """Return `CodeProbe.run_files` of the run whose values or checkpoint a request takes."""
     from psgdsim.runs.probe import stored_probe
     from psgdsim.runs.reused_run import ReusedRun
 

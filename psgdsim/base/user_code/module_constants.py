@@ -26,8 +26,9 @@ def module_constants(functions: Iterable[FunctionType]) -> dict[str, str]:
     """Return a short hash of each number, text, function and class of the user's modules that some functions use.
 
     The keys are `MODULE.NAME`, or `MODULE.NAME.FIELD` for an object that holds settings. Code that looks names up, as
-    with `getattr`, may use all of a module's. Variables and fields that the code assigns do not count, nor do those of
-    a notebook, most of which are unrelated. PyTorch's default dtypes count too.
+    with `getattr`, may use all of a module's, and with `import_module`, those of all loaded modules. Variables and
+    fields that the code assigns do not count, nor do those of a notebook, most of which are unrelated. PyTorch's
+    default dtypes count too.
     """
     used: dict[str, Any] = {}
     assigned: set[str] = set()
@@ -91,6 +92,9 @@ def _used_variables(function: FunctionType) -> Iterator[tuple[str, str, Any]]:
     spaces = [(home, list(home) if "globals" in read else read)]
     for space in (vars(value) for value in values if isinstance(value, ModuleType)):
         spaces.append((space, list(space) if {"getattr", "vars"} & {*read} else code_names(code)))
+    if {"import_module", "__import__"} & {*code_names(code)}:
+        loaded = [module for name, module in list(sys.modules.items()) if not is_library(name)]
+        spaces += [(vars(module), list(vars(module))) for module in loaded if isinstance(module, ModuleType)]
     for space, names in spaces:
         module = space.get("__name__", "")
         if is_users(top_level_name(module)):

@@ -10,7 +10,7 @@ import mmap
 import os
 import re
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from types import FrameType, FunctionType
 from typing import Any, Final
@@ -34,15 +34,31 @@ _MAX_PATH_NBYTES: Final = 4096
 _recordings: Final[list[OpenedFiles]] = []
 
 
-def environment_digests(functions: Iterable[FunctionType]) -> dict[str, str]:
-    """Return a short hash of each environment variable that a function names, whether or not it is set."""
-    names = set()
-    for function in functions:
-        if {"environ", "getenv"} & {*code_names(function.__code__)}:
-            constants = (constant for code in nested_code(function.__code__) for constant in code.co_consts)
-            names |= {name for name in constants if isinstance(name, str) and name.isidentifier() and name.isupper()}
-    related = sorted(name for name in names if not _UNRELATED_VARIABLES.search(name))
-    return {f"${name}": _short_hash(ascii(os.environ.get(name)).encode()) for name in related}
+def environment_digests(functions: Sequence[FunctionType]) -> dict[str, str]:
+    """Return a short hash of each environment variable that the functions name, whether or not it is set.
+
+    A name may be passed to a helper that reads it. One that ends in `_`, such as `EXP_`, stands for all that begin so.
+    """
+    readers = [function for function in functions if {"environ", "getenv"} & {*code_names(function.__code__)}]
+    if not readers:
+        return {}
+    names = {text for function in functions for text in _identifiers(function)}
+    if any("upper" in code_names(function.__code__) for function in readers):
+        names = {name.upper() for name in names}
+    related = sorted(name for name in names if name.isupper() and not _UNRELATED_VARIABLES.search(name))
+    return dict(map(_variable_digest, related))
+
+
+def _identifiers(function: FunctionType) -> list[str]:
+    constants = (constant for code in nested_code(function.__code__) for constant in code.co_consts)
+    return [text for text in constants if isinstance(text, str) and text.isidentifier()]
+
+
+def _variable_digest(name: str) -> tuple[str, str]:
+    if not name.endswith("_"):
+        return f"${name}", _short_hash(ascii(os.environ.get(name)).encode())
+    matching = [key for key in sorted(os.environ) if key.startswith(name) and not _UNRELATED_VARIABLES.search(key)]
+    return f"${name}*", _short_hash(ascii([(key, os.environ[key]) for key in matching]).encode())
 
 
 class OpenedFiles:

@@ -25,7 +25,7 @@ Behaviour = Callable[[], Any]
 """Calls the user's code, each time with equal arguments, and returns a result that `content_digest` can hash."""
 
 
-class Impurity(NamedTuple):
+class CodeImpurity(NamedTuple):
     """The way in which a function depends on more than its arguments; `text` continues a sentence about it."""
 
     text: str
@@ -47,7 +47,7 @@ class PurityRule(NamedTuple):
     state_advice: str
     draw_advice: str
 
-    def message(self, impurity: Impurity) -> str:
+    def message(self, impurity: CodeImpurity) -> str:
         """Return the error message for an impurity."""
         advice = self.draw_advice if impurity.is_draw else self.state_advice
         return f"{self.subject} {impurity.text}, {self.harm}; {advice}"
@@ -64,7 +64,7 @@ def traced_behaviour(call: Callable[..., Any], *arguments: Any) -> Any:
     return describe_jaxpr(jax.make_jaxpr(lambda *traced: call(*traced))(*arguments))  # noqa: PLW0108
 
 
-def find_impurity(root: object, behaviour: Behaviour, *, is_compiled: bool = False) -> Impurity | None:
+def find_impurity(root: object, behaviour: Behaviour, *, is_compiled: bool = False) -> CodeImpurity | None:
     """Call the user's code several times, and then undo its assignments to variables.
 
     Call this function before anything else uses the code, because a flag may change only once.
@@ -96,7 +96,7 @@ def _clear_jit_caches() -> None:
     jax.clear_caches()  # type: ignore[no-untyped-call]
 
 
-def _compare_with_first(root: object, behaviour: Behaviour, first: str, start: ReachableState) -> Impurity | None:
+def _compare_with_first(root: object, behaviour: Behaviour, first: str, start: ReachableState) -> CodeImpurity | None:
     def is_read(count: ReachableVariable, probe: int) -> bool:
         with count.set_to(probe):
             return _digest_or_none(behaviour) != first
@@ -104,17 +104,17 @@ def _compare_with_first(root: object, behaviour: Behaviour, first: str, start: R
     current = ReachableState(root)
     draws, second = current.generator_digests(), _digest_or_none(behaviour)
     if drawn := [name for name, state in current.generator_digests().items() if state != draws.get(name)]:
-        return Impurity(f"draws from {drawn[0]}", is_draw=True)
+        return CodeImpurity(f"draws from {drawn[0]}", is_draw=True)
     if second != first:
         changed = next(start.changed_variables(), None)
     else:
         counts = [variable for variable in current.changed_variables() if type(variable.value) in (int, float)]
         changed = next((count for count in counts if any(is_read(count, probe) for probe in PROBE_COUNTS)), None)
     if changed is not None:
-        return Impurity(f"changes the Python variable {changed.name!r}", is_draw=False)
+        return CodeImpurity(f"changes the Python variable {changed.name!r}", is_draw=False)
     if second != first and (name := start.changed_array()) is not None:
-        return Impurity(f"changes the Python variable {name!r}", is_draw=False)
-    return None if second == first else Impurity("draws unseeded random numbers, or has hidden state", is_draw=True)
+        return CodeImpurity(f"changes the Python variable {name!r}", is_draw=False)
+    return None if second == first else CodeImpurity("draws unseeded random numbers, or has hidden state", is_draw=True)
 
 
 def _digest_or_none(behaviour: Behaviour) -> str | None:

@@ -56,7 +56,7 @@ class RunIdentity:
         plugin_folders: where each plugin or other module with a part was found; not in the fingerprint.
         version: the version of psgdsim that began the run, which resuming keeps; not in the fingerprint.
         job: the run's most recent torchrun job, if any; not in the fingerprint.
-        probe: the `Probe` of the user's code as plain data, if the run can be reused; not in the fingerprint.
+        probe: the `CodeProbe` of the user's code as plain data, if the run can be reused; not in the fingerprint.
     """
 
     settings: Mapping[str, Any]

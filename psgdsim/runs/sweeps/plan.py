@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError, first_line
 from psgdsim.runs.preflight import make_workload
-from psgdsim.runs.probe import Probe
+from psgdsim.runs.probe import CodeProbe
 from psgdsim.runs.results.identity import compute_identity
 from psgdsim.runs.reused_run import ReusedRun, values_key
 from psgdsim.scenario import Scenario
@@ -72,7 +72,7 @@ class SweepJob(NamedTuple):
     values_key: str = ""
     reused_run: ReusedRun = ReusedRun()
     is_added: bool = False
-    probe: Probe | None = None
+    probe: CodeProbe | None = None
 
     def with_source(self, folder: Path | None) -> SweepJob:
         """Return a copy of the job that reuses the run in `folder`, or no run."""

@@ -14,7 +14,7 @@ from psgdsim.base.output.wording import is_command_line
 from psgdsim.base.user_code.outside_inputs import file_digests
 from psgdsim.runs import fork_guard
 from psgdsim.runs.probe import (
-    Probe,
+    CodeProbe,
     has_user_code,
     probe_group,
     probed_scenario,
@@ -50,7 +50,7 @@ class SweepProbes:
 
     def __init__(self, folder: Path, workers: Sequence[SweepWorker]) -> None:
         self._folder, self._workers = folder / PROBE_FOLDER, workers
-        self._by_scenario: dict[str, Probe | None] = {}
+        self._by_scenario: dict[str, CodeProbe | None] = {}
         self._scenario_of_group: dict[str, str] = {}
         self._file_digests: dict[str, str] = {}
         self._compared_parts: set[frozenset[object]] = set()
@@ -102,7 +102,9 @@ class SweepProbes:
         """Compute the probes of the scenarios that are the keys of `jobs`, unless they are known."""
         texts = [text for text in jobs if text not in self._by_scenario]
         self._by_scenario |= dict.fromkeys(texts)
-        requests = [jobs[text]._replace(name=str(i), probe=Probe(text, {}), hosts=None) for i, text in enumerate(texts)]
+        requests = [
+            jobs[text]._replace(name=str(i), probe=CodeProbe(text, {}), hosts=None) for i, text in enumerate(texts)
+        ]
         try:
             run_all(
                 requests, PROBE_MODE, self._folder, self._workers, self._read, lambda left, _: next(iter(left), None)
@@ -113,10 +115,10 @@ class SweepProbes:
     def _read(self, job: SweepJob, _error: str | None, _seconds: float) -> None:
         with suppress(OSError):  # the process has died, as it will in the run
             document = json.loads((self._folder / job.name / PROBE_FILE).read_bytes())
-            self._by_scenario[document["scenario"]] = Probe.from_document(document)
+            self._by_scenario[document["scenario"]] = CodeProbe.from_document(document)
 
 
-def _probe_of_caller(theirs: Probe, job: SweepJob) -> Probe:
+def _probe_of_caller(theirs: CodeProbe, job: SweepJob) -> CodeProbe:
     """Return this process's version of a worker's probe; only the constants, if this process must not compute."""
     if local_device_kind() != "cpu" or fork_guard.is_needed() or not theirs.machine:
         return theirs._replace(constants=user_constants(job.resolved))

@@ -128,7 +128,7 @@ class SweepSession:
     def reuse_lines(self, total: int | None = None) -> Iterator[str]:
         """Yield how the reused runs with the user's code were checked, and the number of reused runs, of `total`."""
         probes = {folder.name: job.probe for folder, job in self.reused.items() if has_user_code(job.resolved)}
-        check = "their first updates and a small evaluation came out the same again"
+        check = "the first updates and a small evaluation came out the same again"
         if num_unchecked := sum(probe is None or probe.error is not None for probe in probes.values()):
             check = f"for {num_unchecked} of them, only the hash of your code could be compared"
         if probes:

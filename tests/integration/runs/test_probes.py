@@ -15,8 +15,9 @@ import pytest
 import psgdsim
 from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.base.user_code.module_constants import module_constants
+from psgdsim.base.user_code.outside_inputs import environment_digests
 from psgdsim.errors import PsgdsimError
-from psgdsim.runs.probe import Probe
+from psgdsim.runs.probe import CodeProbe
 from psgdsim.runs.results.identity import OBJECT_PREFIX, read_identity
 from psgdsim.strategies import ClientSelection, register_client_selection
 
@@ -66,7 +67,7 @@ def hashes(result):
 
 
 def from_a_hidden_variable():
-    return float(os.environ["_".join(["probed", "scale"]).upper()])
+    return float(os.environ["PROBED SCALE".replace(" ", "_")])
 
 
 def test_a_change_that_no_hash_covers_is_computed_again_and_its_reversal_is_not(monkeypatch):
@@ -81,7 +82,7 @@ def test_a_change_that_no_hash_covers_is_computed_again_and_its_reversal_is_not(
     third, said = sweep(from_a_hidden_variable)
     assert hashes(third) == hashes(first)
     assert third.reused == ("learning_rate=0.1", "learning_rate=0.2")
-    assert "reusing learning_rate=0.1; learning_rate=0.2: their first updates and a small evaluation" in said
+    assert "reusing learning_rate=0.1; learning_rate=0.2: the first updates and a small evaluation" in said
 
 
 def _with_late_effects():
@@ -101,6 +102,38 @@ def test_a_file_or_a_variable_that_the_code_reads_counts_without_an_early_effect
     with pytest.raises(PsgdsimError, match="its run differs in what your code computes") as error:
         psgdsim.run(SCENARIO, model=scaled_model(_with_late_effects), out="run", quiet=True)
     assert changed in str(error.value)
+
+
+@pytest.mark.parametrize(
+    ("name", "variable", "key"),
+    [
+        ('f"PROBED_{name}"', "PROBED_decay", "$PROBED_*"),
+        ("name.upper()", "DECAY", "$DECAY"),
+        ("name", "PROBED_RATE", "$PROBED_RATE"),
+    ],
+)
+def test_an_environment_variable_counts_if_a_helper_reads_it(name, variable, key, monkeypatch):
+    space = {}
+    helper = f"import os\ndef setting(name): return os.getenv({name})\n"
+    exec(helper + 'def train(): return setting("decay"), setting("PROBED_RATE")', space)
+    functions = [space["setting"], space["train"]]
+    before = CodeProbe("{}", environment_digests(functions))
+    monkeypatch.setenv(variable, "0.9")
+    assert before.difference(CodeProbe("{}", environment_digests(functions))) == key
+
+
+def _from_a_module_by_name():
+    return importlib.import_module("probed_" + "method".lower()).factor(1)
+
+
+def test_a_module_that_is_loaded_by_name_counts_without_an_early_effect():
+    Path("probed_method.py").write_text("def factor(step): return 1.0 if step < 9 else 0.1", encoding="utf-8")
+    psgdsim.run(SCENARIO, model=scaled_model(_from_a_module_by_name), out="run", quiet=True)
+    psgdsim.run(SCENARIO, model=scaled_model(_from_a_module_by_name), out="run", quiet=True)
+    Path("probed_method.py").write_text("def factor(step): return 1.0 if step < 9 else 0.55", encoding="utf-8")
+    del sys.modules["probed_method"]
+    with pytest.raises(PsgdsimError, match=r"what your code computes \(probed_method\.factor\)"):
+        psgdsim.run(SCENARIO, model=scaled_model(_from_a_module_by_name), out="run", quiet=True)
 
 
 def _register_a_late_reader(name):
@@ -150,9 +183,9 @@ def test_a_modules_variable_that_the_code_assigns_is_no_setting():
 @pytest.mark.extra
 def test_the_default_dtype_of_autocast_is_a_setting():
     torch = pytest.importorskip("torch")
-    before = Probe("{}", module_constants([]))
+    before = CodeProbe("{}", module_constants([]))
     with torch.autocast("cpu", torch.float16):
-        assert before.difference(Probe("{}", module_constants([]))) == "torch.get_autocast_dtype()"
+        assert before.difference(CodeProbe("{}", module_constants([]))) == "torch.get_autocast_dtype()"
 
 
 SETTINGS = """
@@ -173,11 +206,11 @@ def test_a_field_of_a_modules_settings_counts_if_the_code_only_reads_it():
         config.counts.calls += 1
         return config.args.decay_round
 
-    before = Probe("{}", module_constants([decay_round]))
+    before = CodeProbe("{}", module_constants([decay_round]))
     config.args.unread = decay_round()
-    assert before.difference(Probe("{}", module_constants([decay_round]))) is None
+    assert before.difference(CodeProbe("{}", module_constants([decay_round]))) is None
     config.args.decay_round = 40
-    assert before.difference(Probe("{}", module_constants([decay_round]))) == "probed_settings.args.decay_round"
+    assert before.difference(CodeProbe("{}", module_constants([decay_round]))) == "probed_settings.args.decay_round"
 
 
 def test_without_reuse_the_finished_runs_are_kept_aside():
@@ -294,7 +327,7 @@ def test_a_global_that_only_shares_an_attributes_name_does_not_count_and_older_r
 
 @pytest.mark.parametrize(("machine", "change", "differs"), [("a", 1e-6, True), ("b", 1e-6, False), ("b", 1e-2, True)])
 def test_another_machine_may_round_differently(machine, change, differs):
-    stored = Probe("{}", {}, "a", {"the first updates": [1.0, None]})
+    stored = CodeProbe("{}", {}, "a", {"the first updates": [1.0, None]})
     now = stored._replace(machine=machine, results={"the first updates": [1.0 + change, None]})
     assert stored.difference(now) == ("the first updates" if differs else None)
 
