@@ -89,7 +89,8 @@ def user_objects(root: object) -> list[Any]:
             return _user_function_parts(value)
         if not is_library(type(value).__module__):
             found.append(value)
-        return [] if isinstance(value, np.ndarray) or is_tensor(value) else _object_parts(value)
+        is_registry = type(value).__name__ == "PartRegistry"  # it leads to parts that the run does not use
+        return [] if is_registry or isinstance(value, np.ndarray) or is_tensor(value) else _object_parts(value)
 
     _hash_object_graph(root, parts_of)
     return found

@@ -37,11 +37,15 @@ class StatefulAdapter:
 
 
 class _ContainerSnapshot(NamedTuple):
-    """A container, class or cell, with a name and a shallow copy of the contents."""
+    """A container, class or cell, with a name and a shallow copy of the contents.
+
+    Of a module's namespace, `contents` has only the globals that the code names.
+    """
 
     name: str
     value: Any
     contents: dict[Any, Any]
+    is_namespace: bool = False
 
 
 class ReachableVariable(NamedTuple):
@@ -133,7 +137,7 @@ class ReachableState:
         children.append((f"a default of {function.__name__}", function.__defaults__))
         for namespace in namespaces:
             used = {key: namespace[key] for key in names if key in namespace}
-            self._holders.append(_ContainerSnapshot("", namespace, used))
+            self._holders.append(_ContainerSnapshot("", namespace, used, is_namespace=True))
             children += [(key, value) for key, value in used.items() if _should_search(value, module_name)]
         return children
 
@@ -141,7 +145,7 @@ class ReachableState:
         contents = _contents(value)
         if len(contents) > MAX_ITEMS:
             return []
-        self._holders.append(_ContainerSnapshot(name, value, contents))
+        self._holders.append(_ContainerSnapshot(name, value, contents, is_namespace="__builtins__" in contents))
         return [(name or str(key), item) for key, item in contents.items()]
 
     @property
@@ -158,8 +162,7 @@ class ReachableState:
         """Yield the variables that have changed."""
         for holder in self._holders:
             now = _contents(holder.value)
-            is_module = "__builtins__" in now  # only the globals that the code names are held
-            for key in holder.contents if is_module else holder.contents | now:
+            for key in holder.contents if holder.is_namespace else holder.contents | now:
                 if now.get(key, ...) is not holder.contents.get(key, ...):
                     yield ReachableVariable(holder, key)
 

@@ -9,6 +9,7 @@ import sys
 from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
@@ -134,6 +135,16 @@ def test_a_module_that_is_loaded_by_name_counts_without_an_early_effect():
     del sys.modules["probed_method"]
     with pytest.raises(PsgdsimError, match=r"what your code computes \(probed_method\.factor\)"):
         psgdsim.run(SCENARIO, model=scaled_model(_from_a_module_by_name), out="run", quiet=True)
+
+
+COMPILED = ModuleType("compiled")  # like `tokenizers.trainers`, it has no `__builtins__`, and is not in `sys.modules`
+vars(COMPILED).update(scale=1.0, unused=2.0)
+
+
+def test_a_probe_leaves_a_compiled_module_whole():
+    before = dict(vars(COMPILED))
+    psgdsim.run(SCENARIO, model=scaled_model(lambda: COMPILED.scale), out="run", quiet=True)
+    assert vars(COMPILED) == before
 
 
 def _register_a_late_reader(name):
