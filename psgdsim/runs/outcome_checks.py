@@ -105,17 +105,19 @@ def _honest_attackers_error(experiment: Experiment, outcome: Outcome) -> Strateg
 
 def _ignored_attackers_error(experiment: Experiment, outcome: Outcome) -> PsgdsimError | None:
     """Return an error if byzantine clients have falsified updates that the model's `aggregate` has never read."""
-    index = next((i for i, fault in enumerate(experiment.faults) if fault.falsifies_updates), None)
-    if index is None or experiment.task.model.server_rule is None:
+    if experiment.task.model.server_rule is None:
         return None
     rows = chain_rows([report.rows for report in outcome.reports if report.rank == experiment.world_size])
-    ignored = [row.get(IGNORES_UPDATES_COLUMN) for row in rows if row.get("clients")]
-    if not ignored or not ignored[-1]:
-        return None
-    return PsgdsimError(
-        f"faults.{index}: byzantine clients falsify reply.update, which aggregate has never read; "
-        "let train return wrong values for some values of worker.rank instead"
-    )
+    for i, fault in enumerate(experiment.faults):
+        if not (isinstance(fault, ByzantineFault) and fault.falsifies_updates):
+            continue
+        attacked = [row for row in rows if row.get("clients") and row["step"] >= fault.falsification.first_step]
+        if attacked and all(row.get(IGNORES_UPDATES_COLUMN) for row in attacked):
+            return PsgdsimError(
+                f"faults.{i}: byzantine clients falsify reply.update, which aggregate has not read during the attack; "
+                "let train return wrong values for some values of worker.rank instead"
+            )
+    return None
 
 
 def _is_rank_loss(error: Exception) -> bool:

@@ -266,9 +266,13 @@ def test_an_attack_on_updates_that_the_rule_never_reads_is_an_error(mode, change
         run(own.from_results, mode=mode, faults=faults, **changes)
 
 
-def test_one_read_update_lets_an_attack_act(run):
-    result = run({"aggregate": _copy_first_model_in_second_round}, faults=[{"kind": "byzantine", "ranks": [0]}])
-    assert result.steps["step"][result.steps["ignores_updates"] == 1].tolist() == [1]
+@pytest.mark.parametrize("trace", ["steps", "off"])
+def test_one_read_update_lets_an_attack_act_if_it_has_begun(trace, run):
+    model, fault = {"aggregate": _copy_first_model_in_second_round}, {"kind": "byzantine", "ranks": [0]}
+    steps = run(model, faults=[fault | {"at_step": 2}], trace=trace).steps
+    assert steps["step"][steps["ignores_updates"] == 1].tolist() == [1, 3, 4]
+    with pytest.raises(PsgdsimError, match="has not read during the attack"):
+        run(model, faults=[fault | {"at_step": 3}], trace=trace)
 
 
 def test_a_log_of_the_rule_has_each_round_once(run):

@@ -15,7 +15,7 @@ from psgdsim.models.base import ClientReply, ServerContext, ServerRule, ServerSt
 from psgdsim.strategies.common.own_rounds import scheduled_rate
 
 IGNORES_UPDATES_COLUMN: Final = "ignores_updates"
-"""Marks the server's rows for as long as the rule has not read any update."""
+"""Marks the server's rows of the steps in which the rule has read no update."""
 
 
 class OwnServerRule:
@@ -30,7 +30,6 @@ class OwnServerRule:
         blocks = task.blocks(node.world_size)
         self._total_samples = sum(len(blocks.shard(client)) for client in range(node.world_size))
         self._kernel: Final = Kernel("aggregate", self._step)
-        self._has_read_updates = False
         self._state: Any = np.zeros(0, np.uint8)
         self.broadcast: Any = np.zeros(0, np.uint8)
 
@@ -53,8 +52,7 @@ class OwnServerRule:
         params, state, broadcast, metrics, has_read = await self._node.compute(self._kernel, *arguments)
         self.snapshot = state, broadcast
         self._node.record(**msgspec.msgpack.decode((await self._node.read(metrics)).tobytes()))
-        self._has_read_updates |= bool(await self._node.read(has_read))
-        if not self._has_read_updates:
+        if not await self._node.read(has_read):
             self._node.record(**{IGNORES_UPDATES_COLUMN: 1})
         return params
 
