@@ -25,7 +25,7 @@ MAX_NAME_LENGTH: Final = 200
 
 _PACKAGE_DIR = str(Path(__file__).parents[1])
 
-_CALLBACK_ERROR: Final = re.compile(r"callback: Traceback.*\n(?:Psgdsim|Dataset)Error: ([^\n]+)", re.DOTALL)
+_CALLBACK_ERROR: Final = re.compile(r"callback: Traceback.*\n(?:Psgdsim|Dataset|Site)Error: ([^\n]+)", re.DOTALL)
 """A psgdsim error at the end of the traceback that jax reports for a callback."""
 
 
@@ -62,6 +62,22 @@ class DatasetError(PsgdsimError):
     """A data set is missing, damaged or different from the one requested."""
 
     exit_code = 2
+
+
+class SiteError(DatasetError):
+    """An error in a site's data that can be told to others.
+
+    Args:
+        public: the message without any value from a sample.
+        private: the message for those who hold the data, if it says more.
+    """
+
+    def __init__(self, public: str, private: str = "") -> None:
+        super().__init__(public, private)
+        self.public, self.private = public, private
+
+    def __str__(self) -> str:
+        return self.private or self.public
 
 
 class CheckpointError(PsgdsimError):

@@ -113,20 +113,25 @@ def worker(
         typer.Option("--stay", help="Join one run after the other, until Ctrl-C; wait for each as long as it takes."),
     ] = False,
     rank: Annotated[int | None, typer.Option(min=0, help="The rank to ask for (default: the first free one).")] = None,
+    site: Annotated[
+        str | None, typer.Option(metavar="NAME", help="The site whose data is on this machine, one of data.sites.")
+    ] = None,
 ) -> None:
     """Join a real run as a worker."""
-    from psgdsim.real.launchers.launch import RANK_VARIABLE
+    from psgdsim.real.launchers.launch import RANK_VARIABLE, SITE_VARIABLE
 
     address = split_address(connect)
     if rank is not None:
         os.environ[RANK_VARIABLE] = str(rank)
+    if site is not None:
+        os.environ[SITE_VARIABLE] = site
     if stay:
         from psgdsim.real.worker import daemon
 
         raise typer.Exit(daemon.run_daemon(*address))
     from psgdsim.real.worker import main as real_worker
 
-    raise typer.Exit(real_worker.main(*address, is_started_by_hand=rank is not None))
+    raise typer.Exit(real_worker.main(*address, is_started_by_hand=(rank, site) != (None, None)))
 
 
 def relay(connect: ConnectOption) -> None:

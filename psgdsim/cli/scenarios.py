@@ -69,6 +69,9 @@ def check(
             help="Also simulate it under N random scripts of faults, and print the smallest one that breaks it.",
         ),
     ] = 0,
+    site: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Try only this site's data, and show what would leave the site.")
+    ] = None,
 ) -> None:
     """Find mistakes in scenarios without running them.
 
@@ -78,7 +81,7 @@ def check(
     errors, checked = [], {}
     for file in files:
         try:
-            checked[file] = _check_scenario(file, overrides or [])
+            checked[file] = _check_scenario(file, overrides or [], site)
         except PsgdsimError as error:
             errors.append(str(error))
     if errors:
@@ -100,7 +103,7 @@ def _run_fault_search(file: Path, scenario: Scenario, num_scripts: int) -> None:
         output.show(f"the others end with an error such as: {error}")
 
 
-def _check_scenario(file: Path, overrides: Sequence[str]) -> Scenario:
+def _check_scenario(file: Path, overrides: Sequence[str], site: str | None = None) -> Scenario:
     from psgdsim.runs.preflight import make_workload
     from psgdsim.scenario import read
     from psgdsim.scenario.experiment import read_files
@@ -110,6 +113,9 @@ def _check_scenario(file: Path, overrides: Sequence[str]) -> Scenario:
     scenario = read(source, overrides)
     for note in with_code("spelling", source.interpretations):
         output.print_message(note)
+    if site is not None:
+        _check_site(file, scenario, site)
+        return scenario
     read_files(scenario)
     sweep_note = "" if scenario.sweep is None else _check_sweep(file, overrides)
     description, lines = make_workload(scenario, "sim").dry_run()
@@ -117,6 +123,14 @@ def _check_scenario(file: Path, overrides: Sequence[str]) -> Scenario:
         output.print_message(line)
     output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {description}{sweep_note}")
     return scenario
+
+
+def _check_site(file: Path, scenario: Scenario, site: str) -> None:
+    from psgdsim.runs.site_check import check_site
+
+    for line in check_site(scenario, site):
+        output.print_message(line)
+    output.show(f"{file}: ok: the data of site {site}; a run also checks that it fits the other sites'")
 
 
 def _check_sweep(file: Path, overrides: Sequence[str]) -> str:

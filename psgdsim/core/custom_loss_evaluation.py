@@ -13,7 +13,7 @@ from psgdsim.core.evaluation import MAX_STREAMED_EVAL_ROWS, Evaluator
 from psgdsim.core.metrics.base import EvaluationRow
 from psgdsim.core.metrics.measures import SamplePredictions
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
-from psgdsim.models.base import ScoredClient, UserLoss, batch_key
+from psgdsim.models.base import TERMS_KEY, ScoredClient, UserLoss, batch_key
 
 
 @dataclass(frozen=True)
@@ -31,8 +31,10 @@ class CustomLossEvaluator(Evaluator):
             return row
         splits = ("train", data.train_inputs, data.train_targets), ("test", data.test_inputs, data.test_targets)
         for split, inputs, targets in splits:
-            for name, values in self._score_samples(params, inputs, targets, self._evaluated_ids(inputs)).items():
-                row[f"{split}_{name}"] = float(values.mean()) if len(values) else None
+            scores = self._score_samples(params, inputs, targets, self._evaluated_ids(inputs))
+            for name, values in scores.items():
+                if name != TERMS_KEY:
+                    row[f"{split}_{name}"] = float(values.mean()) if len(values) else None
         return row
 
     def _score_samples(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
@@ -57,7 +59,7 @@ class CustomLossEvaluator(Evaluator):
         def predict_shard(worker: int, shard: np.ndarray) -> Any:
             if replicas and worker not in replicas:
                 return None
-            return self._predict(self._worker_inputs(worker, params, replicas.get(worker)), shard)
+            return self.predict_for_worker(params, shard, worker, replicas.get(worker))
 
         if not self.measures.of_workers:
             return {}
@@ -65,6 +67,12 @@ class CustomLossEvaluator(Evaluator):
         if self._user_loss.is_personal:  # the server's model has no score of its own
             row |= {name: row[name + STATISTIC_SUFFIXES[0]] for name in self.measures.of_workers}
         return row
+
+    def predict_for_worker(
+        self, params: Params, ids: np.ndarray, worker: int, replica: Params | None, /
+    ) -> SamplePredictions | None:
+        """Return the predictions of a worker's own model, or of the user's `evaluate` for that worker."""
+        return self.predict(self._worker_inputs(worker, params, replica), ids)
 
     def _worker_inputs(self, worker: int, params: Params, replica: Params | None) -> Params:
         """Return the model that scores a worker, with the worker's state if the user's `evaluate` takes that."""

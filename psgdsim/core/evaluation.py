@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from operator import itemgetter
@@ -18,7 +18,7 @@ from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, EvaluationRow, Mod
 from psgdsim.core.metrics.measures import MetricFailed, MetricSet, SamplePredictions, wrap_metric_errors
 from psgdsim.core.param_mismatch import explain_param_mismatch
 from psgdsim.data.base import Dataset
-from psgdsim.data.streams import MAX_STREAMED_EVAL_ROWS, BatchSlots, StreamedRows
+from psgdsim.data.streams import MAX_STREAMED_EVAL_ROWS, BatchSlots, is_streamed
 from psgdsim.models.base import Model, batch_key, split_state
 
 __all__ = ["MAX_STREAMED_EVAL_ROWS", "Evaluator", "MetricSet"]
@@ -78,19 +78,40 @@ class Evaluator:
                 row |= self._measure_model(params, row["train_loss"], replicas if self.measures.needs_replicas else {})
                 row |= self._measure_predictions(full_params, replicas or {})
         except MetricFailed as error:
-            row[ERROR_KEY] = str(error)
-            if not self._logged_errors:
-                logger.info(f"{error}; the training continues")
-            self._logged_errors.add(str(error))
+            row[ERROR_KEY] = self._log_failure(error)
         return row
 
+    def _log_failure(self, error: MetricFailed) -> str:
+        """Log the first failure of a metric, and return the message."""
+        if not self._logged_errors:
+            logger.info(f"{error}; the training continues")
+        self._logged_errors.add(str(error))
+        return str(error)
+
     def evaluate_all(
-        self, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]] | None
+        self,
+        models: Sequence[Params],
+        replicas: Mapping[int, Sequence[Params]] | None,
+        absent: Collection[int] = (),  # noqa: ARG002
     ) -> list[EvaluationRow]:
-        """Return a row for each model; `replicas` has all models of each worker, and is otherwise as in `evaluate`."""
-        if replicas is None:
-            return [self.evaluate(model, None) for model in models]
-        return [self.evaluate(model, {rank: replicas[rank][i] for rank in replicas}) for i, model in enumerate(models)]
+        """Return a row for each model.
+
+        Args:
+            models: the models.
+            replicas: all models of each worker; otherwise as in `evaluate`.
+            absent: the workers that are down, whose samples count nevertheless unless they stay at sites.
+        """
+        return [self.evaluate(model, replicas_of_model(replicas, i)) for i, model in enumerate(models)]
+
+    def predict(self, params: Params, ids: np.ndarray) -> SamplePredictions | None:
+        """Return the predictions for the test samples `ids`; None if there are none."""
+        return self._predict(params, ids) if len(ids) else None
+
+    def predict_for_worker(
+        self, params: Params, ids: np.ndarray, _worker: int, replica: Params | None, /
+    ) -> SamplePredictions | None:
+        """Return the predictions of a worker's own model, if it has one."""
+        return self.predict(params if replica is None else self.with_state(replica), ids)
 
     def evaluate_worker(self, params: Params, worker: int) -> dict[str, float]:
         """Return the columns of `MetricSet.of_workers` for a model on one worker's test samples, where defined."""
@@ -138,7 +159,7 @@ class Evaluator:
             return None, None
         if self.model.facts.expected_loss is not None and len(inputs) * _num_values(params) > MAX_VALUES:
             return float(self.model.facts.expected_loss(params)), None
-        num, sample = self._rows_per_call(params, inputs, targets), self._subsample_ids(inputs)
+        num, sample = self._rows_per_call(params, inputs, targets), self._subsample_ids(inputs, len(inputs))
         rows = len(inputs if sample is None else sample)
         parts = [
             slice(start, start + num) if sample is None else sample[start : start + num]
@@ -158,24 +179,28 @@ class Evaluator:
             num = min(num, MAX_OUTPUTS // (width * max(inputs.shape[1:2] + targets.shape[1:2])))
         if self.dataset.has_images and any(leaf.ndim == 4 for leaf in jax.tree.leaves(params)):
             num = min(num, MAX_PIXELS // math.prod(inputs.shape[1:3]))
-        if isinstance(inputs, StreamedRows):
+        if is_streamed(inputs):
             num = min(num, MAX_OUTPUTS // math.prod(inputs.shape[1:]))
         return max(1, num)
 
     def _sample_limit(self, inputs: Array) -> int:
-        return self.max_rows or (MAX_STREAMED_EVAL_ROWS if isinstance(inputs, StreamedRows) else len(inputs))
+        return self.max_rows or (MAX_STREAMED_EVAL_ROWS if is_streamed(inputs) else len(inputs))
 
-    def _subsample_ids(self, inputs: Array) -> np.ndarray | None:
-        """Return the ids of the samples that are evaluated; None for all."""
+    def _subsample_ids(self, inputs: Array, num: int) -> np.ndarray | None:
+        """Return the ids of those of `num` samples that are evaluated; None for all."""
         if isinstance(inputs, BatchSlots):  # it has only the batches that are evaluated
             return None
         limit = self._sample_limit(inputs)
-        return rng.stream(0, "evaluation").choice(len(inputs), limit, replace=False) if len(inputs) > limit else None
+        return rng.stream(0, "evaluation").choice(num, limit, replace=False) if num > limit else None
 
     def _evaluated_ids(self, inputs: Array) -> np.ndarray:
         """Return the ids of the samples that are evaluated, ascending."""
-        sample = self._subsample_ids(inputs)
-        return np.arange(len(inputs)) if sample is None else np.sort(sample)
+        return self.choose_ids(inputs, len(inputs))
+
+    def choose_ids(self, inputs: Array, num: int) -> np.ndarray:
+        """Return which of `num` samples like `inputs` are evaluated, ascending."""
+        sample = self._subsample_ids(inputs, num)
+        return np.arange(num) if sample is None else np.sort(sample)
 
     @cached_property
     def _sum_metrics(self) -> Any:
@@ -245,7 +270,9 @@ class Evaluator:
         scored = {name: metric for name, metric in self.measures.metrics.items() if metric.score is not None}
         if not scored:
             return
-        inputs, targets = self.dataset.test_inputs[:2], self.dataset.test_targets[:2]
+        data = self.dataset
+        first = len(data.test_inputs) + np.arange(2) if data.sites else slice(2)  # as in `Dataset.trial_ids`
+        inputs, targets = data.test_inputs[first], data.test_targets[first]
         outputs = jax.eval_shape(self._predict_batch, params, inputs, targets)[0]
         are_logits = outputs.shape[:-1] == targets.shape or outputs.shape == targets.shape
         num_outputs = outputs.size // len(targets) * len(self._evaluated_ids(self.dataset.test_inputs))
@@ -316,6 +343,11 @@ class Evaluator:
             return first.astype(jnp.promote_types(first.dtype, jnp.float32)), columns
 
         return cached_jit(model, predict)
+
+
+def replicas_of_model(replicas: Mapping[int, Sequence[Params]] | None, number: int) -> dict[int, Params] | None:
+    """Return each worker's version of one of the models."""
+    return None if replicas is None else {rank: models[number] for rank, models in replicas.items()}
 
 
 def padded_batches(ids: np.ndarray, num: int) -> Iterator[tuple[np.ndarray, np.ndarray]]:

@@ -10,7 +10,7 @@ from operator import itemgetter
 from typing import Any, Literal, NamedTuple
 
 from psgdsim.base.units import horizon
-from psgdsim.core.metrics.base import MetricCriterion
+from psgdsim.core.metrics.base import MISSING_SITES_KEY, MetricCriterion
 
 TargetScore = float | Literal["stalled"] | None
 """The result of `Schedule.score`."""
@@ -138,7 +138,8 @@ class Schedule:
             return []
         metric, merit = target.criterion.metric, target.criterion.merit
         streak: list[dict[str, Any]] = []
-        for step, rows in groupby(evaluations, itemgetter("step")):
+        complete = (row for row in evaluations if not row.get(MISSING_SITES_KEY))
+        for step, rows in groupby(complete, itemgetter("step")):
             if step and self.is_evaluation(step) and len(streak) <= target.patience:
                 row = {"step": step, metric: target.criterion.best(rows)}
                 if not (streak and merit(row[metric]) <= merit(streak[0][metric])):

@@ -36,6 +36,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.param_mismatch import explain_param_mismatch
 from psgdsim.core.postprocessors import Postprocessor
+from psgdsim.core.site_evaluation import SiteEvaluator
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.stream_evaluation import StreamEvaluator
 from psgdsim.data.base import Dataset, Partition
@@ -508,6 +509,8 @@ class Task:
             kind = StreamEvaluator if isinstance(self.dataset, StreamDataset) else CustomLossEvaluator
         elif self.dataset.has_masks:
             kind = MaskedEvaluator
+        if self.dataset.sites:
+            return SiteEvaluator(self.model, self.dataset, self.evaluated_rows, self.measures, kind=kind)
         return kind(self.model, self.dataset, self.evaluated_rows, self.measures)
 
     @_shared_property

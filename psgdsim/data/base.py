@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Literal, NamedTuple
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple
 
 from psgdsim.base.io.model_metadata import ColumnScale
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
-from psgdsim.base.types import Array, Key, TorchSampleReader
+from psgdsim.base.types import HASHED_IF_SET, Array, Key, TorchSampleReader
 from psgdsim.data.other_names import DATASET_NAMES, PARTITION_NAMES
+from psgdsim.data.site_rows import Site
 from psgdsim.data.source import DataProvenance
 
 
@@ -44,6 +45,8 @@ class Dataset:
         stop_tokens: with masks, the tokens with which answers end.
         input_scale: how the columns of a table were scaled to give the inputs.
         target_scale: likewise for the target.
+        sites: the sites that each keep their own samples, by rank; set by psgdsim.
+        agreement: the sites' `Agreement`; likewise.
     """
 
     train_inputs: np.ndarray
@@ -67,6 +70,12 @@ class Dataset:
     stop_tokens: tuple[int, ...] = ()
     input_scale: ColumnScale | None = None
     target_scale: ColumnScale | None = None
+    sites: tuple[Site, ...] = field(default=(), metadata=HASHED_IF_SET)
+    agreement: Any = field(default=None, metadata=HASHED_IF_SET)
+
+    def trial_ids(self, ids: np.ndarray) -> np.ndarray:
+        """Return the ids on which to try a model before a run: `ids`, or with sites as many made-up samples."""
+        return ids + len(self.train_inputs) if self.sites else ids
 
     @property
     def class_names(self) -> tuple[str, ...]:
@@ -109,12 +118,22 @@ class DataDemand(NamedTuple):
         global_rows: the samples per step, over all workers.
         accumulation: the micro-batches per step.
         evaluated_rows: the scenario's `evaluate.max_rows`.
+        site: the rank of the site whose samples are loaded; None if the data has no sites. psgdsim's own loaders then
+            return a `SampleReader`.
+        count_terms: as in the model's `Facts`.
     """
 
     world_size: int
     global_rows: int
     accumulation: int = 1
     evaluated_rows: int | None = None
+    site: int | None = None
+    count_terms: Callable[[Any], Any] | None = None
+
+    @property
+    def is_site(self) -> bool:
+        """Whether the samples of one site are loaded."""
+        return self.site is not None
 
 
 @dataclass(frozen=True)

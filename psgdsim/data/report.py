@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from psgdsim.base.errors import MAX_NAME_LENGTH, format_list
@@ -10,7 +10,8 @@ from psgdsim.base.lazy import np
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.data.base import Dataset
 from psgdsim.data.blocks.stream_order import StreamDataset
-from psgdsim.data.streams import BatchSlots, StreamedRows
+from psgdsim.data.source import DataProvenance
+from psgdsim.data.streams import BatchSlots, is_streamed
 
 MAX_STORED_NAMES: Final = 100
 """The most names of one list in `summary.json`."""
@@ -26,6 +27,7 @@ def describe_dataset(dataset: Dataset) -> dict[str, Any]:
         "files": {split: _summarize_names(names) for split, names in source.files.items()},
         "skipped": {reason: _summarize_names(names) for reason, names in source.skipped.items()},
         "dropped": dict(source.dropped),
+        **({"filled": dict(source.filled)} if source.filled else {}),
         "inputs": {"shape": list(dataset.input_shape), "columns": _summarize_names(source.inputs)},
         "target": source.target,
         "classes": _summarize_names(source.classes),
@@ -39,27 +41,43 @@ def summary_lines(dataset: Dataset) -> list[str]:
     if (source := dataset.source) is None:
         return []
     train, test = (format_list(source.files.get(split, ()), 3) for split in ("train", "test"))
-    columns = f" from {format_list(source.inputs)}" if source.inputs else ""
-    classes = f"; {len(source.classes)} classes: {format_list(source.classes)}" if source.classes else ""
-    streamed = "; read batch by batch" if isinstance(dataset.train_inputs, StreamedRows) else ""
-    arrays = (
-        f"inputs: {' x '.join(map(str, dataset.input_shape))}{columns}{streamed}",
-        f"target: {source.target}{classes}",
-    )
     counts = _sample_counts(dataset)
     is_open_ended = isinstance(dataset, StreamDataset) and dataset.order.num_samples is None
     bound = "at least " if is_open_ended else ""
-    entries = [
+    lines = [
         f"train: {bound}{counts['train']:,} samples from {train}",
         f"test: {counts['test']:,} samples from {test or 'the same data'}",
-        *(() if dataset.has_batches else arrays),
-        *(f"skipped, {reason}: {format_list(names, 3)}" for reason, names in source.skipped.items()),
-        *(f"dropped, {reason}: {num:,}" for reason, num in source.dropped.items()),
+        *form_lines(dataset),
+        *source_lines(source),
     ]
-    description = [f"data: {line}" for line in entries]
+    return prefixed("data: ", lines)
+
+
+def form_lines(dataset: Dataset) -> list[str]:
+    """Return the lines about the inputs and the target, if psgdsim knows them."""
+    if (source := dataset.source) is None or dataset.has_batches:
+        return []
+    columns = f" from {format_list(source.inputs)}" if source.inputs else ""
+    classes = f"; {len(source.classes)} classes: {format_list(source.classes)}" if source.classes else ""
+    streamed = "; read batch by batch" if is_streamed(dataset.train_inputs) else ""
+    return [
+        f"inputs: {' x '.join(map(str, dataset.input_shape))}{columns}{streamed}",
+        f"target: {source.target}{classes}",
+    ]
+
+
+def source_lines(source: DataProvenance) -> list[str]:
+    """Return the lines about what a loader has left out, and what it has guessed."""
+    lines = [f"skipped, {reason}: {format_list(names, 3)}" for reason, names in source.skipped.items()]
+    lines += [f"dropped, {reason}: {num:,}" for reason, num in source.dropped.items()]
     if source.guesses:
-        description.append(Diagnostic("data-guess", f"data: guessed: {'; '.join(_unique_sentences(source.guesses))}"))
-    return description
+        lines.append(Diagnostic("data-guess", f"guessed: {'; '.join(_unique_sentences(source.guesses))}"))
+    return lines
+
+
+def prefixed(prefix: str, lines: Iterable[str]) -> list[str]:
+    """Return lines with a text in front; notes and warnings keep their codes."""
+    return [line.prefixed(prefix) if isinstance(line, Diagnostic) else prefix + line for line in lines]
 
 
 def example_lines(dataset: Dataset) -> list[str]:
@@ -72,15 +90,28 @@ def dataset_warnings(dataset: Dataset) -> list[Diagnostic]:
     """Return the signs that the user's files were not read as meant, one sentence each."""
     if (source := dataset.source) is None:
         return []
-    messages = [
-        Diagnostic(source.warning_codes.get(text, "suspect-data"), text) for text in _unique_sentences(source.warnings)
-    ]
-    if source.classes and len(unseen := np.setdiff1d(dataset.test_targets, dataset.train_targets)):
-        num = int(np.isin(dataset.test_targets, unseen).sum())
-        names = format_list([source.classes[label] for label in unseen])
-        text = f"{num:,} of {len(dataset.test_targets):,} test samples have classes that training lacks: {names}"
+    messages = source_warnings(source)
+    counts = class_counts(dataset, len(source.classes)) if source.classes else ()
+    if unseen := {source.classes[label]: test for label, (train, test) in enumerate(counts) if test and not train}:
+        share = f"{sum(unseen.values()):,} of {len(dataset.test_targets):,}"
+        text = f"{share} test samples have classes that training lacks: {format_list([*unseen])}"
         messages.append(Diagnostic("unseen-classes", text))
     return [warning.prefixed("data: ") for warning in messages]
+
+
+def source_warnings(source: DataProvenance) -> list[Diagnostic]:
+    """Return the warnings that a loader has recorded."""
+    texts = _unique_sentences(source.warnings)
+    return [Diagnostic(source.warning_codes.get(text, "suspect-data"), text) for text in texts]
+
+
+def class_counts(dataset: Dataset, num_classes: int) -> list[list[int]]:
+    """Return the training and the test samples of each class; empty for sites that have not counted theirs."""
+    if dataset.sites:
+        return [] if dataset.source is None else dataset.source.class_counts
+    splits = [np.ravel(split[:]) for split in (dataset.train_targets, dataset.test_targets)]
+    known = [split[(split >= 0) & (split < num_classes) & (split % 1 == 0)].astype(int) for split in splits]
+    return np.transpose([np.bincount(split, minlength=num_classes) for split in known]).tolist()  # type: ignore[no-any-return]
 
 
 def _sample_counts(dataset: Dataset) -> dict[str, int]:

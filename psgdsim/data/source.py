@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from psgdsim.base.types import HASHED_IF_SET, NOT_HASHED
+
 
 @dataclass
 class DataProvenance:
@@ -22,6 +24,9 @@ class DataProvenance:
         groups: the names of the groups, by number, if a column or the format gives each sample a group, such as a user.
         example: a sample of tokens as a text, with the learnt parts between « and ».
         warning_codes: the code of each warning, by warning text; kept apart, because caches store plain data.
+        filled: column -> the number of cells that were missing, and have been filled in.
+        class_counts: the training and the test samples of each class, if they were counted.
+        derived: a key of the data -> the facts that were taken from the samples, because the scenario lacks that key.
     """
 
     files: dict[str, list[str]] = field(default_factory=dict)
@@ -35,6 +40,13 @@ class DataProvenance:
     groups: list[str] = field(default_factory=list)
     example: str = ""
     warning_codes: dict[str, str] = field(default_factory=dict)
+    filled: dict[str, int] = field(default_factory=dict, metadata=HASHED_IF_SET)
+    class_counts: list[list[int]] = field(default_factory=list, metadata=NOT_HASHED)
+    derived: dict[str, str] = field(default_factory=dict, metadata=NOT_HASHED)
+
+    def derive(self, key: str, facts: str) -> None:
+        """Record facts that were taken from the samples, although the scenario's `key` could give them."""
+        self.derived[key] = facts
 
     def warn(self, code: str, text: str) -> None:
         """Record a warning."""

@@ -13,6 +13,7 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.system.limits import address_limit
 from psgdsim.base.tables import cells
 from psgdsim.base.user_code.home_thread import call_in_home_thread
+from psgdsim.data.site_rows import SiteRows
 
 MAX_LOADED_NBYTES: Final = 2**30
 """Larger data is streamed, unless the scenario says otherwise [byte]."""
@@ -117,17 +118,25 @@ def _max_loaded_nbytes() -> int:
     return MAX_LOADED_NBYTES if limit is None else min(MAX_LOADED_NBYTES, max(2**25, (limit - _RUNTIME_NBYTES) // 8))
 
 
+def is_streamed(rows: Any) -> bool:
+    """Whether inputs or targets are read on demand."""
+    return isinstance(rows, StreamedRows) or (isinstance(rows, SiteRows) and rows.is_streamed)
+
+
 def row_chunks(num_rows: int, row_nbytes: int) -> Iterator[slice]:
     """Yield slices of rows that are small enough to compute with."""
     num = 1 + cells.CHUNK_NBYTES // max(1, row_nbytes)
     return (slice(first, first + num) for first in range(0, num_rows, num))
 
 
-def as_kernel_argument(rows: np.ndarray | StreamedRows | BatchSlots, *, is_redrawn: bool = False) -> Any:
+def as_kernel_argument(rows: np.ndarray | StreamedRows | SiteRows | BatchSlots, *, is_redrawn: bool = False) -> Any:
     """Return an argument that compiled functions can index by sample ids; `is_redrawn` is for `RedrawnRows`."""
     if isinstance(rows, BatchSlots):
         return _register_static(_IdentityRows)()
-    if not isinstance(rows, StreamedRows):
+    if isinstance(rows, SiteRows) and not rows.is_streamed:
+        held = rows.rows if len(rows.rows) else rows.made_up
+        return _register_dataclass(_ShiftedRows)(jnp.asarray(held), jnp.int32(rows.first), jnp.int32(len(rows)))
+    if not isinstance(rows, StreamedRows | SiteRows):
         return jnp.asarray(rows)
     return _register_static(_HostRowFetcher)(
         None if is_redrawn and isinstance(rows, RedrawnRows) else weakref.proxy(rows)
@@ -138,13 +147,27 @@ def as_kernel_argument(rows: np.ndarray | StreamedRows | BatchSlots, *, is_redra
 class _HostRowFetcher:
     """Fetches rows from the host. The reference is weak, because jax keeps compiled functions after a run ends."""
 
-    rows: StreamedRows | None
+    rows: StreamedRows | SiteRows | None
 
     def __getitem__(self, ids: Any) -> Any:
         if (rows := self.rows) is None:
             return None
         result = shape_struct((*ids.shape, *rows.shape[1:]), jax.dtypes.canonicalize_dtype(rows.dtype))
         return jax.pure_callback(lambda ids: rows[np.asarray(ids)], result, ids, vmap_method="expand_dims")
+
+
+@dataclass(frozen=True, eq=False)
+class _ShiftedRows:
+    """The rows of the sites that a process holds. Trial ids get any of them, and the ids of other sites get NaN."""
+
+    rows: Any
+    first: Any
+    first_trial: Any
+
+    def __getitem__(self, ids: Any) -> Any:
+        num = len(self.rows)
+        places = jnp.where(ids >= self.first_trial, ids % num, jnp.where(ids >= self.first, ids - self.first, num))
+        return jnp.asarray(self.rows).at[places].get(mode="fill")
 
 
 @dataclass(frozen=True)
@@ -158,3 +181,8 @@ class _IdentityRows:
 @functools.cache
 def _register_static(kind: type) -> Any:
     return jax.tree_util.register_static(kind)
+
+
+@functools.cache
+def _register_dataclass(kind: type) -> Any:
+    return jax.tree_util.register_dataclass(kind)

@@ -14,7 +14,7 @@ from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.parts.settings import DataPath
-from psgdsim.base.types import Params, TorchSampleReader
+from psgdsim.base.types import NOT_HASHED, Params, TorchSampleReader
 from psgdsim.base.xla.jit import HeldArrays
 from psgdsim.compat.arguments import MODEL_ARGUMENTS, with_flat_names
 from psgdsim.compat.keys import LegacyFlag
@@ -27,6 +27,9 @@ StateMode = Literal["auto", "recomputed", "shared", "separate"]
 
 STATE_KEY: Final = "state"
 """The key that holds the model state in the parameter dict."""
+
+TERMS_KEY: Final = ".terms"
+"""The key in `UserLoss.scores` of each row's share of the terms that the values are means over, if they are counted."""
 
 _AUGMENTATION_SALT: Final = 2**31
 """Folded into a batch's key; models fold small numbers into the same key, one for each dropout layer."""
@@ -80,7 +83,8 @@ class ModelContext(NamedTuple):
     all targets are 0 or 1, and `read_tokenizer()` returns the data's `tokenizers.Tokenizer`, if any. `train_rows` has
     all training inputs and targets. `no_round_reason` says why a worker's round cannot be one call of the user's
     training code, and is None if such a call is possible. `is_divided` says whether workers or micro-batches share a
-    step. `inherited` is the metadata of the initial weights.
+    step. `inherited` is the metadata of the initial weights. With data at sites, a model must be tried only on the
+    made-up samples from `first_trial_id` on.
     """
 
     inputs: Any
@@ -104,6 +108,7 @@ class ModelContext(NamedTuple):
     stop_tokens: tuple[int, ...] = ()
     target_scale: ColumnScale | None = None
     inherited: ModelMetadata = ModelMetadata()
+    first_trial_id: int = 0
 
     @property
     def has_batches(self) -> bool:
@@ -331,6 +336,7 @@ class Facts:
         of_optimizer: the keys of the scenario's `optimizer` that the user's training code uses; None if there is no
             such code.
         active_parameters: the number of parameters that each token uses, if not all.
+        count_terms: `(batch) -> number` of the terms in the mean of the user's loss, if the user counts them.
     """
 
     expected_loss: Callable[[Params], jax.Array] | None = None
@@ -347,6 +353,7 @@ class Facts:
     blocks: tuple[int, int] | None = None
     of_optimizer: tuple[str, ...] | None = None
     active_parameters: int | None = None
+    count_terms: Callable[[Any], Any] | None = field(default=None, metadata=NOT_HASHED)
 
 
 @dataclass(frozen=True, kw_only=True)

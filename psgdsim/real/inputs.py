@@ -32,7 +32,7 @@ InputDigests = Mapping[str, Mapping[str, str]]
 def coordinator_digests(scenario: Scenario, dataset: Dataset, *, is_local: bool) -> InputDigests:
     """Return the digests of the inputs that must be the same everywhere; local ranks read the very same data."""
     exempt = _exempt_inputs(scenario)
-    files = plugin_files(scenario) | ({} if is_local else data_files(scenario))
+    files = plugin_files(scenario) | ({} if is_local else data_files(scenario, has_sites=False))
     digests = _hash_inputs({name: paths for name, paths in files.items() if _normalize_name(name) not in exempt})
     loaded = {} if is_local else _dataset_digests(scenario, dataset)
     return digests | {name: digest for name, digest in loaded.items() if name not in exempt}
@@ -44,7 +44,8 @@ def _exempt_inputs(scenario: Scenario) -> set[str]:
     if not names:
         return set()
     data = scenario_objects(scenario).get("data")
-    known = [*map(_normalize_name, input_files(scenario)), *([data.kind] if data else [])]
+    paths = [*input_files(scenario, has_sites=False), *scenario.data.sample_paths()]
+    known = [*dict.fromkeys(map(_normalize_name, paths)), *([data.kind] if data else [])]
     for name in names:
         if _normalize_name(name) not in known:
             warn(
@@ -79,7 +80,7 @@ def script_digests(script: Script, names: Collection[str]) -> dict[str, dict[str
 def rank_digests(scenario: Scenario, dataset: Dataset, names: Collection[str]) -> InputDigests:
     """Return the digests of the named inputs on this machine."""
     has_data = not all(map(_is_plugin, names))
-    files = plugin_files(scenario) | (data_files(scenario) if has_data else {})
+    files = plugin_files(scenario) | (data_files(scenario, has_sites=False) if has_data else {})
     digests = _hash_inputs({name: files[name] for name in names if name in files})
     return digests | (_dataset_digests(scenario, dataset) if has_data else {})
 
@@ -89,7 +90,9 @@ def _dataset_digests(scenario: Scenario, dataset: Dataset) -> dict[str, dict[str
     columns = () if dataset.input_scale is None else dataset.input_scale.names
     digests = {DATA_LAYOUT: hashlib.sha256(repr((columns, dataset.class_names)).encode()).hexdigest()}
     digests[DATA_SIZE] = str(dataset.epoch_samples)
-    if (data := scenario_objects(scenario).get("data")) is not None:
+    if (
+        data := scenario_objects(scenario).get("data")
+    ) is not None and not dataset.sites:  # it may hold a site's samples
         digests[data.kind] = data.digest
     return {name: {"": digest[:DIGEST_LENGTH]} for name, digest in digests.items()}
 
@@ -145,7 +148,7 @@ def find_mismatches(expected: InputDigests, reported: InputDigests) -> Iterator[
 
 def _mismatch_advice(name: str) -> str:
     if name == DATA_LAYOUT:
-        return "the parameters then mean other things there, so give all files the same ones, in the same order"
+        return "the parameters then mean other things there; copy the files, or let data.sites reconcile them"
     if name == DATA_SIZE:
-        return "`epochs` count the coordinator's samples, and averages are not weighted by each machine's own number"
+        return "`epochs` and weights count the coordinator's samples; copy the files, or set data.sites"
     return f"copy it there, or add {_strip_prefix(name)} to real.may_differ if that is meant"

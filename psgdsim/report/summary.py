@@ -19,6 +19,7 @@ from psgdsim.report.next_step import SUGGESTED_COMPUTE, suggest_next_command
 from psgdsim.report.personal import CLIENT_MEAN_COLUMNS
 from psgdsim.report.run_setup import has_free_gradients, method_name, network_name
 from psgdsim.report.scripts import script_rows
+from psgdsim.report.sites import sites_table
 from psgdsim.report.units import bytes_text, number_text
 from psgdsim.runs.results.traffic import checkpoint_note
 from psgdsim.scenario.stored import scenario_data
@@ -47,6 +48,8 @@ def summary_blocks(
     """Yield a run's summary table between the rows `above` and `below`, then the command to try next."""
     rows = summary_rows(summary, _stored_scenario(folder))
     yield TextTable((), [*above, *rows.items(), *below, ("folder", VerbatimText(str(folder)))])
+    if summary.get("sites"):
+        yield sites_table(summary)
     if line := suggest_next_command(summary, folder, has_free_gradients="compute" in rows):
         yield line
 

@@ -12,6 +12,8 @@ from psgdsim.scenario.warnings.slow_broadcast import broadcast_may_be_slow
 
 def is_needed(scenario: Scenario) -> bool:
     """Whether a scenario can fail or need a warning for a reason not visible in the scenario file."""
+    if scenario.data.sites:
+        return True
     data, model, strategy = scenario.data.build(), scenario.model.build(), scenario.strategy.build()
     parts, evaluate = [scenario.codec, scenario.optimizer, scenario.strategy], scenario.evaluate
     is_plain = (
@@ -54,6 +56,6 @@ def dry_run(scenario: Scenario) -> Experiment:
 
 def _trace_gradient(experiment: Experiment) -> None:
     task = experiment.task
-    ids = np.zeros(max(1, task.global_rows // experiment.world_size), np.int32)
+    ids = task.dataset.trial_ids(np.zeros(max(1, task.global_rows // experiment.world_size), np.int32))
     batch = task.dataset.train_inputs[ids], task.dataset.train_targets[ids], ids
     jax.eval_shape(jax.grad(task.model.train_loss), task.backward.shapes, *batch)

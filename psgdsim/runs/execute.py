@@ -28,6 +28,7 @@ from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.non_defaults import non_default_settings
+from psgdsim.scenario.site_keys import with_implied_sites
 from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 
 
@@ -60,12 +61,14 @@ def prepare(
     stage: Callable[[str], None] | None = None,
 ) -> Iterator[PreparedRun]:
     """Read a scenario's inputs and build the experiment; call `execute` within the block."""
-    workload = make_workload(resolved, mode)
+    is_spread = mode == "real" and (machines is not None or resolved.real.processes == "manual")
+    workload = make_workload(with_implied_sites(resolved) if is_spread else resolved, mode)
     if stage is not None:
         stage(workload.loading_stage)
     started = time.perf_counter()
     with workload.set_up_process(machines):
-        identity = start.identity or compute_identity(resolved, mode)  # hash first, so later edits do not count as read
+        # The inputs are hashed first, so that later edits do not count as read.
+        identity = start.identity or compute_identity(resolved, mode, workload.scenario)
         identity = replace(identity, probe=identity.probe or start.probe)
         experiment = workload.build(start)
         identity = replace(identity, derived={**identity.derived, **_derived_settings(resolved, experiment.scenario)})
@@ -117,7 +120,7 @@ def _open_run(
     try:
         yield ActiveRun(experiment, start, prepared.machines, live, progress)
     except ScenarioError:  # nothing was started
-        discard_run_folder(live, is_new=is_new)
+        discard_run_folder(live, is_new=is_new, is_resumed=start.agreement is not None)
         raise
     except BaseException:
         live.end()

@@ -19,6 +19,7 @@ from psgdsim.core import run_checkpoints
 from psgdsim.core.metrics.base import metric_values
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Outcome
+from psgdsim.data.sites.agreement import AGREEMENT_FILE, Agreement
 from psgdsim.runs import results
 from psgdsim.runs.results import backup, recovery
 from psgdsim.runs.results.identity import RunIdentity, device_kinds
@@ -45,6 +46,7 @@ class RunStart(NamedTuple):
         totals: the totals of a resumed run's earlier commands.
         move_warning: the warning for a real run that began on other machines and continues on this machine.
         probe: as in `RunIdentity`.
+        agreement: what the sites of a resumed run have agreed on.
     """
 
     scenario_text: str
@@ -58,6 +60,7 @@ class RunStart(NamedTuple):
     totals: RunTotals = RunTotals()
     move_warning: Diagnostic | None = None
     probe: Mapping[str, Any] | None = None
+    agreement: Agreement | None = None
 
 
 def create_run_folder(
@@ -71,6 +74,8 @@ def create_run_folder(
         identity.write(folder)
         results.write_text(folder / AS_WRITTEN, start.scenario_text)
         results.write_text(folder / backup.SCENARIO, scenario.dump(experiment.scenario))  # now it can be resumed
+        if (agreement := experiment.task.dataset.agreement) is not None:
+            results.write_text(folder / AGREEMENT_FILE, agreement.as_json().decode())
         backup.continue_output(folder)
         if start.state is not None and start.reused_run.source is not None:
             _copy_rows(start.reused_run.source, folder)
@@ -100,11 +105,13 @@ def _copy_rows(source: Path, folder: Path) -> None:
         shutil.copyfile(original, run_checkpoints.row_file(folder).path)
 
 
-def discard_run_folder(live: LiveResultsWriter, *, is_new: bool) -> None:
+def discard_run_folder(live: LiveResultsWriter, *, is_new: bool, is_resumed: bool = False) -> None:
     """Remove the files of a rejected run, and also the folder if the run created the folder."""
     live.discard()
     for name in backup.SETTINGS_FILES:
         (live.run_folder / name).unlink()
+    if not is_resumed:  # all attempts of a run share it
+        (live.run_folder / AGREEMENT_FILE).unlink(missing_ok=True)
     if is_new:
         live.run_folder.rmdir()
 

@@ -57,15 +57,20 @@ class RestartLoop:
         self._views = totals.views
         self._downtimes = DowntimeLog(totals.downtimes)
 
-    def run(self, attempt: Callable[[Experiment, RestartTracker], Outcome]) -> Outcome:
-        """Return the outcome of the last attempt that has trained, with the error of the very last."""
+    def run(self, attempt: Callable[[Experiment, RestartTracker], Outcome], port: int | None = None) -> Outcome:
+        """Return the outcome of the last attempt that has trained, with the error of the very last.
+
+        Args:
+            attempt: runs one attempt.
+            port: where workers that were started by hand have joined before the run, if they have.
+        """
         from psgdsim.real import last_steps
         from psgdsim.real.coordinator.restarts import RestartTracker
 
         folder = self._folder
         restarts = RestartTracker(self._experiment, lambda: bool(run_checkpoints.saved_steps(folder)))
         restarts.history = self._earlier_history()
-        restarts.downtimes = self._downtimes
+        restarts.downtimes, restarts.port = self._downtimes, port
         self._live.extra_status = partial(self._status_entry, restarts)
         outcome = self._add_earlier_totals(attempt(self._experiment, restarts))
         while restarts.is_due:

@@ -28,6 +28,7 @@ from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import ProgressCallback
+from psgdsim.data.sites.agreement import read_agreement
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard
 from psgdsim.runs.console import ConsoleCallbacks, console
@@ -348,7 +349,7 @@ def _plan_resume(
         identity = _resumed_identity(original, identity)
     warnings += with_code("outdated-run", _correction_warnings(run))
     text = _updated_scenario_text(run.folder, original, now)
-    return before, now, RunStart(text, state, identity, warnings=tuple(warnings))
+    return before, now, RunStart(text, state, identity, warnings=tuple(warnings), agreement=read_agreement(run.folder))
 
 
 def _with_stored_kinds(folder: Path, objects: UserObjects) -> UserObjects:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim import scenario
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError, format_list
 from psgdsim.base.libraries import torch_versions
 from psgdsim.base.output.diagnostics import Diagnostic, no_effect, with_code
 from psgdsim.base.output.log import logger, warn
@@ -22,6 +22,7 @@ from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
 from psgdsim.core.timeline_budget import EXPLAINED_EVENTS
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import example_lines
+from psgdsim.data.sites.agreement import Agreement
 from psgdsim.real.launchers import devices
 from psgdsim.real.net.tls import CERTS_VARIABLE
 from psgdsim.runs import dry_run
@@ -36,6 +37,7 @@ from psgdsim.runs.without_accelerator import without_accelerator
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.memory import check_memory
+from psgdsim.scenario.building.sites import SiteAccess, absent_sites, access_for_timing
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.relay import relay_warnings
 from psgdsim.scenario.experiment import Experiment, build
@@ -57,6 +59,8 @@ class StrategyWorkload(Workload):
     loading_stage = "reading the data"
     _compiled_before: float
     _attempts: RestartLoop
+    _machines: HostsFile | None = None
+    _survey_port: int | None = None
 
     def check(self, **_placement: bool) -> None:
         """Refuse the settings that real mode cannot follow."""
@@ -68,6 +72,11 @@ class StrategyWorkload(Workload):
         """Load the data and trace the model, unless the scenario file shows that the two are compatible."""
         check_memory(self.scenario)
         lines = []
+        if (absent := absent_sites(self.scenario)) and self.scenario.real.processes == "manual":
+            advice = "`psgdsim check --site NAME` tries a site's files there"
+            return self.scenario.strategy.kind, [
+                f"data: not read, because this machine lacks the files of {format_list(absent)}; {advice}"
+            ]
         if dry_run.is_needed(self.scenario):
             with without_accelerator():  # the scenario may be for other machines
                 experiment = dry_run.dry_run(self.scenario.model_copy(update={"sweep": None}))
@@ -77,6 +86,7 @@ class StrategyWorkload(Workload):
     @contextmanager
     def set_up_process(self, machines: HostsFile | None, /) -> Iterator[None]:
         """Limit the threads of this process and of local ranks, and configure jax."""
+        self._machines = machines
         with within_limits(self.scenario, self.mode, machines):
             if _computes_here(self.scenario, self.mode) and devices.usable_gpus():
                 devices.prepare(self.scenario, is_real=False)
@@ -95,8 +105,19 @@ class StrategyWorkload(Workload):
             effective = effective.model_copy(update=dict.fromkeys(ignored))
         is_timed = self.mode == "sim" or effective.real.emulate != "none"
         reused = start.cache and start.cache.experiment(effective, start.reused_run.source, time.perf_counter)
-        with device_context(self.scenario, self.mode):
-            return reused or build(effective, clock=time.perf_counter, is_timed=is_timed)
+
+        def build_with(agreement: Agreement | None) -> Experiment:
+            access = SiteAccess(None if self.mode == "sim" else (), agreement)
+            with device_context(self.scenario, self.mode):
+                return reused or build(effective, clock=time.perf_counter, is_timed=is_timed, access=access)
+
+        if self.mode == "sim" or not effective.data.sites or start.agreement is not None:
+            return build_with(start.agreement)
+        from psgdsim.real.coordinator.site_survey import survey_sites
+
+        text = scenario.dump(with_all_plugins(effective))
+        experiment, self._survey_port = survey_sites(effective, text, self._machines, build_with)
+        return experiment
 
     def _ignored_keys(self) -> list[str]:
         return [key for key in NULL_IN_REAL_MODE if self.mode == "real" and getattr(self.scenario, key) is not None]
@@ -127,7 +148,7 @@ class StrategyWorkload(Workload):
         if outcome is None and self.mode == "sim":
             outcome = _simulate(run)
         elif outcome is None:
-            outcome = _run_real_ranks(run, self._attempts)
+            outcome = _run_real_ranks(run, self._attempts, self._survey_port)
         check_divergence(run.experiment, outcome)
         log_cut_timeline(run.experiment, outcome)
         return outcome
@@ -141,11 +162,11 @@ class StrategyWorkload(Workload):
         summary = summarize(run.experiment, self.mode, outcome, wall, compiling)
         return summary | run.live.best.summary() | self._attempts.summary()
 
-    def retime(self, _folder: Path, /) -> tuple[Experiment, Outcome]:
+    def retime(self, folder: Path, /) -> tuple[Experiment, Outcome]:
         """Run the strategy again, without values if possible."""
         from psgdsim.sim.run import run_clock
 
-        experiment = build(self.scenario, clock=time.perf_counter)
+        experiment = build(self.scenario, clock=time.perf_counter, access=access_for_timing(self.scenario, folder))
         return experiment, run_clock(replace(experiment, timeline_events=EXPLAINED_EVENTS))
 
     def can_share_values(self) -> bool:
@@ -204,7 +225,7 @@ def _simulate(run: ActiveRun) -> Outcome:
     return outcome
 
 
-def _run_real_ranks(run: ActiveRun, attempts: RestartLoop) -> Outcome:
+def _run_real_ranks(run: ActiveRun, attempts: RestartLoop, port: int | None) -> Outcome:
     from psgdsim.real import inputs
     from psgdsim.real.coordinator.run import run_real
     from psgdsim.runs.emulation import group_factory
@@ -221,7 +242,7 @@ def _run_real_ranks(run: ActiveRun, attempts: RestartLoop) -> Outcome:
         inputs=inputs.coordinator_digests(for_workers, run.experiment.task.dataset, is_local=is_local),
         make_group=group_factory(run.experiment, has_hosts=run.machines is not None),
     )
-    outcome = attempts.run(lambda resumed, restarts: run_attempt(resumed, text, restarts=restarts))
+    outcome = attempts.run(lambda resumed, restarts: run_attempt(resumed, text, restarts=restarts), port)
     outcome.warnings += with_code("placement", relay_warnings(run.experiment.scenario, run.machines, outcome))
     return outcome
 
@@ -235,6 +256,11 @@ def _refuse_simulation_only(resolved: Scenario) -> None:
                 f"{key}: real mode cannot carry these out; got {len(getattr(resolved, key))} in scenario "
                 f"{resolved.name!r}: use {emulation}, {sim_mode_advice()}, or {setting_advice(key, '[]')}"
             )
+    if resolved.data.sites and resolved.max_steps == 0:
+        raise ScenarioError(
+            "max_steps: expected at least 1 with data.sites in real mode, because only running workers read the data; "
+            "evaluate.at_start scores the initial model"
+        )
     if not resolved.model.build().has_values:
         raise ScenarioError(
             f"model: {resolved.model.kind!r} has no values that could be trained for real: use {sim_mode_advice()}"

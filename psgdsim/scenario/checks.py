@@ -18,6 +18,7 @@ from psgdsim.models.base import Model, StateMode
 from psgdsim.models.sized import transformer_shape
 from psgdsim.scenario.codec_facts import declared_facts
 from psgdsim.scenario.fields import ScenarioFields
+from psgdsim.scenario.site_keys import site_conflicts
 from psgdsim.scenario.yaml.document import KeyPath
 
 
@@ -65,6 +66,7 @@ def part_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
     """Yield the offending path and the message for each conflict between a scenario's parts."""
     if scenario.model.build().facts.of_optimizer is None:
         yield from optimizer_conflicts(scenario, scenario.optimizer.build(), repr(scenario.optimizer.kind))
+    yield from site_conflicts(scenario)
     yield from _model_conflicts(scenario)
     yield from _timed_as_conflicts(scenario)
     yield from evaluation_conflicts(scenario, scenario.model.build())
@@ -149,19 +151,31 @@ def build_metric_set(scenario: ScenarioFields, model: Model, *, has_test_samples
     if model.scores_clients:
         of_loss = {name: goal for name, goal in of_loss.items() if name.startswith("test_")}
     is_personal = model.scores_clients or strategy.models.is_personal
-    if scenario.evaluate.per_worker or (is_personal and has_test_samples and model.facts.has_values):
+    can_score = has_test_samples and model.facts.has_values
+    scores_own_models = scenario.evaluate.per_worker or (is_personal and can_score)
+    if scores_own_models or (scenario.data.sites and can_score):
         of_workers = ["test_loss"] if model.own_loss is None or model.own_loss.has_loss else []
         of_workers += ["test_accuracy"] if model.has_accuracy else []
         of_workers += [name for name in of_loss if name.startswith("test_")]
         of_workers += [name for name, metric in metrics.items() if metric.score is not None]
     have_own_models = not strategy.models.is_replicated and 0 in strategy.counting_ranks(scenario.world_size)
     have_own_models |= is_personal
-    is_wanted = bool(of_workers) or any(metric.needs_replicas for metric in metrics.values())
+    is_wanted = (scores_own_models and bool(of_workers)) or any(metric.needs_replicas for metric in metrics.values())
     needs_replicas, is_private = have_own_models and is_wanted, strategy.updates.privacy is not None
     measures = MetricSet(metrics, of_workers, needs_replicas=needs_replicas, of_loss=of_loss, is_private=is_private)
+    if scenario.data.sites:
+        measures = replace(measures, unmerged=_unmerged_columns(measures, model))
     return replace(
         measures, scores_own_models=scenario.evaluate.per_worker and bool(of_workers) and not model.scores_clients
     )
+
+
+def _unmerged_columns(measures: MetricSet, model: Model) -> tuple[str, ...]:
+    """Return the columns that sums from sites do not give; of a user's `evaluate`, only loss and accuracy are means."""
+    unmerged = [name for name, metric in measures.metrics.items() if not metric.is_mergeable]
+    if model.own_loss is not None and model.own_loss.is_whole and not model.scores_clients:
+        unmerged += [name for name in measures.of_loss if name != "train_accuracy"]
+    return tuple(unmerged)
 
 
 def metric_goals(scenario: ScenarioFields, model: Model) -> dict[str, Goal]:

@@ -14,7 +14,8 @@ from psgdsim.base.errors import ScenarioError, format_value, name_hint
 
 _FOLDER: Final = "scenarios"
 _CHUNKS: Final = {"nccl": "channels: 2, chunk: 1 MiB", "gloo": "chunk: 1 MiB"}
-_PATH: Final = re.compile(r"(?<=\bpath: )[\w./-]+")
+_PATH: Final = re.compile(r"(?<=\bpath: )([\w./-]|\$\{site\})+")
+_SITE: Final = "${site}"
 _RING: Final = "\nstrategy: {kind: all_reduce, algorithm: ring"
 
 
@@ -45,7 +46,14 @@ def bundled_file(path: Path) -> Path | None:
     if path.parts[:1] != (_FOLDER,) or ".." in path.parts or Path(_FOLDER).exists() or not examples():
         return None
     file = papers_folder().parent.joinpath(*path.parts[1:])
-    return file if file.suffix and os.path.isfile(file) else None  # noqa: PTH113 - any text, without an error
+    return file if file.suffix and _files_named(file) else None
+
+
+def _files_named(path: Path) -> list[Path]:
+    """Return the file at a path, or the files of all sites if its name has `${site}`."""
+    if _SITE in path.name:
+        return sorted(path.parent.glob(path.name.replace(_SITE, "*")))
+    return [path] if os.path.isfile(path) else []  # noqa: PTH113 - any text, without an error
 
 
 def use_bundled_files(data: dict[str, Any]) -> None:
@@ -94,8 +102,8 @@ def _find_example(name: str) -> Path:
 def needed_files(name: str) -> list[str]:
     """Return the names of the neighbouring files that a bundled scenario reads, such as a script or data."""
     source = _find_example(name)
-    names = (Path(path).name for path in _PATH.findall(source.read_text(encoding="utf-8")))
-    return [file_name for file_name in dict.fromkeys(names) if (source.parent / file_name).is_file()]
+    paths = _PATH.finditer(source.read_text(encoding="utf-8"))
+    return [*dict.fromkeys(file.name for path in paths for file in _files_named(source.parent / Path(path[0]).name))]
 
 
 def copy_example(name: str, preset: str | None = None) -> Path:
@@ -110,7 +118,9 @@ def copy_example(name: str, preset: str | None = None) -> Path:
     """
     source, needed = _find_example(name), needed_files(name)
     text = source.read_text(encoding="utf-8")
-    text = _PATH.sub(lambda path: Path(path[0]).name if Path(path[0]).name in needed else path[0], text)
+    text = _PATH.sub(
+        lambda path: Path(path[0]).name if _files_named(source.parent / Path(path[0]).name) else path[0], text
+    )
     contents = {Path(file_name): (source.parent / file_name).read_bytes() for file_name in needed}
     contents = {file: content for file, content in contents.items() if not _has_content(file, content)}
     contents[Path(source.name)] = (text if preset is None else _with_tcp_preset(text, preset)).encode()

@@ -13,7 +13,7 @@ from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ScenarioError, format_error, value_errors_as
 from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.io.row_series import LazyRows
-from psgdsim.base.lazy import jax
+from psgdsim.base.lazy import jax, np
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.randomness.factory_rng import seeded_without_lock
 from psgdsim.base.types import BROADCAST, WORKER_STATE, Params, PersonalParams
@@ -30,6 +30,7 @@ from psgdsim.core.task import Task
 from psgdsim.core.timeline_budget import TIMELINE_EVENTS, TimelineBudget
 from psgdsim.core.trace import LONG_RUN_EVENTS, LONG_RUN_STEPS, MAX_EVENTS, Outcome, RankLog, RankReport, TraceLevel
 from psgdsim.data.report import summary_lines as data_lines
+from psgdsim.data.sites.report import site_lines
 from psgdsim.models.base import Model
 from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.calibration import Clock, resolve_compute
@@ -42,11 +43,13 @@ from psgdsim.scenario.building.custom_training import (
 )
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
 from psgdsim.scenario.building.flops import BatchTimeReason, resolve_flops_by_size
-from psgdsim.scenario.building.initial_metadata import align_dataset, task_metadata
+from psgdsim.scenario.building.initial_metadata import task_metadata
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, build_partition, inherited_metadata, load_data
 from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
 from psgdsim.scenario.building.purity import check_parts, seeded_compute
+from psgdsim.scenario.building.site_rules import check_site_task, site_notes
+from psgdsim.scenario.building.sites import SiteAccess
 from psgdsim.scenario.building.tcp_preset import network_notes, simulated_network
 from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large_model
 from psgdsim.scenario.checks import build_metric_set, metric_goals
@@ -259,10 +262,16 @@ class Experiment:
         """Return the notes on data, model, measures and faults that are shown before a run."""
         task, fault_lines = self.task, [line for fault in self.faults for line in fault.lines()]
         model_lines = [*task.model.lines(), *custom_training_lines(self.scenario, task.model)]
-        parts = [*data_lines(task.dataset), *model_lines, *task.measures.lines(), *privacy_lines(task)]
+        parts = [*self._data_lines(), *model_lines, *task.measures.lines(), *privacy_lines(task)]
         if note := self.strategy.describe(task, self.world_size):
             parts += note.splitlines()
         return [*parts, *fault_lines, *self._host_lines(), *self._trace_lines()]
+
+    def _data_lines(self) -> list[str]:
+        dataset = self.task.dataset
+        if not dataset.sites:
+            return data_lines(dataset)
+        return [*site_lines(dataset), *site_notes(self.strategy, self.scenario.strategy.kind, self.task)]
 
     def _host_lines(self) -> list[str]:
         hosts = self.scenario.hosts
@@ -414,6 +423,7 @@ def build(
     is_timed: bool = True,
     trained: ModelMetadata | None = None,
     steps_per_epoch: int | None = None,
+    access: SiteAccess | None = None,
 ) -> Experiment:
     """Build the parts that a scenario names and load the data.
 
@@ -423,6 +433,7 @@ def build(
         is_timed: whether the compute model is needed. If not, nothing is computed and no accelerator is started.
         trained: the model metadata of a finished run, whose classes and scales apply even if the data has changed.
         steps_per_epoch: the value at a real run's coordinator, whose data may have another size than this machine's.
+        access: the data's sites whose files this process reads; None for all.
 
     Returns:
         The experiment. In `Experiment.scenario`, a machine-dependent compute model is replaced by the constant that was
@@ -434,9 +445,8 @@ def build(
             a clock.
     """
     refuse_script(scenario)
-    dataset = load_data(scenario)
     inherited = inherited_metadata(scenario)
-    dataset = align_dataset(trained or inherited, dataset)
+    dataset = load_data(scenario, trained or inherited, access)
     rows = dataset.epoch_samples
     strategy: Strategy = scenario.strategy.build(scenario.seed)
     partition = build_partition(scenario, dataset)
@@ -473,6 +483,8 @@ def build(
     task = with_accountant(scenario, strategy.updates.privacy, _with_metrics(scenario, strategy, task))
     _check_task(scenario, strategy, task)
     check_attackable(scenario, task)
+    if dataset.sites:
+        check_site_task(scenario, strategy, task)
     if (large := large_model(scenario, task)) is not None:
         _check_shapes(scenario, large.task(task))
         _check_task(scenario, strategy, large.task(task))
@@ -586,7 +598,9 @@ def _with_metrics(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
         raise ScenarioError(f"scenario {scenario.name!r}: {on_test[0]} needs test samples; {got}")
     if not measures.goals:
         return task
-    if measures.of_workers:
+    if task.dataset.sites:
+        measures = replace(measures, test_shards=[np.asarray(site.test_ids, int) for site in task.dataset.sites])
+    elif measures.of_workers:
         blocks = task.blocks(strategy.steps.num_blocks(scenario.world_size))
         shards = [blocks.shard(block) for block in range(len(blocks.rows))]
         measures = replace(measures, test_shards=partition_test_samples(task.dataset, shards, scenario.seed))

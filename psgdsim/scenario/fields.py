@@ -251,8 +251,9 @@ class RealMode(Section):
         default="local",
         description="local: start the workers here; manual: wait for `psgdsim worker --connect HOST:PORT`",
     )
-    servers: Literal["local"] | None = Field(
-        default=None, description="local: start the servers here, even with processes: manual; null: like the workers"
+    servers: Literal["local", "manual"] | None = Field(
+        default=None,
+        description="with processes: manual: where the servers start; null: here with data.sites, otherwise by hand",
     )
     relay: Literal["local"] | None = Field(
         default=None,

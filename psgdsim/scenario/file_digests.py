@@ -6,16 +6,18 @@
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
 from psgdsim.base.system.files import HAS_CHANGE_TIME
 from psgdsim.data.reading.cache import get_or_compute
+from psgdsim.data.reading.files import is_visible
 
 MIN_CACHED_NBYTES: Final = 2**26
 """The hash of a larger file is kept in the user's cache, as every starting rank needs the hash [byte]."""
@@ -28,6 +30,9 @@ MAX_FILES: Final = 2000
 
 DIGEST_LENGTH: Final = 16
 
+_RESULT_MARKERS: Final = frozenset({"fingerprint.json", "link_series.csv", "sweep.csv"})
+"""Files that mark a folder as results rather than input, even inside the data folder."""
+
 FilesByName = Mapping[str, Path]
 """The files of one input, by name within the input."""
 
@@ -35,6 +40,29 @@ FilesByName = Mapping[str, Path]
 def name_input_files(text: str, files: Sequence[Path]) -> FilesByName:
     """Return the files of the input that a scenario calls `text`."""
     return {"" if file == Path(text) else file.name: file for file in files}
+
+
+def find_files(text: str) -> FilesByName:
+    """Return the regular files at a path or pattern. Pipes are excluded because they can be read only once."""
+    path = os.path.expanduser(text)  # noqa: PTH111 - likewise
+    if os.path.isdir(path):  # noqa: PTH112 - likewise
+        return {file.relative_to(path).as_posix(): file for file in _walk_files(Path(path))}
+    if os.path.isfile(path):  # noqa: PTH113 - likewise
+        return {"": Path(path)}
+    matches = [] if "\0" in path else map(Path, glob.glob(path))  # noqa: PTH207 - the pattern may be absolute
+    return {file.name: file for file in matches if file.is_file()}
+
+
+def _walk_files(top: Path) -> Iterator[Path]:
+    seen = set[Path]()
+    for folder, below, names in os.walk(top, followlinks=True):
+        place = Path(folder).resolve()
+        if place in seen or (seen and _RESULT_MARKERS.intersection(names)):
+            below.clear()
+            continue
+        seen.add(place)
+        below[:] = sorted(name for name in below if is_visible(name) and name != "__pycache__")
+        yield from filter(Path.is_file, (Path(folder, name) for name in names if is_visible(name)))
 
 
 def _sha256(file: Path) -> str:

@@ -8,7 +8,7 @@ from typing import Any
 from pydantic import BaseModel
 
 from psgdsim.scenario.schema import NO_EFFECT_KEYS, Scenario
-from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_model
+from psgdsim.scenario.spec import PARTITION, SITES, DataSpec, PartSpec, parameters_model
 
 
 def non_default_settings(scenario: Scenario) -> dict[str, Any]:
@@ -20,7 +20,8 @@ def non_default_settings(scenario: Scenario) -> dict[str, Any]:
 def _without_defaults(value: Any, data: Any) -> Any:
     """Return `data`, the plain form of `value`, without the keys that are at their defaults."""
     if isinstance(value, PartSpec):
-        parameters = {**value.parameters, **({PARTITION: value.partition} if isinstance(value, DataSpec) else {})}
+        common = {PARTITION: value.partition, SITES: value.sites} if isinstance(value, DataSpec) else {}
+        parameters = {**common, **value.parameters}
         return {"kind": value.kind, **_changed_fields(parameters_model(value.part), parameters, data)}
     if isinstance(value, BaseModel) and isinstance(data, dict):
         return _changed_fields(type(value), dict(value), data)

@@ -8,20 +8,24 @@ from __future__ import annotations
 
 import inspect
 import operator
+import os
+import re
 import types
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial, reduce
+from pathlib import Path
 from typing import Annotated, Any, Final, Literal, Union, cast, get_args, get_origin
 from weakref import WeakKeyDictionary
 
-from pydantic import BaseModel, Field, GetCoreSchemaHandler, GetJsonSchemaHandler, Strict, create_model
+from pydantic import AfterValidator, BaseModel, Field, GetCoreSchemaHandler, GetJsonSchemaHandler, Strict, create_model
 from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, ValidationError, core_schema
 
 from psgdsim.base.errors import PsgdsimError, correct_typo, name_hint
 from psgdsim.base.parts.registry import REQUIRED, PartParameter, PartRegistry, RegisteredPart
-from psgdsim.base.parts.settings import Settings
+from psgdsim.base.parts.settings import Label, Settings
+from psgdsim.base.types import HASHED_IF_SET
 from psgdsim.base.user_code.repeatable import call_loader, repeatable_draws
 from psgdsim.base.xla.jit import enable_jit_cache
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart, datasets, partitions
@@ -32,6 +36,14 @@ from psgdsim.scenario.yaml.document import KeyPath
 
 PARTITION: Final = "partition"
 """The key of the partition's spec within the spec of a data set."""
+
+SITES: Final = "sites"
+"""The key of the sites' names within the spec of a data set, unless the data set has a parameter of that name."""
+
+SITE_PLACEHOLDER: Final = "${site}"
+
+_PATH_KEY: Final = re.compile(r"(.*_)?(path|file|folder|dir|directory|tokenizer)s?")
+_SITE_NAME: Final = re.compile(r"\w([\w .-]{0,62}\w)?")
 
 CACHED_FAMILIES: Final = frozenset({"model", "optimizer", "schedule", "codec"})
 """The families whose built-in parts are pure functions of their parameters."""
@@ -98,6 +110,18 @@ class PartSpec:
         written = model.model_dump(mode="json", include=set(self.parameters))
         return {"kind": self.kind, **written}
 
+    def paths(self) -> dict[str, str]:
+        """Return the paths of the files that the part reads, each with its key."""
+        return {text: key for key, text in self._texts() if self._names_file(key, text)}
+
+    def _texts(self) -> Iterator[tuple[str, str]]:
+        for key, value in self.parameters.items():
+            items = value if isinstance(value, list | tuple) else [value]
+            yield from ((key, str(item)) for item in items if isinstance(item, str | os.PathLike) and str(item))
+
+    def _names_file(self, key: str, _text: str, /) -> bool:
+        return bool(_PATH_KEY.fullmatch(key))
+
 
 @dataclass(frozen=True, repr=False)
 class DataSpec(PartSpec):
@@ -105,12 +129,30 @@ class DataSpec(PartSpec):
 
     Attributes:
         partition: the spec of the partition.
+        sites: the name of each worker's site, if the workers keep their own data.
     """
 
     partition: PartSpec
+    sites: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET)
 
     def __repr__(self) -> str:
-        return f"{super().__repr__()} dealt out by {self.partition!r}"
+        places = f" at {', '.join(self.sites)}" if self.sites else ""
+        return f"{super().__repr__()} dealt out by {self.partition!r}{places}"
+
+    def at_site(self, name: str) -> DataSpec:
+        """Return the spec of one site's data, with the site's name in place of `${site}`."""
+        parameters = {key: _with_site_name(value, name) for key, value in self.parameters.items()}
+        return replace(self, parameters=parameters, sites=())
+
+    def sample_paths(self) -> list[str]:
+        """Return the paths of the files with samples, which stay at their sites; a tokenizer is everyone's."""
+        return [path for path, key in self.paths().items() if key != "tokenizer"]
+
+    def _names_file(self, key: str, text: str, /) -> bool:
+        """A plugin's data set may use any name for a parameter that is a path."""
+        if super()._names_file(key, text) or self.part.is_built_in:
+            return super()._names_file(key, text)
+        return any(map(str.isalnum, text)) and os.path.exists(text)  # noqa: PTH110 - any text, without an error
 
     def load(self, seed: int, *, as_batches: bool = False, demand: DataDemand | None = None) -> Dataset:
         """Return the samples for a seed; the factory and its `load` draw from one sequence of random numbers.
@@ -135,8 +177,27 @@ class DataSpec(PartSpec):
             return load(seed, demand=demand) if "demand" in inspect.signature(load).parameters else load(seed)
 
     def document(self) -> dict[str, Any]:
-        """Return the spec as plain data, including the partition."""
-        return {**super().document(), PARTITION: self.partition.document()}
+        """Return the spec as plain data, including the partition and any sites."""
+        sites = {SITES: list(self.sites)} if self.sites else {}
+        return {**super().document(), PARTITION: self.partition.document(), **sites}
+
+
+def _with_site_name(value: Any, name: str) -> Any:
+    if isinstance(value, list | tuple):
+        return type(value)(_with_site_name(item, name) for item in value)
+    if isinstance(value, str | os.PathLike) and SITE_PLACEHOLDER in str(value):
+        text = str(value).replace(SITE_PLACEHOLDER, name)
+        return text if isinstance(value, str) else Path(text)
+    return value
+
+
+def _check_site_names(names: tuple[str, ...]) -> tuple[str, ...]:
+    for place, name in enumerate(names):
+        if not _SITE_NAME.fullmatch(name):
+            raise custom_error("rejected", f"expected names of letters, digits, _, - and inner spaces; got {name!r}")
+        if name in names[:place]:
+            raise custom_error("rejected", f"expected each name once; got {name!r} twice")
+    return names
 
 
 @dataclass(frozen=True)
@@ -225,8 +286,9 @@ def read_spec(family: PartRegistry, value: object) -> PartSpec:
     fields = dict(parameters_model(part).model_validate(parameters))
     refuse_beyond_float32(parameters)
     if family is datasets:
-        partition = fields.pop(PARTITION)
-        return _check_by_building(DataSpec(part, fields, partition))
+        partition, sites = fields.pop(PARTITION), fields.pop(SITES) if _has_sites_key(part) else ()
+        spec = DataSpec(part, fields, partition, sites)
+        return spec if sites and not part.is_built_in else _check_by_building(spec)  # it may open a site's files
     return _check_by_building(PartSpec(part, fields))
 
 
@@ -384,7 +446,15 @@ def _parameters_model(part: RegisteredPart) -> type[BaseModel]:
             read_spec(partitions, {"kind": "iid"}), description="how the samples are divided among the workers."
         )
         fields[PARTITION] = (Annotated[PartSpec, SpecOf(partitions)], default_partition)
+    if _has_sites_key(part):
+        description = "the name of each worker's site, which keeps its own data; it replaces ${site} in the paths."
+        names = Annotated[tuple[Label, ...], Strict(strict=False), AfterValidator(_check_site_names)]
+        fields[SITES] = (names, Field((), description=description))
     return create_model(part.name, __base__=Settings, **fields)
+
+
+def _has_sites_key(part: RegisteredPart) -> bool:
+    return part.family == datasets.name and all(parameter.name != SITES for parameter in part.parameters)
 
 
 def _refuse_unreadable(part: RegisteredPart, parameter: PartParameter) -> None:

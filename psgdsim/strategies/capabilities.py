@@ -10,7 +10,7 @@ from pydantic import Field
 
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Count, Settings
-from psgdsim.base.types import Params
+from psgdsim.base.types import HASHED_IF_SET, Params
 from psgdsim.core.privacy import PrivacyBudget
 from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
@@ -148,6 +148,7 @@ class Models:
         keeps_state: `(params)` -> whether the personal parameters include some of the model's state.
         shares_worker_state: whether workers pass the state of `train=` to `Node.keep_local`, so that `evaluate=` can
             take a worker.
+        sends_state_uncoded: whether the workers can send a model's state beside their updates, as `separate` needs.
         is_bitwise: whether ranks must compute bit-identical results; simulations then always use `execution: exact`.
         evaluates_average: whether `checkpoint` receives the result of `Task.evaluated`, as schedule-free optimizers
             need.
@@ -170,6 +171,7 @@ class Models:
     shard: Shard | None = None
     keeps_state: Callable[[Params], bool] = lambda _params: False
     shares_worker_state: bool = False
+    sends_state_uncoded: bool = field(default=False, metadata=HASHED_IF_SET)
 
 
 @dataclass(frozen=True, kw_only=True)

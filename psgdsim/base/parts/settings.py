@@ -24,6 +24,17 @@ ColumnName = Annotated[
 """A column title, or a column number in a table without titles."""
 
 
+def _label_text(label: object) -> object:
+    return str(label).lower() if type(label) is bool else str(label) if type(label) in (int, float) else label
+
+
+Label = Annotated[str, BeforeValidator(_label_text, json_schema_input_type=str | float | bool)]
+"""The name of a class, a category or a site, which YAML may have read as a number or a flag."""
+
+Scale = tuple[float, Positive]
+"""A mean and a standard deviation."""
+
+
 class Settings(BaseModel):
     """Immutable settings without implicit conversions, unknown keys, NaN or infinity."""
 

@@ -20,6 +20,7 @@ from psgdsim.base.arrays.tensors import is_tensor
 from psgdsim.base.lazy import np
 from psgdsim.base.randomness.generators import generator_state, global_generators, is_global_generator
 from psgdsim.base.randomness.global_rng import RNG_LOCK
+from psgdsim.base.types import HASHED_IF_SET, NOT_HASHED
 from psgdsim.base.user_code.functions import bytecode_operands, closure_values, code_names, import_user_module
 from psgdsim.base.user_code.sources import is_library, is_users, top_level_name
 
@@ -287,8 +288,14 @@ def _value_parts(value: Any) -> list[Any]:
     if isinstance(value, set | frozenset):  # the order of texts differs between processes
         return sorted(repr(member) for member in value if type(member) in (*_ATOMS, tuple))
     if dataclasses.is_dataclass(kind) and is_library(kind.__module__):  # without what it has cached
-        return [kind, *(getattr(value, field.name) for field in dataclasses.fields(kind))]
+        fields = (field for field in dataclasses.fields(kind) if _is_hashed(field, getattr(value, field.name)))
+        return [kind, *(getattr(value, field.name) for field in fields)]
     return [] if kind.__name__ in _PER_PROCESS_CLASSES else _pickle_state(value)
+
+
+def _is_hashed(field: dataclasses.Field[Any], value: Any) -> bool:
+    is_empty = value is None or value is False or (isinstance(value, tuple | list | dict) and not value)
+    return field.metadata != NOT_HASHED and not (field.metadata == HASHED_IF_SET and is_empty)
 
 
 def _sample_rows(array: Any) -> Any:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
-from psgdsim.base.types import Params
+from psgdsim.base.types import NOT_HASHED, Params
 from psgdsim.core.metrics.positive import PositiveClass
 from psgdsim.data.base import Dataset
 from psgdsim.models.base import Model
@@ -25,6 +25,9 @@ WORKERS_KEY: Final = "workers"
 
 ERROR_KEY: Final = "problem"
 """The key of a row's error message, if a metric has failed."""
+
+MISSING_SITES_KEY: Final = "missing_sites"
+"""The key of the number of sites that a row's totals lack, if any; such a row ends no run and is never the best."""
 
 STANDARD_GOALS: Final[Mapping[str, Goal]] = {"train_loss": "min", "test_loss": "min", "test_accuracy": "max"}
 """The metrics that every evaluation reports."""
@@ -91,6 +94,10 @@ class Metric:
         for_data: `(dataset) -> Metric`, for a metric that depends on the data, such as on `class_names`. The result
             replaces this metric.
         positive: the class that is scored against the rest, which the run reports.
+        sums: for data at sites: `(outputs, targets) -> matrix`, with the arguments of `score`. The sites' matrices are
+            added, with zeros for missing rows. Without it, only each site has a `score`.
+        of_sums: `(matrix) -> number`, the score that follows from the sum of `sums`.
+        needs_samples: whether `of_model` calls `ModelView.gradient` or `min_loss`, which data at sites rules out.
 
     Example:
         >>> import numpy as np
@@ -109,10 +116,20 @@ class Metric:
     check: Callable[[Model], None] | None = None
     for_data: Callable[[Dataset], Metric] | None = None
     positive: PositiveClass | None = None
+    sums: Callable[[np.ndarray, np.ndarray], Any] | None = field(default=None, metadata=NOT_HASHED)
+    of_sums: Callable[[np.ndarray], Any] | None = field(default=None, metadata=NOT_HASHED)
+    needs_samples: bool = field(default=False, metadata=NOT_HASHED)
+
+    @property
+    def is_mergeable(self) -> bool:
+        """Whether the metric has a value for data that stays at its sites."""
+        return self.sums is not None if self.of_model is None else not self.needs_samples
 
     def __post_init__(self) -> None:
         if (self.score is None) == (self.of_model is None):
             raise ValueError(f"expected a Metric with either score or of_model; got {'both' if self.score else 'none'}")
+        if (self.sums is None) != (self.of_sums is None) or (self.sums is not None and self.score is None):
+            raise ValueError("sums: expected both sums and of_sums, beside score")
         if self.goal not in ("max", "min"):
             raise ValueError(f"goal: expected 'max' or 'min'; got {self.goal!r}")
         if self.name is not None and not re.fullmatch(r"[a-z][a-z0-9_]*", self.name):
@@ -152,7 +169,8 @@ class MetricCriterion(NamedTuple):
 
     def best(self, rows: Iterable[Mapping[str, Any]]) -> float | None:
         """Return the best value in the rows, or None if no row has a value."""
-        return max((row.get(self.metric) for row in rows), key=self.merit, default=None)
+        values = (row.get(self.metric) for row in rows if not row.get(MISSING_SITES_KEY))
+        return max(values, key=self.merit, default=None)
 
 
 class BestEvaluation(NamedTuple):

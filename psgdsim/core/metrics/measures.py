@@ -66,6 +66,7 @@ class MetricSet:
         is_private: whether the strategy declares a privacy budget.
         scores_own_models: whether clients with local parameters also score their models before the server averages.
         accountant: the privacy accountant, which gives the column `epsilon`.
+        unmerged: the columns that have no total, because the data stays at its sites and their sums do not give one.
     """
 
     metrics: Mapping[str, Metric] = field(default_factory=dict)
@@ -76,6 +77,7 @@ class MetricSet:
     is_private: bool = False
     scores_own_models: bool = False
     accountant: PrivacyAccountant | None = None
+    unmerged: Sequence[str] = ()
 
     @property
     def goals(self) -> dict[str, Goal]:
@@ -131,15 +133,18 @@ class MetricSet:
 
     def score_workers(self, shares: Sequence[SamplePredictions | None]) -> EvaluationRow:
         """Return the statistics over workers and each worker's values; a worker without predictions has no value."""
-        table = {name: [self._score_worker(name, share) for share in shares] for name in self.of_workers}
+        table = {name: [self.score_worker(name, share) for share in shares] for name in self.of_workers}
+        return self.worker_columns(table, [0 if share is None else len(share.targets) for share in shares])
+
+    def worker_columns(self, table: Mapping[str, list[float | None]], samples: list[int]) -> EvaluationRow:
+        """Return the result of `score_workers`, given each column's values and the numbers of samples, by rank."""
         row: EvaluationRow = {}
         for name, values in table.items():
             row |= worker_statistics(name, self.goals[name + STATISTIC_SUFFIXES[0]], values)
-        return row | {
-            WORKERS_KEY: {"samples": [0 if share is None else len(share.targets) for share in shares], **table}
-        }
+        return row | {WORKERS_KEY: {"samples": samples, **table}}
 
-    def _score_worker(self, name: str, share: SamplePredictions | None) -> float | None:
+    def score_worker(self, name: str, share: SamplePredictions | None) -> float | None:
+        """Return a worker's value of a column; None where it is undefined."""
         try:
             value = math.nan if share is None else self.score(name, share)
         except MetricFailed as error:

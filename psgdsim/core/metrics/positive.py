@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import format_list, format_value
-from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset
+from psgdsim.data.report import class_counts
+from psgdsim.data.summaries import normalize_label
 
 ClassName = str | bool | int | float
 """A class name as parsed from YAML."""
@@ -38,11 +39,10 @@ def positive_class(dataset: Dataset, label: ClassName | None, *, may_guess: bool
     if not may_guess:
         return PositiveClass(1, names[1])
     for number in (1, 0):
-        if _normalize_label(names[number].lower()) in _AFFIRMATIVE:
+        if normalize_label(names[number].lower()) in _AFFIRMATIVE:
             return PositiveClass(number, names[number], "by its name")
     # Both splits count, so that the choice does not depend on how the samples are split.
-    targets = np.concatenate([np.ravel(split[:]) for split in (dataset.train_targets, dataset.test_targets)])
-    first, second = ((targets == number).sum() for number in (0, 1))
+    first, second = [*map(sum, class_counts(dataset, 2))] or (0, 0)
     number = int(second <= first)
     return PositiveClass(number, names[number], "the second one" if first == second else "the rarer one")
 
@@ -50,15 +50,7 @@ def positive_class(dataset: Dataset, label: ClassName | None, *, may_guess: bool
 def _class_index(label: ClassName, names: Sequence[str]) -> int:
     if str(label) in names:
         return names.index(str(label))
-    matches = [number for number, name in enumerate(names) if _normalize_label(name) == _normalize_label(str(label))]
+    matches = [number for number, name in enumerate(names) if normalize_label(name) == normalize_label(str(label))]
     if len(matches) != 1:
         raise ValueError(f"positive: expected one of the classes {format_list(names)}; got {format_value(str(label))}")
     return matches[0]
-
-
-def _normalize_label(name: str) -> float | str:
-    """Return equal values for `1`, `+1.0` and `TRUE`: YAML and the readers of tables do not keep the spelling."""
-    try:
-        return float({"true": "1", "false": "0"}.get(name.lower(), name))
-    except ValueError:
-        return name

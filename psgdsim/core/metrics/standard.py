@@ -75,21 +75,29 @@ def _f1_metric(average: str, positive: int | None) -> Metric:
         is_binary = positive is not None or (average == "auto" and logits.shape[-1] == 2)
         return predicted == scored if is_binary else predicted
 
-    def score(predicted: np.ndarray, targets: np.ndarray) -> float:
+    def count(predicted: np.ndarray, targets: np.ndarray) -> np.ndarray:
+        """Return each class's hits, predictions and samples; zeros for a class that is not scored."""
         targets = targets == scored if predicted.dtype == bool else targets
         guesses, truths = predicted.ravel().astype(int), targets.ravel().astype(int)
         num = 1 + max(1, guesses.max(), truths.max())
-        hits, guessed, true = (
-            np.bincount(labels, minlength=num) for labels in (truths[guesses == truths], guesses, truths)
+        counts = np.array(
+            [np.bincount(labels, minlength=num) for labels in (truths[guesses == truths], guesses, truths)]
         )
-        counted = guessed + true > 0
         if predicted.dtype == bool:
-            counted[0] = False
+            counts[:, 0] = 0
+        return counts.T
+
+    def of_counts(counts: np.ndarray) -> float:
+        hits, guessed, true = counts.T
+        counted = guessed + true > 0
         scores = 2 * hits[counted] / (guessed + true)[counted]
         weights = true[counted] if average == "weighted" else None
         return float(np.average(scores, weights=weights)) if len(scores) else math.nan
 
-    return Metric(score, per_sample=predict, needs_classes=True)
+    def score(predicted: np.ndarray, targets: np.ndarray) -> float:
+        return of_counts(count(predicted, targets))
+
+    return Metric(score, per_sample=predict, needs_classes=True, sums=count, of_sums=of_counts)
 
 
 @register_metric("auc")
@@ -152,7 +160,8 @@ def top_k_accuracy(k: Count = 5) -> Metric:
         is_ahead = np.where(np.arange(logits.shape[-1]) < classes, ~(logits < target), ~(logits <= target))
         return np.asarray(is_ahead.sum(axis=-1) < k)
 
-    return Metric(lambda hits, _: hits.mean(), per_sample=is_among, name=f"top_{k}_accuracy", needs_classes=True)
+    metric = Metric(lambda hits, _: hits.mean(), per_sample=is_among, name=f"top_{k}_accuracy", needs_classes=True)
+    return replace(metric, sums=lambda hits, _: [[hits.sum(), hits.size]], of_sums=lambda sums: sums[0, 0] / sums[0, 1])
 
 
 @register_metric("gradient_norm")
@@ -167,7 +176,7 @@ def gradient_norm() -> Metric:
     def norm(view: ModelView) -> float:
         return math.sqrt(sum(float(np.vdot(leaf, leaf)) for leaf in view.gradient()))
 
-    return Metric(of_model=norm, goal="min")
+    return Metric(of_model=norm, goal="min", needs_samples=True)
 
 
 @register_metric("replica_distance")
@@ -217,4 +226,4 @@ def suboptimality(optimum: float | None = None) -> Metric:
         expected = view.model.facts.expected_loss
         return (view.train_loss if expected is None else float(expected(view.params))) - view.min_loss()
 
-    return Metric(of_model=gap, goal="min", check=check)
+    return Metric(of_model=gap, goal="min", check=check, needs_samples=optimum is None)

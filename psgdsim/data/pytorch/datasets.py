@@ -23,6 +23,7 @@ def from_torch(
     collate_fn: Callable[[list[Any]], Any] | None = None,
     drop_last: bool = False,
     targets: Any = None,
+    example: Any = None,
 ) -> DatasetPart:
     """Return PyTorch's `Dataset`s, or streams of batches, as a data set.
 
@@ -48,10 +49,14 @@ def from_torch(
         drop_last: as for a `DataLoader`, in strategies that train for epochs, and for an `IterableDataset`.
         targets: the labels for a partition by class: one for each sample of `train`, or a function of a sample. None to
             read all samples once, if the partition needs labels.
+        example: with `data.sites`: a batch without real samples, on which each process builds the model. None to make
+            one up from the shapes and types of a site's batch.
     """
     _check_arguments(train, test_share, collate_fn, targets)
+    if example is not None and not is_stream(train):
+        raise ValueError("from_torch: example: expected none, or train as a function of the rank")
     if is_stream(train):
-        streams = StreamLoader(train, test, collate_fn, drop_last, num_outputs)
+        streams = StreamLoader(train, test, collate_fn, drop_last, num_outputs, example)
         return DatasetPart(streams, load_batches=streams)
 
     def finished(dataset: Dataset, samples: TorchSamples) -> Dataset:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple
 
 from psgdsim.base.arrays.tensors import is_tensor
@@ -12,7 +13,7 @@ from psgdsim.base.errors import DatasetError, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.randomness.global_rng import seeded
 from psgdsim.base.system.processes import allow_loader_processes
-from psgdsim.base.types import TorchSampleReader
+from psgdsim.base.types import HASHED_IF_SET, TorchSampleReader
 from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.base.user_code.signatures import num_required_args
 from psgdsim.data.base import DataDemand
@@ -27,6 +28,7 @@ from psgdsim.data.pytorch.samples import (
     is_per_worker,
     transform_seed,
 )
+from psgdsim.data.pytorch.stream_summary import StreamReader
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import MAX_STREAMED_EVAL_ROWS, BatchSlots
@@ -48,13 +50,18 @@ class StreamLoader:
     collate_fn: Collate | None
     drop_last: bool
     num_outputs: int | None
+    example: Any = field(default=None, metadata=HASHED_IF_SET)
 
-    def __call__(self, seed: int, *, needs_labels: bool = False, demand: DataDemand | None = None) -> StreamDataset:  # noqa: ARG002
-        """Open the streams, and find the batches that evaluations use."""
+    def __call__(self, seed: int, *, needs_labels: bool = False, demand: DataDemand | None = None) -> Any:  # noqa: ARG002
+        """Open the streams, and find the batches that evaluations use; return a site's stream as a `StreamReader`."""
         if demand is None:
             raise DatasetError("data: streams can only be loaded for a scenario, which gives the number of workers")
         allow_loader_processes()
-        return _StreamDatasetBuilder(self, seed, demand).build()
+        builder = _StreamDatasetBuilder(self, seed, demand)
+        data = builder.build()
+        if not demand.is_site:
+            return data
+        return StreamReader(data, builder.test_length, demand, has_example=self.example is not None)
 
 
 class _StreamShare(NamedTuple):
@@ -76,7 +83,11 @@ class _EvaluationBatch(NamedTuple):
 
 
 class _StreamDatasetBuilder:
-    """A builder of the `StreamDataset` for one scenario."""
+    """A builder of the `StreamDataset` for one scenario; for a site, of a data set with only the site's stream.
+
+    Attributes:
+        test_length: the declared length of the first test stream, once the data set is built.
+    """
 
     def __init__(self, arguments: StreamLoader, seed: int, demand: DataDemand) -> None:
         self._arguments = arguments
@@ -86,12 +97,15 @@ class _StreamDatasetBuilder:
         self._batch_size = _batch_size(demand)
         self._max_eval_samples = demand.evaluated_rows or MAX_STREAMED_EVAL_ROWS
         self._has_collated = False
+        self._ranks = range(demand.world_size) if demand.site is None else [demand.site]
+        self.test_length: StreamLength | None = None
 
     def build(self) -> StreamDataset:
         train, test = self._train_shares(), self._test_shares()
         if self._arguments.collate_fn is not None and not self._has_collated:
             raise DatasetError("data: collate_fn: expected none beside streams of batches; give it to the DataLoader")
         order = StreamOrder(self._share_lengths(train), self._batch_size, self._demand.accumulation)
+        self.test_length = self._share_lengths(test)[0] if test else None
         train_batches, test_batches = self._first_batches(train), self._first_batches(test)
         if not train_batches:
             raise DatasetError("data: train: expected a stream with at least one batch; got none")
@@ -112,7 +126,7 @@ class _StreamDatasetBuilder:
     # --- the streams ------------------------------------------------------------------------------------------
 
     def _train_shares(self) -> list[_StreamShare]:
-        data, num = self._arguments.train, self._demand.world_size
+        data, num = self._arguments.train, len(self._ranks)
         if not is_iterable_dataset(data):
             return self._per_worker_shares("train", data)
         self._source.use("train", [f"one {type(data).__name__}, dealt to the workers in turn"])
@@ -146,16 +160,16 @@ class _StreamDatasetBuilder:
 
     def _per_worker_shares(self, split: str, data: Any) -> list[_StreamShare]:
         num = self._demand.world_size
-        names = [f"{split} {rank}" for rank in range(num)]
+        names = {rank: f"{split} {rank}" for rank in self._ranks}
         if callable(data):
             self._source.use(split, ["a function of the rank"])
-            feeds = [self._feed_from_function(name, lambda rank=rank: data(rank)) for rank, name in enumerate(names)]  # type: ignore[misc]
+            feeds = [self._feed_from_function(name, partial(data, rank)) for rank, name in names.items()]
         elif len(data) == num:
             self._source.use(split, [f"{num} x {type(data[0]).__name__}, one per worker"])
-            feeds = list(map(self._feed_from_object, names, data))
+            feeds = [self._feed_from_object(name, data[rank]) for rank, name in names.items()]
         else:
             raise DatasetError(f"data: {split}: expected a list of {num}, one per worker; got {len(data)}")
-        return [_StreamShare(self._make_stream(name, feed)) for name, feed in zip(names, feeds, strict=True)]
+        return [_StreamShare(self._make_stream(name, feed)) for name, feed in zip(names.values(), feeds, strict=True)]
 
     def _feed_from_object(self, name: str, data: Any) -> BatchFeed:
         """Return the feed of a `DataLoader`, an `IterableDataset` or a map-style test set."""

@@ -1,7 +1,8 @@
 """Tables as data sets; `psgdsim.base.tables` parses the file formats.
 
 `reading` chooses the target column and passes the parsed cells to `store`, which encodes the cells as one memory-mapped
-matrix. `table` splits and scales the rows into a `Dataset`, and `missing` reports missing and infinite cells.
+matrix. `samples` splits the rows. `encoding` finds the table's `summary`, with the `moments` of its columns, and makes
+a `Dataset` that fits a summary. `review` and `missing` report suspect columns and missing cells.
 
 Read `table` first.
 """

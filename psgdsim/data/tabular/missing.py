@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from psgdsim.base.errors import format_list
 from psgdsim.base.lazy import np
 from psgdsim.data.streams import row_chunks
 from psgdsim.data.tabular.reading import EncodedTable
 from psgdsim.data.tabular.store import ColumnEncoder
+
+MAX_NAMED_COLUMNS: Final = 20
+"""The most columns that a line names; `summary.json` has all."""
 
 
 def record_missing(table: EncodedTable, features: Sequence[ColumnEncoder], rows: np.ndarray) -> None:
@@ -18,6 +22,12 @@ def record_missing(table: EncodedTable, features: Sequence[ColumnEncoder], rows:
     )
     numeric = [column for column in features if column.kind in ("number", "date")]
     categorical = [column for column in features if column.kind == "text" and column.codes]
+    filled = {
+        column.name: int(missing[column] + infinite[column])
+        for column in features
+        if column.kind != "text" or column.codes
+    }
+    table.source.filled = {name: num for name, num in filled.items() if num}
     if cells := _format_counts(numeric, missing):
         table.source.guess(f"the column's mean for missing numbers ({cells})")
     if cells := _format_counts(categorical, missing):
@@ -45,4 +55,4 @@ def _format_counts(columns: Sequence[ColumnEncoder], counts: Mapping[ColumnEncod
     """Return a text such as `177 in age, 1 in fare`, with the largest count first."""
     affected = [column for column in columns if counts[column]]
     affected.sort(key=lambda column: -counts[column])
-    return format_list([f"{counts[column]:,.0f} in {column.name}" for column in affected], 5)
+    return format_list([f"{counts[column]:,.0f} in {column.name}" for column in affected], MAX_NAMED_COLUMNS)

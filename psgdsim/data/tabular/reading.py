@@ -7,18 +7,19 @@ import hashlib
 import itertools
 import math
 import re
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import DatasetError, format_value
+from psgdsim.base.errors import DatasetError, SiteError, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.system.limits import address_limit
 from psgdsim.base.tables import bulk, libsvm
 from psgdsim.base.tables.cells import MISSING_TEXT, TableChunk, TableReadOptions, as_texts
 from psgdsim.base.tables.formats import detect_format
 from psgdsim.base.tables.reading import check_column, read_chunks
+from psgdsim.base.types import HASHED_IF_SET
 from psgdsim.data.reading import cache as table_cache
 from psgdsim.data.reading.table_files import TableFile, find_tables
 from psgdsim.data.source import DataProvenance
@@ -37,7 +38,10 @@ _HIDDEN_LABELS: Final = frozenset({"-1", "-1.0"})
 
 @dataclass(frozen=True)
 class Request:
-    """The arguments of `table` that determine which data is read."""
+    """The arguments of `table` that determine which data is read.
+
+    A site's table may lack columns that are left out, and `indices` are the LIBSVM features of all sites.
+    """
 
     path: str
     test_path: str | None
@@ -50,6 +54,18 @@ class Request:
     is_series: bool
     text: str | None = None
     quoting: bool | None = None
+    classes: Sequence[str] = field(default=(), metadata=HASHED_IF_SET)
+    categories: Mapping[str, Sequence[str]] = field(default_factory=dict, metadata=HASHED_IF_SET)
+    scales: Mapping[str, tuple[float, float]] = field(default_factory=dict, metadata=HASHED_IF_SET)
+    is_site: bool = field(default=False, metadata=HASHED_IF_SET)
+    indices: range | None = field(default=None, metadata=HASHED_IF_SET)
+
+    def with_written(
+        self, classes: Sequence[str], categories: Mapping[str, Sequence[str]], scales: Mapping[str, tuple[float, float]]
+    ) -> Request:
+        """Return the request with the scenario's classes, categories and scales."""
+        words = {name: tuple(map(str, texts)) for name, texts in categories.items()}
+        return replace(self, classes=tuple(map(str, classes)), categories=words, scales=dict(scales))
 
 
 class EncodedTable(NamedTuple):
@@ -64,6 +80,8 @@ class EncodedTable(NamedTuple):
     decimal_mark: str
     source: DataProvenance
     cache_entry: Path | None = None  # in the cache
+    left_out: Sequence[str] = ()  # the columns of `leave_out` that the table has
+    is_sparse: bool = False  # an absent column is 0
 
     def values(self, column: ColumnEncoder) -> np.ndarray:
         """Return one column of the matrix."""
@@ -126,6 +144,7 @@ def _table_metadata(table: EncodedTable) -> dict[str, Any]:
         "columns": [vars(column) for column in table.columns],
         "places": [column and table.columns.index(column) for column in (table.target, table.group)],
         "mark": table.decimal_mark,
+        "form": {"left_out": table.left_out, "is_sparse": table.is_sparse},
         "source": vars(table.source),
     }
 
@@ -137,9 +156,8 @@ def _restore_table(path: str, matrix: np.ndarray, metadata: dict[str, Any]) -> E
     target, group = metadata["places"]
     grouping = None if group is None else columns[group]
     source = DataProvenance(**metadata["source"])
-    return EncodedTable(
-        path, matrix, metadata["num_train"], columns, columns[target], grouping, metadata["mark"], source
-    )
+    parts = metadata["num_train"], columns, columns[target], grouping, metadata["mark"], source
+    return EncodedTable(path, matrix, *parts, **metadata["form"])
 
 
 class _TableReader:
@@ -155,7 +173,8 @@ class _TableReader:
         self.only_columns: set[str] | None = None
         if detect_format(self.splits.train[0].path) == "libsvm":  # a test file may lack the last features
             files = itertools.chain(self.splits.train, *self.splits.held_out)
-            self.options = replace(self.options, indices=libsvm.feature_indices(file.path for file in files))
+            indices = request.indices or libsvm.feature_indices(file.path for file in files)
+            self.options = replace(self.options, indices=indices)
         self.time_columns = self._left_out_time_columns() if request.is_series and request.leave_out else []
         self.one_hot: list[str] = []
         self.literal_columns = request.as_text
@@ -168,8 +187,7 @@ class _TableReader:
         self._choose_target(file, first)
         self.literal_columns = (*self.literal_columns, *first.literal)
         first = self._collapse_one_hot(file, first)
-        for name in (*request.leave_out, *request.as_text, *filter(None, [self.target, request.group, request.text])):
-            check_column(file.path, first, name)
+        self._check_named_columns(file, first)
         group = request.group or (first.group if first.group not in (self.target, *request.leave_out) else None)
         if request.text is not None:
             self.only_columns = {request.text, self.target, *self.one_hot, *filter(None, [group])}
@@ -182,12 +200,27 @@ class _TableReader:
         encoders, target = list(columns.values()), columns[self.target]
         matrix, (num_train, _) = store_rows(request.path, splits, encoders, target, source)
         grouping = columns[group] if group else None
-        return EncodedTable(request.path, matrix, num_train, encoders, target, grouping, first.decimal_mark, source)
+        table = EncodedTable(request.path, matrix, num_train, encoders, target, grouping, first.decimal_mark, source)
+        left_out = [name for name in request.leave_out if name in first.columns]
+        return table._replace(left_out=left_out, is_sparse=self.options.indices is not None)
+
+    def _check_named_columns(self, file: TableFile, first: TableChunk) -> None:
+        request = self.request
+        needed = (*request.as_text, *request.categories, *request.scales, self.target, request.group, request.text)
+        for name in filter(None, needed if request.is_site else (*request.leave_out, *needed)):
+            try:
+                check_column(file.path, first, name)
+            except ValueError as error:
+                if not request.is_site:
+                    raise
+                # The titles of a file without a header are a sample.
+                public = f"data table: {request.path} lacks the column {format_value(name)}"
+                raise SiteError(public, f"data table: {error}") from None
 
     def _is_numeric(self, name: str) -> bool:
         request = self.request
         is_class = request.has_classes and request.target in (None, name)
-        return not is_class and name not in (*request.as_text, request.group, request.text)
+        return not is_class and name not in (*request.as_text, *request.categories, request.group, request.text)
 
     def _is_wanted(self, name: str) -> bool:
         if self.only_columns is not None:
@@ -219,7 +252,8 @@ class _TableReader:
         request, is_target = self.request, name == self.target
         if name == request.text:
             return ColumnEncoder(name, "text", math.inf, is_literal=True)
-        is_text = name in (*self.literal_columns, group) or (is_target and (request.has_classes or bool(self.one_hot)))
+        is_class = is_target and (request.has_classes or bool(self.one_hot))
+        is_text = is_class or name in (*self.literal_columns, *request.categories, group)
         is_feature = not is_target and name != group
         return ColumnEncoder(
             name,
@@ -227,6 +261,7 @@ class _TableReader:
             MAX_CATEGORIES if is_feature and name not in self.time_columns else math.inf,
             is_literal=name in self.literal_columns,
             is_left_out=is_feature and name in self.time_columns,
+            keeps_dash="-" in (request.classes if is_target else request.categories.get(name, ())),
         )
 
     def _left_out_time_columns(self) -> list[str]:

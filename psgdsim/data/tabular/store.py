@@ -31,6 +31,7 @@ class ColumnEncoder:
         max_texts: the maximum number of distinct texts.
         is_literal: whether `NA`, `?` and `-` are names, too.
         is_left_out: whether the column is used only to order the rows, so that cells may be unreadable.
+        keeps_dash: whether `-` is known to be a name.
 
     Attributes:
         codes: the code of each text seen so far.
@@ -45,6 +46,7 @@ class ColumnEncoder:
     max_texts: float
     is_literal: bool = False
     is_left_out: bool = False
+    keeps_dash: bool = False
     codes: dict[str, int] = field(default_factory=dict, init=False)
     num_blank: int = field(default=0, init=False)
     is_dash_missing: bool = field(default=False, init=False)
@@ -57,7 +59,7 @@ class ColumnEncoder:
             cells = list(itertools.compress(cells, row_mask)) if isinstance(cells, Sequence) else cells[row_mask]
         self.kind = self.kind or infer_column_kind(cells)
         if self.kind in (None, "text"):
-            self.is_dash_missing = "-" in piece.missing_text and not self.is_literal
+            self.is_dash_missing = "-" in piece.missing_text and not (self.is_literal or self.keeps_dash)
             return self._encode_texts(
                 as_texts(cells), frozenset({""}) if self.is_literal else piece.missing_text - {"-"}
             )

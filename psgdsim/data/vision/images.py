@@ -6,6 +6,7 @@ import io
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, NamedTuple
 
@@ -14,15 +15,16 @@ from pydantic import Field
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.aliases import also_called
-from psgdsim.base.parts.settings import DataPath
+from psgdsim.base.parts.settings import DataPath, Label, Scale
 from psgdsim.base.tables.arrays import MAGIC_BYTES, map_arrays
 from psgdsim.base.tables.arrow import map_table
 from psgdsim.base.tables.formats import binary_format_name
 from psgdsim.base.tables.leaf import is_leaf
 from psgdsim.base.tables.lines import decompressed_head
-from psgdsim.data.base import Dataset, DatasetPart, register_dataset
+from psgdsim.data.array_samples import ArrayReader
+from psgdsim.data.base import DataDemand, Dataset, DatasetPart, register_dataset
 from psgdsim.data.memory import within_memory
-from psgdsim.data.preprocessing import CropPadding, PixelScale, preprocess_images, scale_pixels
+from psgdsim.data.preprocessing import CropPadding, ImageOptions, PixelScale, scale_pixels
 from psgdsim.data.reading.files import is_documentation, list_data_files, read_bounded
 from psgdsim.data.reading.idx import parse_idx
 from psgdsim.data.reading.published_splits import (
@@ -36,6 +38,7 @@ from psgdsim.data.reading.table_files import leaf_files
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import StreamedRows, some_rows
+from psgdsim.data.summaries import check_distinct, dataset_or_reader
 from psgdsim.data.vision.leaf_images import FEMNIST_CLASSES, is_femnist, read_images
 
 MAX_NBYTES: Final = 2**32
@@ -102,6 +105,8 @@ def images(
     standardize: bool = False,
     crop: CropPadding = 0,
     flip: bool = False,
+    classes: tuple[Label, ...] = (),
+    scales: tuple[Scale, ...] = (),
 ) -> DatasetPart:
     """Read images and their classes.
 
@@ -122,9 +127,16 @@ def images(
         standardize: scale each channel to mean 0 and variance 1 over the training images.
         crop: in training, pad with this many black pixels, and crop to the original size at a random place.
         flip: in training, mirror half of the images left to right.
+        classes: the classes, in the order of the model's outputs; empty for those that occur.
+        scales: with `standardize`: the mean and the standard deviation of each channel, such as `[[0.5, 0.25]]`; empty
+            for those of the training images.
     """
+    if scales and not standardize:
+        raise ValueError("scales: expected none without standardize: true")
+    check_distinct("classes", classes)
 
-    def read() -> Dataset:
+    def read() -> tuple[Dataset, bool]:
+        """Return the images, and whether their classes are numbers."""
         source = DataProvenance(target="the class")
         try:
             train, test = _read_train_and_test(path, test_path, _ImageRequest(size, "L" if grey else "RGB", source))
@@ -151,18 +163,20 @@ def images(
         data = Dataset(
             rows(train, train_ids), targets[train_ids], held_out, targets[test_ids], len(classes), source=source
         )
-        if (groups := _user_groups(train, test, source)) is None:
-            return data
-        source.target += "; groups by user"
-        return replace(
-            data, train_groups=groups[train_ids], test_groups=None if len(groups) < len(targets) else groups[test_ids]
-        )
+        if (groups := _user_groups(train, test, source)) is not None:
+            source.target += "; groups by user"
+            test_groups = None if len(groups) < len(targets) else groups[test_ids]
+            data = replace(data, train_groups=groups[train_ids], test_groups=test_groups)
+        return data, classes.dtype.kind in "iuf"
 
     @within_memory(f"data images: {path}")
-    def load(_seed: int) -> Dataset:
-        return preprocess_images(read(), standardize=standardize, crop=crop, flip=flip)
+    def load(_seed: int, *, demand: DataDemand | None = None, written: tuple[Any, Any] = ((), ())) -> Any:
+        (data, are_numbers), options = read(), ImageOptions(standardize, crop, flip, written[1])
+        return dataset_or_reader(ArrayReader(data, options, written[0], are_numbers=are_numbers), demand)
 
-    return DatasetPart(load)
+    # Stored runs hash the closure of `load`, so it must not gain a variable.
+    written = tuple(map(str, classes)), tuple((mean, spread) for mean, spread in scales)
+    return DatasetPart(partial(load, written=written) if any(written) else load)
 
 
 def _read_train_and_test(

@@ -223,7 +223,9 @@ def _bind_network(model: Model, network: TorchNetwork, host: HostExecutor) -> Mo
 def _reads_samples(model: Model, network: TorchNetwork) -> bool:
     """Return whether PyTorch can load a training batch by sample ids; this process reads streamed files."""
     problem = network.problem
-    are_arrays = all(isinstance(rows, np.ndarray) for rows in problem.train_rows)
+    are_arrays = all(
+        isinstance(rows, np.ndarray) or not getattr(rows, "is_streamed", True) for rows in problem.train_rows
+    )
     return model.setup.augment is None and (are_arrays or problem.reader is not None)
 
 

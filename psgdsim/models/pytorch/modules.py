@@ -116,7 +116,8 @@ def from_torch(
     # Stored runs hash the closure of `prepare`, so it must not gain a variable.
     preparation = prepare if aggregate is None else partial(prepare, aggregate=aggregate)
     model = unprepared(preparation, predict, cast(StateMode, state) if isinstance(state, str) else "shared")
-    facts = replace(model.facts, has_own_loss=has_own_loss, of_optimizer=_used_optimizer_keys(train, optimizer))
+    used_keys = _used_optimizer_keys(train, optimizer)
+    facts = replace(model.facts, has_own_loss=has_own_loss, of_optimizer=used_keys, count_terms=count)
     return replace(model, facts=facts, is_correct=None if has_own_loss else model.is_correct)
 
 

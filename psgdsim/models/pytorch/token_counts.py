@@ -53,6 +53,8 @@ def make_term_counter(network: UserLossNetwork, count: CountFn | None, *, has_ow
         count = count or _guess_count_fn(network, has_own_loss=has_own_loss)
         if count is None:
             return None
+        if network.problem.first_trial_id and (network.problem.has_batches or network.problem.has_masks):
+            return LossTermCounter(count, network.problem.answer_length)  # the sites have counted
         parts, counting = _probe_batches(network), LossTermCounter(count, 1.0)
         total = sum(counting.count_batch(network.batch(*network.read_rows(ids))) for ids in parts)
     if not 0 < total < math.inf:
@@ -91,10 +93,12 @@ def _paths_with_ignored(part: Any, path: str = "batch") -> Iterator[str]:
 
 def _probe_batches(network: UserLossNetwork) -> list[np.ndarray]:
     """Return batches of samples that do not depend on the number of workers; for a stream, the first batches."""
-    inputs = network.problem.train_rows[0]
+    inputs, first = network.problem.train_rows[0], network.problem.first_trial_id
     num = min(len(inputs), NUM_COUNTED)
+    if first:
+        return [np.arange(first, first + max(_PROBE_BATCH_SIZE, network.rows))]
     if (width := getattr(inputs, "width", None)) is not None:
-        return [np.arange(first, first + width) for first in range(0, num, width)]
+        return [np.arange(start, start + width) for start in range(0, num, width)]
     return np.array_split(np.arange(num) * len(inputs) // num, math.ceil(num / _PROBE_BATCH_SIZE))
 
 

@@ -14,7 +14,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.types import BROADCAST, WORKER_STATE
 from psgdsim.base.user_code.signatures import takes_argument
-from psgdsim.models.base import ModelContext, UserLoss
+from psgdsim.models.base import TERMS_KEY, ModelContext, UserLoss
 from psgdsim.models.host import HostCall, HostExecutor, read_only
 from psgdsim.models.pytorch import devices
 from psgdsim.models.pytorch.calls import EVAL_ROWS_PER_CALL, SPLIT_SCORES
@@ -89,6 +89,7 @@ class UserLossNetwork(TorchNetwork):
         self._needs_gradients = self._needs_training = True  # the loss is never called in eval mode
         num = len(self.problem.train_rows[0])
         ids = np.sort(rng.stream(0, "evaluation").choice(num, min(num, NUM_PROBED), replace=False))
+        ids = self.problem.first_trial_id + np.arange(len(ids)) if self.problem.first_trial_id else ids
         trained = [tensor for tensor in self.module.parameters() if tensor.requires_grad and not _is_lazy(tensor)]
         with swap_data([*trained, *self._non_lazy_buffers()], torch.clone):
             try:
@@ -258,7 +259,7 @@ def make_user_loss(network: UserLossNetwork, host: HostExecutor) -> UserLoss:
     rows, names = network.rows, network.metric_names
     num = rows * math.ceil(EVAL_ROWS_PER_CALL / rows)
 
-    def scores(params: Any, inputs: Any, targets: Any, _num_samples: int) -> dict[str, Any]:
+    def scores(params: Any, inputs: Any, targets: Any, num_samples: int) -> dict[str, Any]:
         arrays = {name: read_only(array) for name, array in params.items()}
         results, calls = np.empty((math.ceil(len(inputs) / rows), len(names) + 1)), []
         for at in range(0, len(inputs), num):
@@ -267,9 +268,11 @@ def make_user_loss(network: UserLossNetwork, host: HostExecutor) -> UserLoss:
             calls.append(HostCall("scores", arguments, {".scores": results[at // rows : (at + num) // rows]}))
         host.run(calls)
         results, counts = results[:, :-1], results[:, -1]
+        terms = {}
         if counts.any():
             results[:] = np.average(results[counts > 0], axis=0, weights=counts[counts > 0])
-        return dict(zip(names, results.repeat(rows, axis=0)[: len(inputs)].T, strict=True))
+            terms[TERMS_KEY] = np.full(len(inputs), counts.sum() / num_samples)
+        return dict(zip(names, results.repeat(rows, axis=0)[: len(inputs)].T, strict=True)) | terms
 
     return UserLoss(network.goals, rows, scores, needs_full_batches=network.needs_full_batches)
 

@@ -22,7 +22,9 @@ MAX_JOINED_NBYTES: Final = 2**32
 
 Address = tuple[str, int]
 
-PartKind = Literal["report", "models", "rank", "record", "best", "personal", "last"]
+PartKind = Literal["report", "models", "rank", "record", "best", "personal", "last", "site"]
+
+SiteQuestion = Literal["outline", "summary", "facts"]
 
 
 MAX_CAUSE_LENGTH: Final = 10_000
@@ -58,6 +60,7 @@ class Hello(ControlMessage, omit_defaults=True):  # so that a coordinator of an 
         rank: the requested rank (last rank + 1 for the relay); None for any free rank.
         has_launcher: whether mpirun, srun or torchrun has started this process together with all others.
         ticket: the ticket of a reconnecting worker.
+        site: the name of the worker's site, if the user has given one.
     """
 
     version: str
@@ -67,6 +70,7 @@ class Hello(ControlMessage, omit_defaults=True):  # so that a coordinator of an 
     rank: int | None = None
     has_launcher: bool = False
     ticket: Ticket | None = None
+    site: str | None = None
 
 
 class Spare(ControlMessage):
@@ -77,6 +81,24 @@ class Refused(ControlMessage):
     """The coordinator refuses the process."""
 
     reason: str
+
+
+class SiteRequest(ControlMessage):
+    """The coordinator asks a site about its data before a run; the answer comes as parts of the kind `site`.
+
+    Attributes:
+        question: what is asked; the merged summary precedes `facts`, in such parts too.
+        rank: the rank that the process must ask for when it returns for the run.
+        site: the site's name; empty for a server, which does not answer.
+        scenario: as in `Welcome`.
+        heartbeat_timeout: likewise.
+    """
+
+    question: SiteQuestion
+    rank: int
+    site: str
+    scenario: str
+    heartbeat_timeout: float
 
 
 class Welcome(ControlMessage):
@@ -100,6 +122,9 @@ class Welcome(ControlMessage):
         store_port: where the coordinator's machine has the store of `real.collectives`; 0 if there is none.
         steps_per_epoch: the length of an epoch, which must be the same for all ranks even if their data is not.
         relay_neighbours: the ranks on the relay's machine.
+        site: the name of the rank's site, if it has one.
+        agreement: the sites' agreement, if any. It precedes the welcome in parts of the kind `site`, and is filled in
+            by the receiver.
     """
 
     rank: int
@@ -119,6 +144,8 @@ class Welcome(ControlMessage):
     store_port: int = 0
     steps_per_epoch: int = 1
     relay_neighbours: list[int] = []
+    site: str = ""
+    agreement: bytes = b""
 
 
 class InputDigests(ControlMessage):

@@ -69,7 +69,8 @@ class ProcessGroup:
             self._store = await asyncio.to_thread(RendezvousStore, listener.host)
         if not layout.is_launched:
             num_servers = layout.num_servers - len(layout.local_servers)
-            logger.info(launch.join_instructions(layout.world_size, host, listener.port, num_servers))
+            sites = layout.sites if layout.needs_site_names else ()
+            logger.info(launch.join_instructions(layout.world_size, host, listener.port, num_servers, sites))
             if layout.local_servers:
                 logger.info("the parameter server starts on this machine, and needs no client")
             if listener.is_local and not is_loopback(host):

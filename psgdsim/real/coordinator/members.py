@@ -29,9 +29,10 @@ HELLO_TIMEOUT = 5.0
 ABSENT_STAGE = "absent"
 
 
-def format_rank_name(rank: int, *, is_server: bool, host: str = "") -> str:
+def format_rank_name(rank: int, *, is_server: bool, host: str = "", site: str = "") -> str:
     """Return a rank's name for messages, including the host for a remote rank."""
     name = f"rank {rank} (server)" if is_server else f"rank {rank}"
+    name = f"{name} (site {site})" if site else name
     return f"{name} on {host}" if host else name
 
 
@@ -51,6 +52,7 @@ class Member:
         has_launcher: whether mpirun, srun or torchrun has started the process.
         is_local: whether the process runs on the coordinator's machine.
         process: the host name and process id.
+        site: the name of the worker's site, if the data has sites.
 
     Attributes:
         stage: the current stage, for messages.
@@ -86,6 +88,7 @@ class Member:
     has_launcher: bool = False
     is_local: bool = False
     process: tuple[str, int] = ("", 0)
+    site: str = ""
     stage: str = "start-up"
     device: str = ""
     progress: messages.Heartbeat = field(default_factory=messages.Heartbeat)
@@ -118,7 +121,7 @@ class Member:
         return (
             "the relay"
             if self.role == ConnectionRole.RELAY
-            else format_rank_name(self.rank, is_server=self.is_server, host=self.host)
+            else format_rank_name(self.rank, is_server=self.is_server, host=self.host, site=self.site)
         )
 
     @property

@@ -36,6 +36,8 @@ class ProcessLayout:
         groups: the ranks of an elastic run that leave and join together.
         starts_servers: whether the coordinator starts the servers, although the workers are started by hand.
         ticket: lets a worker come back after an outage; None if the strategy takes no lost worker back.
+        sites: the name of each worker's site, if the data has sites.
+        needs_site_names: whether a worker that is started by hand must say which site it is.
     """
 
     world_size: int
@@ -51,6 +53,12 @@ class ProcessLayout:
     groups: RankGroups = field(default_factory=RankGroups)
     starts_servers: bool = False
     ticket: messages.Ticket | None = None
+    sites: Sequence[str] = ()
+    needs_site_names: bool = False
+
+    def site(self, rank: int) -> str:
+        """Return the name of a rank's site; empty if it has none."""
+        return self.sites[rank] if rank < len(self.sites) else ""
 
     def num_lacking(self, ranks: Collection[int]) -> int:
         """Return how many more ranks must join `ranks` before the run can train."""
@@ -86,7 +94,7 @@ class ProcessLayout:
         if number == self.num_ranks:
             return "the relay"
         host = self.placement[number].name if self.placement else ""
-        return format_rank_name(number, is_server=number >= self.world_size, host=host)
+        return format_rank_name(number, is_server=number >= self.world_size, host=host, site=self.site(number))
 
 
 class Membership:
@@ -184,6 +192,7 @@ class Membership:
     def mark_absent(self, rank: int) -> Member:
         """Record that the run starts without a worker."""
         self.workers[rank] = absent_member(rank, self.layout.placement[rank].name if self.layout.placement else "")
+        self.workers[rank].site = self.layout.site(rank)
         return self.workers[rank]
 
     def wait_for_replacement(self, left: MemberLeft) -> None:

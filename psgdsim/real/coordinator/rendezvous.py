@@ -8,7 +8,9 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-from psgdsim.base.errors import PsgdsimError, RankFailed
+import msgspec
+
+from psgdsim.base.errors import PsgdsimError, RankFailed, format_list, format_value, name_hint
 from psgdsim.base.output.log import logger
 from psgdsim.core.views.rules import describe_ranks
 from psgdsim.real.control import messages
@@ -104,8 +106,13 @@ class Rendezvous:
         joined = ", ".join(f"{member.name} at {member.location}" for member in membership.members) or "none"
         return PsgdsimError(
             f"{len(membership.workers)} of {layout.num_ranks} ranks have joined, and no others within {timeout:g} s "
-            f"(real.join_timeout): {joined}"
+            f"(real.join_timeout): {joined}{self._missing_sites()}"
         )
+
+    def _missing_sites(self) -> str:
+        """Return the end of a message with the sites that have not joined, if any."""
+        missing = [site for rank, site in enumerate(self._layout.sites) if rank not in self._membership.workers]
+        return f"; missing sites: {format_list(missing)}" if missing and self._layout.needs_site_names else ""
 
     @property
     def _num_missing(self) -> int:
@@ -116,7 +123,7 @@ class Rendezvous:
             rest = f"; waiting for {self._num_missing} more" if self._num_missing else ""
             if rest and not self._num_needed and self._membership.is_manual:
                 rest += f", or for {LAST_CALL_TIMEOUT:g} s"
-            logger.info(f"{member.name} is at {member.location}{rest}")
+            logger.info(f"{member.name} is at {member.location}{rest}{self._missing_sites()}")
 
     async def _free_rank(self, left: MemberLeft) -> None:
         """Free the rank of a worker that was started by hand and has left before the start."""
@@ -133,7 +140,7 @@ class Rendezvous:
         member: Member | None = None
         remote = channel.remote  # a connection that was reset has no address
         try:
-            hello = await members.receive_hello(channel)
+            hello = self._with_rank_of_site(await members.receive_hello(channel), claim)
             if hello.ticket is not None:
                 await self._accept_reconnect(channel, hello, hello.ticket)
             elif (
@@ -157,6 +164,22 @@ class Rendezvous:
         self._membership.on_join(member)
         self._readers[asyncio.create_task(members.read_messages(member, self._membership.events))] = channel
         self._membership.events.put_nowait(MemberJoined(member))
+
+    def _with_rank_of_site(self, hello: messages.Hello, claim: IdentityClaim) -> messages.Hello:
+        """Return a hello that asks for the rank of its site; without a site, a worker can only be a server."""
+        sites = self._layout.sites
+        if hello.site is not None and hello.site not in sites:
+            hint = name_hint(hello.site, sites) if sites else "it has no data.sites"
+            raise PsgdsimError(f"this run has no site {format_value(hello.site)}; {hint}")
+        if hello.site is not None:
+            if hello.rank not in (None, rank := sites.index(hello.site)):
+                raise PsgdsimError(f"site {hello.site} has rank {rank}; got rank {hello.rank}")
+            return msgspec.structs.replace(hello, rank=rank)
+        if hello.rank is not None or not self._layout.needs_site_names or claim.role != ConnectionRole.WORKER:
+            return hello
+        if servers := [rank for rank in self._vacant_ranks if rank >= len(sites)]:
+            return msgspec.structs.replace(hello, rank=servers[0])
+        raise PsgdsimError(f"expected --site with the name of this worker's site: {format_list(sites)}")
 
     async def _accept_reconnect(self, channel: ControlChannel, hello: messages.Hello, ticket: messages.Ticket) -> None:
         """Wait until a reconnecting worker counts as lost; the worker may have noticed the outage first.
@@ -211,7 +234,7 @@ class Rendezvous:
             host = layout.placement[rank].name
         member = Member(ConnectionRole.WORKER, rank, channel, address, _format_location(hello, address, host), host)
         member.is_server, member.has_models = rank >= layout.world_size, rank == layout.model_rank
-        member.has_launcher = hello.has_launcher
+        member.has_launcher, member.site = hello.has_launcher, layout.site(rank)
         member.is_local = channel.is_local and hello.machine == socket.gethostname()  # a tunnel seems local, too
         member.process = hello.machine, hello.pid
         if rank in membership.workers:
@@ -234,7 +257,8 @@ class Rendezvous:
         if hello.rank in vacant:
             return hello.rank
         if hello.rank in workers:
-            raise PsgdsimError(f"rank {hello.rank} is taken: it is at {workers[hello.rank].location}")
+            name = f"site {site}" if (site := self._layout.site(hello.rank)) else f"rank {hello.rank}"
+            raise PsgdsimError(f"{name} is taken: it is at {workers[hello.rank].location}")
         raise PsgdsimError(f"expected a rank of 0 to {num_ranks - 1}; got {hello.rank}")
 
     async def close(self) -> None:

@@ -4,24 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
-import os
 import secrets
 import time
-from collections.abc import Callable, Coroutine, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from psgdsim.base.errors import Interrupted, ProtocolError, PsgdsimError, ScenarioError
+from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import logger
-from psgdsim.base.system import event_loop
-from psgdsim.base.system.interfaces import resolve_interface
-from psgdsim.base.system.processes import module_command
 from psgdsim.base.system.signals import route_interrupts
 from psgdsim.core.trace import PAUSED_STAGE, Outcome, ProgressCallback, RunJournal
 from psgdsim.core.views.groups import RankGroups
@@ -37,14 +31,18 @@ from psgdsim.real.coordinator.membership import ProcessLayout
 from psgdsim.real.coordinator.restarts import RestartTracker
 from psgdsim.real.coordinator.results import ReportCollector
 from psgdsim.real.coordinator.rows import StepRowStore
+from psgdsim.real.coordinator.setup import (
+    choose_token,
+    default_commands,
+    plain_layout,
+    run_in_a_loop,
+    with_certificates,
+)
 from psgdsim.real.coordinator.stall import StallDetector
 from psgdsim.real.inputs import InputDigests
 from psgdsim.real.launchers import launch
-from psgdsim.real.net import tls
-from psgdsim.real.net.tcp import is_loopback
 from psgdsim.real.record_format import RecordFile
 from psgdsim.scenario.cluster.hosts import HostsFile
-from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.cluster.relay import relay_machine
 from psgdsim.scenario.experiment import Experiment
 
@@ -90,10 +88,8 @@ def run_real(
         ScenarioError: the address is open to the network, without a token or certificates, or the hosts do not fit.
     """
     launch.check_system(experiment.num_ranks)
-    default = module_command("psgdsim", "worker", "--connect"), module_command("psgdsim", "relay", "--connect")
-    if hosts is not None:
-        hosts = replace(hosts, hosts=tuple(map(tls.with_certificates, hosts.hosts)))
-    token = _choose_token(experiment, is_launched=hosts is not None)
+    hosts = with_certificates(hosts)
+    token = choose_token(experiment.scenario.real, is_launched=hosts is not None)
 
     coordinator = Coordinator(
         experiment,
@@ -108,24 +104,7 @@ def run_real(
         inputs=inputs,
     )
     with route_interrupts(coordinator.interrupt):
-        return _run_in_a_loop(lambda: coordinator.run(commands or default))
-
-
-def _choose_token(experiment: Experiment, *, is_launched: bool) -> str:
-    settings = experiment.scenario.real
-    token = os.environ.get(launch.TOKEN_VARIABLE, "")
-    try:
-        has_certificates = tls.load_context(is_acceptor=True) is not None
-    except ProtocolError as error:
-        raise ScenarioError(str(error)) from None
-    if settings.processes == "local" or is_launched:
-        return token or secrets.token_hex(32)
-    if not token and not has_certificates and not is_loopback(resolve_interface(settings.host)):
-        raise ScenarioError(
-            f"real.host: {settings.host} can be reached from other machines; set {launch.TOKEN_VARIABLE} to the "
-            "same secret text here and for the workers, or use real.host: 127.0.0.1"
-        )
-    return token
+        return run_in_a_loop(lambda: coordinator.run(commands or default_commands()))
 
 
 def _plan_layout(experiment: Experiment, hosts: HostsFile | None, restarts: RestartTracker | None) -> ProcessLayout:
@@ -133,27 +112,23 @@ def _plan_layout(experiment: Experiment, hosts: HostsFile | None, restarts: Rest
     port = None if restarts is None else restarts.port
     run_key = secrets.token_hex(16) if restarts is None else restarts.run_key
     settings, recovery = experiment.scenario.real, experiment.strategy.recovery
-    placement = () if hosts is None else place_ranks(experiment.scenario, hosts)
+    layout = plain_layout(experiment.scenario, hosts, port)
     has_relay = relay_machine(experiment.scenario, hosts) is not None
-    is_manual, elasticity = settings.processes == "manual" and not placement, recovery.elasticity
-    address = {"host": resolve_interface(settings.host), **({"port": port} if is_manual and port else {})}
+    is_manual, elasticity = not layout.is_launched, recovery.elasticity
     is_replaced = experiment.server_takes_workers_back
     needed = None
     if elasticity is not None:
         needed = experiment.world_size if elasticity.waits else elasticity.min_workers
-    return ProcessLayout(
-        experiment.world_size,
-        settings if address == {"host": settings.host} else settings.model_copy(update=address),
+    return replace(
+        layout,
         num_servers=experiment.num_ranks - experiment.world_size,
         model_rank=experiment.counting_ranks[0],
         has_relay=has_relay,
         relay_host=hosts.relay if hosts is not None and has_relay else None,
-        placement=placement,
         min_workers=needed,
         saved_ranks=() if experiment.resumed is None else tuple(experiment.resumed.ranks),
         takes_spares=is_manual and (elasticity is not None or is_replaced or experiment.task.schedule.is_saved),
         groups=RankGroups() if elasticity is None else elasticity.groups,
-        starts_servers=is_manual and experiment.scenario.real.servers == "local",
         ticket=messages.Ticket(run_key, settings.join_timeout) if elasticity is not None or is_replaced else None,
     )
 
@@ -168,16 +143,6 @@ def _paused_stage(num_needed: int, missing: Sequence[int]) -> str:
     """Return the stage name of a run that is waiting for missing ranks."""
     quantity = f"{num_needed} of " if 0 < num_needed < len(missing) else ""
     return f"{PAUSED_STAGE}: waiting for {quantity}{describe_ranks(missing)}"
-
-
-def _run_in_a_loop(run: Callable[[], Coroutine[Any, Any, Outcome]]) -> Outcome:
-    """Run a coroutine function to completion; use a thread if an event loop is already running, as in a notebook."""
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return event_loop.run(run())
-    with ThreadPoolExecutor(1) as executor:
-        return executor.submit(contextvars.copy_context().run, lambda: event_loop.run(run())).result()
 
 
 class Coordinator:
@@ -417,7 +382,11 @@ class Coordinator:
             inputs=list(self._inputs),
             store_port=self._group.store_port,
             steps_per_epoch=self._schedule.steps_per_epoch,
+            site=member.site,
         )
+        if (agreement := self._experiment.task.dataset.agreement) is not None and member is not membership.relay:
+            for part in messages.split_into_parts("site", agreement.as_json()):
+                member.channel.post(part)
         membership.send_all([member], welcome)
 
     def _confirm_saved(self, step: int) -> None:

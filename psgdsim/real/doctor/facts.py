@@ -95,11 +95,13 @@ def scenario_load_error(text: str) -> str:
     """Return why a scenario cannot start on this machine (a plugin, a data file); empty on success."""
     from psgdsim import scenario
     from psgdsim.scenario.building.model import load_data
+    from psgdsim.scenario.site_keys import has_differing_data
 
     try:
         resolved = scenario.loads(text)
         with signals.time_limit(LOAD_SECONDS):  # a thread that kept reading would distort the measurements
-            load_data(resolved)
+            if not (resolved.data.sites or has_differing_data(resolved)):  # an error would quote a site's samples
+                load_data(resolved)
     except PsgdsimError as error:
         return str(error)
     return ""

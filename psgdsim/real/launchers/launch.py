@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Final
 
-from psgdsim.base.errors import format_count
+from psgdsim.base.errors import format_count, format_list
 from psgdsim.base.system import signals
 from psgdsim.base.system.children import AsyncProcess, spawn
 from psgdsim.base.system.event_loop import MAX_PEERS_ON_WINDOWS
@@ -28,6 +28,9 @@ TOKEN_VARIABLE: Final = "PSGDSIM_TOKEN"  # noqa: S105 - the name of the variable
 
 RANK_VARIABLE: Final = "PSGDSIM_RANK"
 """Names the environment variable with the rank that a process asks for; the relay has the number after the last."""
+
+SITE_VARIABLE: Final = "PSGDSIM_SITE"
+"""Names the environment variable with the site whose data a worker has."""
 
 PORTS_VARIABLE: Final = "PSGDSIM_PORTS"
 """Names the environment variable with the ports that a process of a run on several machines may listen on."""
@@ -159,7 +162,7 @@ class Launcher:
         Raises:
             PsgdsimError: the process could not be forked.
         """
-        identity = {TOKEN_VARIABLE: self._token, RANK_VARIABLE: str(number)}
+        identity = {TOKEN_VARIABLE: self._token, RANK_VARIABLE: str(number), SITE_VARIABLE: ""}
         environment = child_environment({**(variables or {}), **identity})
         if _can_fork(command) and self._forks is None:
             with suppress(OSError):  # a sandbox may refuse the fork server's socket
@@ -236,9 +239,13 @@ async def stop(children: Iterable[Child], *, timeout: float = STOP_TIMEOUT, grac
         await child.wait()
 
 
-def join_instructions(world_size: int, host: str, port: int, num_servers: int = 0) -> str:
+def join_instructions(world_size: int, host: str, port: int, num_servers: int = 0, sites: Sequence[str] = ()) -> str:
     """Return instructions for joining; a wildcard address is replaced by this machine's name."""
     host = socket.gethostname() if is_unspecified(host) else host
+    if sites:
+        servers = f", and {format_count(num_servers, 'server')} without --site" if num_servers else ""
+        command = f"psgdsim worker --connect {format_address(host, port)} --site NAME"
+        return f"waiting for the sites {format_list(sites)}{servers}: {command}"
     as_client = f"psgdsim client --ip {host} --port {port}"
     who = f"{world_size} workers"
     if num_servers:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
@@ -14,6 +15,7 @@ from psgdsim.core.stop_rules import EvaluationTimer, Schedule
 from psgdsim.core.trace import RankLog
 from psgdsim.real.control import messages
 from psgdsim.real.last_steps import total_nbytes
+from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.worker.deadline import RankDeadline, WaitingNode
 
 MAX_SNAPSHOTS: Final = 64
@@ -85,6 +87,7 @@ class DeferredEvaluations:
         evaluate: evaluates the models of a step, a row each.
         on_result: called with the step, the step's time [s] and the rows of each evaluation.
         is_urgent: whether an evaluation may end the run, has to be in a checkpoint, or needs other ranks' models.
+        is_eager: whether other evaluations begin at once, in the background, because other ranks compute them.
     """
 
     def __init__(
@@ -93,7 +96,10 @@ class DeferredEvaluations:
         on_result: Callable[[int, float, EvalRows], Awaitable[None]],
         *,
         is_urgent: bool,
+        is_eager: bool = False,
     ) -> None:
+        self._is_eager = is_eager
+        self._background: asyncio.Task[None] | None = None
         self._evaluate = evaluate
         self._on_result = on_result
         self._is_urgent = is_urgent
@@ -108,8 +114,18 @@ class DeferredEvaluations:
             and num * total_nbytes(jax.tree.leaves(snapshot.models)) <= MAX_SNAPSHOT_NBYTES
         ):
             self._snapshots.append(snapshot)
+            if self._is_eager and (self._background is None or self._background.done()):
+                await self._await_background()
+                self._background = asyncio.create_task(self._evaluate_kept())
             return []
+        await self._await_background()
         return await self._evaluate_deferred(snapshot)
+
+    async def _await_background(self) -> None:
+        """Wait for the evaluations in the background, and raise their error, if any."""
+        background, self._background = self._background, None
+        if background is not None:
+            await background
 
     async def _evaluate_deferred(self, snapshot: PendingEvalSnapshot) -> EvalRows:
         rows = await self._evaluate(snapshot.step, snapshot.models)
@@ -118,8 +134,17 @@ class DeferredEvaluations:
 
     async def evaluate_all(self) -> None:
         """Evaluate the snapshots that are kept."""
+        await self._await_background()
+        await self._evaluate_kept()
+
+    async def _evaluate_kept(self) -> None:
         while self._snapshots:
             await self._evaluate_deferred(self._snapshots.pop(0))
+
+    async def close(self) -> None:
+        """Cancel the evaluations in the background."""
+        if self._background is not None:
+            await cancel_tasks(self._background)
 
 
 class AsyncStop:

@@ -7,9 +7,10 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import Executor
 from typing import Final
 
-from psgdsim.base.errors import PeerLost
+from psgdsim.base.errors import PeerLost, SiteError
 from psgdsim.base.types import Params, PersonalParams
 from psgdsim.core.metrics.base import BestEvaluation
+from psgdsim.core.site_evaluation import SiteEvaluator
 from psgdsim.real.control.parcels import ParcelSender
 from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.net.mesh import PeerMesh
@@ -17,6 +18,8 @@ from psgdsim.real.net.tasks import gather
 from psgdsim.real.worker.barriers import EvalRows
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.personal import PersonalCopies
+from psgdsim.real.worker.site import WorkerSite
+from psgdsim.real.worker.site_scores import SiteScoring
 from psgdsim.scenario.experiment import Experiment
 
 _REQUEST_TAG: Final = "models?"
@@ -32,10 +35,17 @@ class RankEvaluations:
         side_node: another node of this rank, whose messages are neither counted nor traced as the program's.
         parcels: sends the best model to the coordinator.
         executor: the thread that computes the evaluations.
+        site: the site of this process, in a run whose data has sites.
     """
 
     def __init__(
-        self, experiment: Experiment, node: RealNode, side_node: RealNode, parcels: ParcelSender, executor: Executor
+        self,
+        experiment: Experiment,
+        node: RealNode,
+        side_node: RealNode,
+        parcels: ParcelSender,
+        executor: Executor,
+        site: WorkerSite,
     ) -> None:
         self._experiment = experiment
         self._task = experiment.task
@@ -48,6 +58,10 @@ class RankEvaluations:
         if self._needs_replicas or experiment.keeps_local:
             self._serving_tasks.append(asyncio.create_task(self._serve_model_requests()))
         self._best: BestEvaluation | None = None
+        self._site_scoring: SiteScoring | None = None
+        if isinstance(self._task.evaluator, SiteEvaluator):
+            self._site_scoring = SiteScoring(self._task.evaluator, side_node, executor, site)
+            self._serving_tasks.append(asyncio.create_task(self._site_scoring.serve()))
 
     def copy_personal(self, mesh: PeerMesh, saved: PersonalParams) -> None:
         """Let a server keep copies of the personal models, starting from the copies in a checkpoint."""
@@ -59,9 +73,12 @@ class RankEvaluations:
 
     async def warm_up(self) -> None:
         """Compile the evaluation, and discard the result."""
-        await asyncio.get_running_loop().run_in_executor(
-            self._executor, lambda: self._task.evaluator.evaluate_all(self._experiment.initial_models(), {})
-        )
+        loop = asyncio.get_running_loop()
+        models = await loop.run_in_executor(self._executor, self._experiment.initial_models)
+        if self._site_scoring is None:
+            await loop.run_in_executor(self._executor, self._task.evaluator.evaluate_all, models, {})
+        elif self._node.role == "worker" and isinstance(failure := await self._site_scoring.score(models, ()), str):
+            raise SiteError(failure)
 
     async def evaluate_start(self) -> EvalRows:
         """Evaluate the initial models."""
@@ -86,7 +103,10 @@ class RankEvaluations:
     ) -> EvalRows:
         loop = asyncio.get_running_loop()
         criterion = self._task.schedule.keep_best
-        rows = await loop.run_in_executor(self._executor, self._task.evaluator.evaluate_all, models, replicas)
+        if self._site_scoring is None:
+            rows = await loop.run_in_executor(self._executor, self._task.evaluator.evaluate_all, models, replicas)
+        else:
+            rows = await self._site_scoring.evaluate(models, replicas)
         rows = self._task.measures.after(step, rows)
         if criterion is None:
             return rows

@@ -50,6 +50,7 @@ from psgdsim.real.worker.recorder import RecordingNode
 from psgdsim.real.worker.resync import ReplicaSync
 from psgdsim.real.worker.rows import MAX_ROWS, send_rows
 from psgdsim.real.worker.shaped_node import ShapedNode
+from psgdsim.real.worker.site import WorkerSite, keep_rank
 from psgdsim.real.worker.views import ViewRequests, warm_up_coordinator
 from psgdsim.scenario.experiment import Experiment
 
@@ -58,6 +59,8 @@ _ABORT_WAIT_TIMEOUT: Final = 10.0
 
 DEFERRED_TIMEOUT: Final = 1.0
 """The time allowed for deferred evaluations after a run has failed [s]."""
+
+_RESTART_NOTE: Final = "the run restarts from its last checkpoint; this worker joins it again"
 
 _EMULATING_NODES: Final[dict[str, type[PacedNode]]] = {"user": ShapedNode, "kernel": PacedNode}
 """The node class for each value of `real.emulate` except `none`."""
@@ -74,6 +77,7 @@ class RankSession:
         listener: where other ranks connect.
         build: makes the experiment from the coordinator's welcome.
         describe: returns the message that says how this rank rounds, and on which device.
+        site: the site of this process, in a run whose data has sites.
 
     Attributes:
         should_rejoin: whether the run restarts, and this process should rejoin.
@@ -87,7 +91,10 @@ class RankSession:
         token: bytes,
         build: BuildExperiment,
         describe: Callable[[], messages.ProcessReady],
+        site: WorkerSite | None = None,
     ) -> None:
+        self._site = site or WorkerSite()
+        self._site_parts, self._site_data = messages.PartAssembler(), b""
         self._channel = channel
         self._parcels = ParcelSender(channel)
         self._listener = listener
@@ -152,7 +159,8 @@ class RankSession:
             raise CoordinatorLost(f"lost the coordinator: {error}") from None
         finally:
             await cancel_tasks(main, listening)
-            for closing in (self._parcels, self._group_pool, self._evaluations, self._connector, self._mesh):
+            parts = self._deferred, self._parcels, self._group_pool, self._evaluations, self._connector, self._mesh
+            for closing in parts:
                 if closing is not None:
                     await closing.close()
             self._executor.shutdown(wait=False, cancel_futures=True)
@@ -162,7 +170,11 @@ class RankSession:
         last = 0 if self._node is None else self._node.log.step - 1
         has_left = self._views.has_notice and self._stage != "reporting"
         if isinstance(message, messages.Shutdown):
-            if not self.should_rejoin:
+            if self._stage == "survey":
+                return 0
+            if self.should_rejoin:
+                logger.info(_RESTART_NOTE)
+            else:
                 news = "this worker has left" if has_left else "the run has ended,"
                 logger.info(f"{news} after step {last} here")
             is_done = has_left or self._stage in ("reporting", "spare")
@@ -182,6 +194,8 @@ class RankSession:
         # An invited process might also join the attempt that is ending.
         await asyncio.wait({dismissed})
         await cancel_tasks(reporting, dismissed)
+        if self.should_rejoin:
+            logger.info(_RESTART_NOTE)
         return 0 if is_last_to_leave else 1
 
     async def _dispatch_loop(self) -> messages.AbortRun | messages.Shutdown:
@@ -226,6 +240,8 @@ class RankSession:
         if isinstance(message, messages.Spare):
             self._stage = "spare"
             logger.info("all ranks of the run are taken; waiting as a spare")
+        elif isinstance(message, messages.DataPart) and message.kind == "site":
+            self._site_data = bytes(self._site_parts.add(message) or b"")
         elif not isinstance(message, messages.Heartbeat):
             self._inbox.put_nowait(message)
 
@@ -244,6 +260,10 @@ class RankSession:
         logger.info(f"rank {welcome.rank} of {welcome.num_ranks} in run {welcome.name!r} of {where}")
         self._channel.timeout = welcome.heartbeat_timeout
         self._incarnation = welcome.incarnation
+        self._site.become(welcome.site)
+        welcome.agreement = self._site_data
+        if welcome.agreement:
+            keep_rank(welcome.rank)
         if self.ticket is not None:
             self.ticket.rank = welcome.rank
         self._stage = "start-up"
@@ -275,7 +295,11 @@ class RankSession:
 
     async def _run_stages(self) -> None:
         """Go through the stages of a run: start-up, warm-up, training and reporting."""
-        welcome = await self._expect_message(messages.Welcome)
+        first = await self._inbox.get()
+        while isinstance(first, messages.SiteRequest):
+            await self._answer_survey(first)
+            first = await self._inbox.get()
+        welcome = _as_expected(first, messages.Welcome)
         cores = RankCores(welcome.rank, welcome.neighbours)
         experiment = await self._connect_and_build(welcome)
         if welcome.inputs:
@@ -311,6 +335,16 @@ class RankSession:
         await self._checkpoints.finish()
         await self._finish(node)
 
+    async def _answer_survey(self, request: messages.SiteRequest) -> None:
+        """Tell the coordinator about this site's data; after the last question, this process joins again."""
+        self._stage, self._channel.timeout = "survey", request.heartbeat_timeout
+        self._site.become(request.site)
+        keep_rank(request.rank)
+        if request.site:
+            answer = await self._run_in_thread(self._site.answer, request, self._site_data)
+            for part in messages.split_into_parts("site", answer):
+                await self._channel.send(part)
+
     async def _connect_and_build(self, welcome: messages.Welcome) -> Experiment:
         """Connect to the other ranks while the experiment is being built."""
         assert self._connector is not None
@@ -342,12 +376,12 @@ class RankSession:
         assert self._checkpoints is not None
         schedule = experiment.task.schedule
         side_node = RealNode(self._mesh, self._executor, multicast="unicast", schedule=schedule, phase=OUT_OF_BAND)
-        self._evaluations = RankEvaluations(experiment, node, side_node, self._parcels, self._executor)
+        self._evaluations = RankEvaluations(experiment, node, side_node, self._parcels, self._executor, self._site)
         initial = None
         is_fresh = welcome.first_step == 1 and welcome.incarnation == 1
         if is_fresh and welcome.rank == experiment.counting_ranks[0] and schedule.evaluates_start:
             initial = await self._evaluations.evaluate_start()
-        if self._evaluates_while_timed(experiment):
+        if self._evaluates_while_timed(experiment) or (welcome.site and not experiment.strategy.is_lock_step):
             await self._evaluations.warm_up()
 
         await self._channel.send(await self._run_in_thread(self._ready_message))
@@ -427,7 +461,8 @@ class RankSession:
     def _deferred_evaluations(self, experiment: Experiment) -> DeferredEvaluations:
         schedule = experiment.task.schedule
         is_urgent = schedule.has_target or schedule.is_saved or experiment.task.measures.needs_replicas
-        return DeferredEvaluations(self._evaluate, self._send_evaluation, is_urgent=is_urgent)
+        has_sites = bool(experiment.task.dataset.sites)  # they may be gone by the end of the run
+        return DeferredEvaluations(self._evaluate, self._send_evaluation, is_urgent=is_urgent, is_eager=has_sites)
 
     def _node_type(self) -> Callable[..., RealNode]:
         return RealNode if self._group_pool is None else partial(EngineNode, self._group_pool)
@@ -560,11 +595,11 @@ class RankSession:
         where = self._stage
         if where == "training" and self._node is not None:
             where = f"step {self._node.log.step}"
-        if not isinstance(error, PsgdsimError | ConnectionEnded):
+        if not (self._site.name or isinstance(error, PsgdsimError | ConnectionEnded)):
             traceback.print_exception(error)
         if not isinstance(error, PeerLost | ProtocolError | ConnectionEnded):  # no outage explains it
             self.ticket = None
-        await self._channel.send(reports.failure_message(where, error, self._mesh))
+        await self._channel.send(reports.failure_message(where, error, self._mesh, self._site.public_message(error)))
 
     async def _report_partial(self, abort: messages.AbortRun) -> None:
         if self._checkpoints is not None:

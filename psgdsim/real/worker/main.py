@@ -19,6 +19,7 @@ from psgdsim.base.output.log import logger
 from psgdsim.base.system import budget, event_loop, lifetime
 from psgdsim.base.xla.buffer_pool import BUFFER_POOL, compute_in_calling_thread
 from psgdsim.base.xla.heap import LARGE_MODEL_NBYTES, keep_freed_memory
+from psgdsim.data.sites.agreement import Agreement
 from psgdsim.models.host import HostExecutor
 from psgdsim.real import fingerprint
 from psgdsim.real.control import messages
@@ -33,6 +34,8 @@ from psgdsim.real.worker import console
 from psgdsim.real.worker.compile_turns import compiling_in_turns
 from psgdsim.real.worker.lifecycle import BuildExperiment, RankSession
 from psgdsim.real.worker.reconnect import CoordinatorLost, NotReconnected, reconnect
+from psgdsim.real.worker.site import WorkerSite
+from psgdsim.scenario.building.sites import SiteAccess
 from psgdsim.scenario.experiment import Experiment
 
 CONNECT_TIMEOUT: Final = 1800.0
@@ -58,7 +61,12 @@ def build_experiment(welcome: messages.Welcome) -> Experiment:
     compute_in_calling_thread()
     resolved = scenario.loads(welcome.scenario)
     devices.prepare(resolved, is_real=True)
-    return build(resolved, is_timed=False, steps_per_epoch=welcome.steps_per_epoch)
+    access = None
+    if welcome.agreement:
+        access = SiteAccess(
+            [welcome.rank] if welcome.site else [], Agreement.from_json(welcome.agreement, "the welcome")
+        )
+    return build(resolved, is_timed=False, steps_per_epoch=welcome.steps_per_epoch, access=access)
 
 
 async def join_run(
@@ -86,17 +94,16 @@ async def join_run(
     level = logging.WARNING if is_started_by_hand else logging.DEBUG
     claim = IdentityClaim(ConnectionRole.WORKER)
     ticket: messages.Ticket | None = None
+    site = WorkerSite(is_watched=is_started_by_hand)
     while True:
         if ticket is None:
             connection = await connect_with_retry(host, port, secret, claim, timeout=timeout, level=level)
         else:
             connection = await reconnect(partial(connect, host, port, secret, claim), ticket.timeout)
-        result = await _run_session(connection, port, secret, build, ticket, is_alone=is_alone)
+        result = await _run_session(connection, port, secret, build, ticket, site, is_alone=is_alone)
         if isinstance(result, int):
             return result
         ticket = result
-        if ticket is None:
-            logger.info("the run restarts from its last checkpoint; this worker joins it again")
         gc.collect()  # the last attempt's objects refer to each other, and hold its models
 
 
@@ -106,6 +113,7 @@ async def _run_session(
     secret: bytes,
     build: BuildExperiment,
     ticket: messages.Ticket | None,
+    site: WorkerSite,
     *,
     is_alone: bool,
 ) -> int | messages.Ticket | None:
@@ -135,7 +143,7 @@ async def _run_session(
             ready = _describe_device(model.host, is_alone=is_alone)
             return messages.ProcessReady(ready.arithmetic, ready.device, tuple(devices.mixed_device_warnings(model)))
 
-    participant = RankSession(channel, listener, secret, build_in_turns, describe)
+    participant = RankSession(channel, listener, secret, build_in_turns, describe, site)
     channel.heartbeat = participant.heartbeat
     participant.ticket = ticket
     try:
@@ -163,6 +171,7 @@ def _make_hello(port: int, ticket: messages.Ticket | None) -> messages.Hello:
         rank=launch.requested_rank(),
         has_launcher=launch.LAUNCHER_VARIABLE in os.environ,
         ticket=ticket,
+        site=os.environ.get(launch.SITE_VARIABLE) or None,
     )
 
 

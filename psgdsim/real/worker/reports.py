@@ -23,17 +23,18 @@ FLUSH_TIMEOUT: Final = 1.0
 """How long a rank waits for outgoing messages to drain before reporting [s]."""
 
 
-def failure_message(where: str, error: BaseException, mesh: PeerMesh | None) -> messages.ProcessFailed:
+def failure_message(where: str, error: BaseException, mesh: PeerMesh | None, cause: str = "") -> messages.ProcessFailed:
     """Return the failure message for an error; errors from outside psgdsim include the line that raised them.
 
     Args:
         where: the rank's stage or step.
         error: the error that stopped the rank.
         mesh: the rank's connections, once established.
+        cause: replaces the error's own message.
     """
     lost_peer = error.peer if isinstance(error, PeerLost) else None
     silence = 0.0 if mesh is None or lost_peer is None else mesh.silence(lost_peer)
-    return messages.ProcessFailed(where, format_error(error)[:MAX_CAUSE_LENGTH], lost_peer, silence)
+    return messages.ProcessFailed(where, (cause or format_error(error))[:MAX_CAUSE_LENGTH], lost_peer, silence)
 
 
 def report_parts(node: RealNode, sent_nbytes: int, control_nbytes: int) -> list[messages.DataPart]:

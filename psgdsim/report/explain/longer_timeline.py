@@ -14,6 +14,7 @@ from psgdsim.report.explain.explanation import RunTrace
 from psgdsim.report.explain.records import changed_scenario
 from psgdsim.report.explain.timeline import simulated_timeline
 from psgdsim.runs.results.read import StoredRun, merge_user_objects
+from psgdsim.scenario.building.sites import access_for_timing
 from psgdsim.scenario.experiment import Experiment, build
 
 
@@ -59,7 +60,7 @@ def _simulate_clock(run: StoredRun, num_steps: int) -> tuple[Experiment, Outcome
     scenario = changed_scenario(run, merge_user_objects(run.folder, None, None))
     if scenario.execution == "estimated" and "group clock" not in run.summary["ways"]:  # the run's times are exact
         scenario = scenario.model_copy(update={"execution": "batched"})
-    experiment = build(scenario, time.perf_counter)
+    experiment = build(scenario, time.perf_counter, access=access_for_timing(scenario, run.folder))
     # A last step may differ from the others, so one more is simulated unless the run has ended there.
     schedule = replace(experiment.task.schedule, last_step=min(experiment.task.schedule.last_step, num_steps + 1))
     experiment = replace(experiment, task=replace(experiment.task, schedule=schedule))

@@ -146,7 +146,7 @@ async def _fan_out(node: Node, src: int, dsts: Sequence[int], payload: np.ndarra
 async def _timing_program(node: Node, task: Task, fan: Sequence[int] = ()) -> None:
     """Time everything. Between machines, `fan` has a sender and its receivers, and `link_probe` the bandwidths."""
     params = (await node.compute(task.init, 0, None)).params
-    ids = np.arange(task.global_rows // node.world_size) % len(task.dataset.train_inputs)
+    ids = task.dataset.trial_ids(np.arange(task.global_rows // node.world_size) % len(task.dataset.train_inputs))
     few = ids[: max(2, len(ids) // 4)]  # batch normalisation needs two
     large = np.ones(np.clip(wire.tensor_nbytes(params), *NBYTES_RANGE), np.uint8)
 

@@ -13,6 +13,7 @@ trace.json      the timeline, for Perfetto or chrome://tracing
 params.npz      the final parameters, by name
 personal.npz    the clients' final local parameters and `worker.state`
 meaning.json    the names of classes and clients, the scales of a table, and the privacy spent
+sites.json      what the sites have agreed on, with `data.sites`
 log.txt         the messages of the run
 live/           partial results while the run is active
 

@@ -139,9 +139,14 @@ class RunIdentity:
                     import_plugin(module, Path(folder), has_objects=True)
 
 
-def compute_identity(scenario: Scenario, mode: str) -> RunIdentity:
-    """Read all inputs of a run that is about to start, and return the run's identity."""
-    inputs = {name: content_hash(files) for name, files in input_files(scenario).items()}
+def compute_identity(scenario: Scenario, mode: str, effective: Scenario | None = None) -> RunIdentity:
+    """Read all inputs of a run that is about to start, and return the run's identity.
+
+    The files of a real run's sites are elsewhere, and `sites.json` has their hashes. `effective` is the scenario with
+    the sites that it only implies.
+    """
+    paths = input_files(effective or scenario, has_sites=mode == "sim")
+    inputs = {name: content_hash(files) for name, files in paths.items()}
     inputs |= {f"{OBJECT_PREFIX}{key}": obj.digest for key, obj in scenario_objects(scenario).items()}
     inputs |= {f"{LOCAL_PART_PREFIX}{part.family} {part.name!r}": code_digest(part) for part in local_parts(scenario)}
     job = job_from_env(os.environ)

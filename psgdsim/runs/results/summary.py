@@ -17,6 +17,7 @@ from psgdsim.compat.summaries import FORMER_ENGINES
 from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, metric_values
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe_dataset
+from psgdsim.data.sites.report import site_entries
 from psgdsim.runs.results.lost_workers import lost_workers
 from psgdsim.runs.results.mean_step import mean_step
 from psgdsim.runs.results.progress import count_samples, used_gradients
@@ -111,6 +112,7 @@ def summarize(
         **initial_entries(experiment, mode, steps, used_gradients(outcome, scenario.world_size)),
         **_engine_entries(outcome),
         "data": describe_dataset(experiment.task.dataset),
+        **_site_entries(experiment, finals),
         "steps": steps,
         "samples": samples,
         **({"ended_by": _ended_by(experiment, outcome, steps)} if outcome.error is None else {}),
@@ -150,6 +152,18 @@ def summarize(
     summary |= experiment.strategy.summarize(scenario.world_size, rows)
     plain: dict[str, Any] = replace_nonfinite(summary)
     return plain
+
+
+def _site_entries(experiment: Experiment, finals: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Return each site's samples, and its scores of the model that `final` describes."""
+    dataset = experiment.task.dataset
+    if not dataset.sites:
+        return {}
+    table = max(finals, key=_model_rank_key, default={}).get(WORKERS_KEY, {})
+    sites = site_entries(dataset.agreement)
+    for rank, entry in enumerate(sites.values()):
+        entry["final"] = {name: values[rank] for name, values in table.items() if name != "samples"}
+    return {"sites": sites}
 
 
 def scored_rank(experiment: Experiment, outcome: Outcome) -> int:

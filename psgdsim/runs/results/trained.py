@@ -19,6 +19,7 @@ from psgdsim.models.base import split_state
 from psgdsim.runs.results.identity import OBJECT_PREFIX, RunIdentity, read_identity, with_former_hashes
 from psgdsim.scenario.building.initial_metadata import run_metadata
 from psgdsim.scenario.building.model import model_files
+from psgdsim.scenario.building.sites import stored_access
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.file_digests import content_hash, has_changed
 from psgdsim.scenario.parts.local_code import pins_digests
@@ -57,7 +58,8 @@ def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False
         for name, digest in with_former_hashes(replace(identity, inputs=hashes), resolved, identity).inputs.items():
             if has_changed(identity.inputs, name, digest):
                 warn("changed-input", f"{folder}: {name} has changed since the run began")
-    return build(resolved, is_timed=False, trained=stored_metadata(folder) or run_metadata(folder)).task
+    trained = stored_metadata(folder) or run_metadata(folder)
+    return build(resolved, is_timed=False, trained=trained, access=stored_access(folder)).task
 
 
 def stored_metadata(folder: Path) -> ModelMetadata | None:
@@ -68,7 +70,7 @@ def stored_metadata(folder: Path) -> ModelMetadata | None:
 
 def _check_inputs(folder: Path, identity: RunIdentity, resolved: scenario.Scenario, *, needs_data: bool) -> None:
     model_inputs, tokenizer = model_files(resolved), resolved.data.parameters.get("tokenizer")
-    for name, files in input_files(resolved).items():
+    for name, files in input_files(resolved, has_sites=False).items():
         is_data = needs_data and bool(files) and name in identity.inputs and not name.startswith(PLUGIN_PREFIX)
         if (name in model_inputs or is_data) and (
             name not in identity.inputs or has_changed(identity.inputs, name, content_hash(files))

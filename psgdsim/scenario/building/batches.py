@@ -46,7 +46,7 @@ def _has_single_sample(task: Task, rows: int) -> bool:
 def _gradient_error(task: Task, rows: int) -> str | None:
     """Return the error of one gradient on this many samples, or None."""
     whole = task.derived(accumulation=1)
-    ids = np.arange(rows, dtype=np.int32) % len(task.dataset.train_inputs)
+    ids = task.dataset.trial_ids(np.arange(rows, dtype=np.int32) % len(task.dataset.train_inputs))
     try:
         gradients = whole.gradients.function([whole.init.function(0, None).params], [ids], *whole.draws(1))
         jax.block_until_ready(gradients)  # type: ignore[no-untyped-call]

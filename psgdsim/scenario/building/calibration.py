@@ -57,7 +57,7 @@ class GradientProfiler:
             raise ScenarioError("compute: measured times need a clock; start the scenario with psgdsim.run")
         finish: Any = jax.block_until_ready
         params = self._task.init.function(0, None).params
-        ids = np.arange(self._rows) % len(self._task.dataset.train_inputs)
+        ids = self._task.dataset.trial_ids(np.arange(self._rows) % len(self._task.dataset.train_inputs))
         times = []
         for _ in range(repeats + 1):
             start = self._clock()

@@ -81,6 +81,7 @@ def _align_classes(data: Dataset, outputs: tuple[str, ...]) -> Dataset:
         source.warn("weights-mismatch", f"outputs of the initial weights get other classes: {format_list(changes, 4)}")
     if order == sorted(order):
         return data
+    source.class_counts = [counts for _, counts in sorted(zip(order, source.class_counts, strict=False))]
     source.guess("the classes are in the order of the initial weights' outputs")
     train, test = (np.array(order, np.int32)[split[:]] for split in (data.train_targets, data.test_targets))
     return replace(data, train_targets=train, test_targets=test)
@@ -142,7 +143,7 @@ def task_metadata(task: Task, num_clients: int = 0) -> ModelMetadata:
 def groups_of_blocks(task: Task, num_blocks: int) -> list[np.ndarray]:
     """Return the named groups that have samples in each block; nothing if the data has none."""
     data = task.dataset
-    if not data.group_names or data.train_groups is None:
+    if not data.group_names or data.train_groups is None or data.sites:
         return []
     return [np.unique(data.train_groups[task.blocks(num_blocks).shard(block)]) for block in range(num_blocks)]
 
@@ -153,5 +154,7 @@ def are_groups_unsplit(groups: list[np.ndarray]) -> bool:
 
 
 def _client_groups(task: Task, world_size: int) -> tuple[tuple[str, ...], ...]:
+    if task.dataset.sites:
+        return tuple((site.name,) for site in task.dataset.sites) if world_size else ()
     groups, names = groups_of_blocks(task, world_size), task.dataset.group_names
     return tuple(tuple(names[group] for group in block) for block in groups) if are_groups_unsplit(groups) else ()

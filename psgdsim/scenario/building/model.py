@@ -5,39 +5,56 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from psgdsim.base.errors import ScenarioError, value_errors_as
 from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import jax, np
+from psgdsim.data.array_samples import mean_answer_length
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.blocks.partition import by_group, per_worker
 from psgdsim.data.language.tokenizer_files import load_tokenizer
 from psgdsim.data.language.tokens import Vocabulary
+from psgdsim.data.site_rows import SiteRows
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import StreamedRows, row_chunks
-from psgdsim.models import hub, layers
+from psgdsim.data.streams import StreamedRows
+from psgdsim.data.summaries import NUM_MADE_UP
+from psgdsim.models import layers
 from psgdsim.models.base import Model, ModelContext, StateMode
 from psgdsim.models.frozen import tuned
 from psgdsim.models.plain import plain
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.building.custom_training import custom_round_obstacle
-from psgdsim.scenario.building.earlier_run import is_pretrained, with_earlier_run
-from psgdsim.scenario.building.initial_metadata import initial_metadata_of
-from psgdsim.scenario.building.streams import load_for_workers
+from psgdsim.scenario.building.earlier_run import with_earlier_run
+from psgdsim.scenario.building.initial_metadata import align_dataset, initial_metadata_of
+from psgdsim.scenario.building.site_rules import site_partition
+from psgdsim.scenario.building.sites import SiteAccess, load_sites
+from psgdsim.scenario.building.streams import check_streams, data_demand, data_spec
 from psgdsim.scenario.checks import evaluation_conflicts, resolve_auto_state
 from psgdsim.scenario.fields import Evaluation
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.spec import DataSpec, PartSpec
+from psgdsim.scenario.spec import PartSpec
 
 
-def load_data(scenario: Scenario) -> Dataset:
-    """Return the data; as PyTorch's batches if the model has a custom loss, or the data has no other form."""
-    return load_for_workers(
-        scenario, _with_pinned_tokenizer(scenario), as_batches=scenario.model.build().facts.has_own_loss
-    )
+def load_data(scenario: Scenario, trained: ModelMetadata | None = None, access: SiteAccess | None = None) -> Dataset:
+    """Return the data; as PyTorch's batches if the model has a custom loss, or the data has no other form.
+
+    Args:
+        scenario: the scenario.
+        trained: the classes and scales that the samples must have, if a model was trained with them.
+        access: the sites whose files this process reads; None for all.
+    """
+    align = partial(align_dataset, trained or ModelMetadata())
+    if scenario.data.sites:
+        dataset = load_sites(scenario, access or SiteAccess(), align)
+    else:
+        as_batches, demand = scenario.model.build().facts.has_own_loss, data_demand(scenario)
+        dataset = align(data_spec(scenario).load(scenario.seed, as_batches=as_batches, demand=demand))
+    check_streams(scenario, dataset)
+    return dataset
 
 
 def inherited_metadata(scenario: Scenario) -> ModelMetadata:
@@ -48,23 +65,10 @@ def inherited_metadata(scenario: Scenario) -> ModelMetadata:
         raise _model_error(scenario, error) from None
 
 
-def _with_pinned_tokenizer(scenario: Scenario) -> DataSpec:
-    """Return the data spec; a tokenizer that belongs to a pinned model gets the model's revision."""
-    data = scenario.data
-    name = scenario.model.parameters.get("name")
-    revision = scenario.model.parameters.get("revision")
-    if not is_pretrained(scenario.model) or revision is None or data.parameters.get("tokenizer") != name:
-        return data
-    try:
-        return replace(
-            data, parameters={**data.parameters, "tokenizer": str(hub.tokenizer_folder(str(name), revision))}
-        )
-    except ValueError as error:
-        raise _model_error(scenario, error) from None
-
-
 def build_partition(scenario: Scenario, dataset: Dataset) -> Partition:
     """Return the scenario's partition; per-worker data, or user groups under privacy, replace the default."""
+    if dataset.sites:
+        return site_partition(scenario, dataset)
     spec = scenario.data.partition
     requested: Partition = spec.build(scenario.seed)
     if spec.kind == "iid" and dataset.source is not None and _needs_group_partition(scenario, dataset):
@@ -94,21 +98,28 @@ def build_model(scenario: Scenario, dataset: Dataset) -> Model:
     try:
         return _with_local_state(scenario, dataset) or _build_model(scenario, dataset)
     except ValueError as error:
-        raise _model_error(scenario, error) from None
+        refusal = _model_error(scenario, error)
+        if dataset.sites and dataset.has_batches:
+            refusal.add_note(
+                "with data at sites, the model is built on a made-up batch; from_torch(example=) gives one"
+            )
+        raise refusal from None
 
 
 def _with_local_state(scenario: Scenario, dataset: Dataset) -> Model | None:
-    """Return a model that keeps its state because clients own some of it; None if the usual rule decides."""
-    declared, model = scenario.strategy.build().models, scenario.model.build(scenario.seed)
+    """Return a model that keeps its state, as clients own some or it cannot be recomputed; None for the usual rule."""
+    strategy, model = scenario.strategy.build(), scenario.model.build(scenario.seed)
+    declared = strategy.models
+    must_send = bool(dataset.sites) and declared.sends_state_uncoded
     is_automatic = model.stateful_apply is not None and model.state == "auto"
-    if not (declared.is_personal and is_automatic) or resolve_auto_state(scenario) == "shared":
+    if not ((declared.is_personal or must_send) and is_automatic) or resolve_auto_state(scenario) == "shared":
         return None
     built = _build_model(scenario, dataset, auto_state="separate")  # only a built model has the names of its arrays
     if built.stateful_apply is None:
         return replace(built, state="recomputed")
     shapes = jax.eval_shape(lambda: built.init(jax.random.key(0), dataset.input_shape, dataset.num_outputs))
     with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: "):
-        return built if declared.keeps_state(shapes) else None
+        return built if must_send or declared.keeps_state(shapes) else None
 
 
 def _build_model(
@@ -144,18 +155,11 @@ def _as_text_classifier(model: Model, data: Dataset) -> Model:
         return model
     if targets.dtype.kind == "f":
         raise ValueError("expected a class for each text, or data 'text'; got numbers to predict")
-    largest = 0 if isinstance(inputs, StreamedRows) else max(inputs.max(), data.test_inputs[:].max(initial=0))
+    is_loaded = not isinstance(inputs, StreamedRows | SiteRows)
+    largest = max(inputs.max(), data.test_inputs[:].max(initial=0)) if is_loaded else 0
     classifier = model.setup.as_classifier(max(Vocabulary(data.tokenizer, DataProvenance()).size, int(largest) + 1))
     facts = replace(model.facts, is_language=False, classifies_texts=True)
     return replace(classifier, facts=facts, setup=model.setup)
-
-
-def _answer_length(data: Dataset) -> float:
-    if not data.has_masks:
-        return 1.0
-    targets = data.train_targets
-    parts = row_chunks(len(targets), targets[:1].nbytes)
-    return data.answer_length or sum(int((targets[part] >= 0).sum()) for part in parts) / len(targets)
 
 
 def _with_masked_loss(model: Model, dataset: Dataset) -> Model:
@@ -164,7 +168,7 @@ def _with_masked_loss(model: Model, dataset: Dataset) -> Model:
             "expected a language model that can leave out targets: transformer, hugging_face, or a module with "
             "predict='token'"
         )
-    loss = layers.MaskedTokenLoss(_answer_length(dataset))
+    loss = layers.MaskedTokenLoss(mean_answer_length(dataset))
     return replace(model, loss=loss, setup=replace(model.setup, has_masks=True))
 
 
@@ -198,9 +202,14 @@ def _describe_problem(scenario: Scenario, model: Model, data: Dataset) -> ModelC
     parts = scenario.world_size * scenario.strategy.build().steps.accumulation
     if model.facts.has_own_loss or data.has_batches:
         ids = fixed_permutation(len(data.train_inputs))[: math.ceil(scenario.global_rows / parts)]
+    ids = data.trial_ids(np.arange(len(ids))) if data.sites else ids
 
     def is_binary() -> bool:
-        return bool(np.isin(data.train_targets[:], (0, 1)).all())
+        return bool(
+            np.isin(
+                data.train_targets[data.trial_ids(np.arange(NUM_MADE_UP)) if data.sites else slice(None)], (0, 1)
+            ).all()
+        )
 
     def read_tokenizer() -> Any:
         return None if data.tokenizer is None else load_tokenizer(data.tokenizer, DataProvenance())
@@ -222,11 +231,12 @@ def _describe_problem(scenario: Scenario, model: Model, data: Dataset) -> ModelC
         ignores_template=data.ignores_template,
         train_rows=(data.train_inputs, data.train_targets),
         no_round_reason=custom_round_obstacle(scenario, data),
-        answer_length=_answer_length(data),
+        answer_length=mean_answer_length(data),
         stop_tokens=data.stop_tokens,
         target_scale=data.target_scale,
         inherited=initial_metadata_of(scenario.model),
         is_divided=parts > 1,
+        first_trial_id=len(data.train_inputs) if data.sites else 0,
     )
 
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator
 from dataclasses import replace
 
-from psgdsim.base.errors import ScenarioError, value_errors_as
+from psgdsim.base.errors import ScenarioError, join_with_and, value_errors_as
 from psgdsim.base.lazy import np
 from psgdsim.core.privacy import EPSILON_COLUMN, PrivacyAccountant, PrivacyBudget
 from psgdsim.core.task import Task
@@ -89,6 +89,7 @@ def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
             "that run had none of these clients' data"
         )
     yield from _group_warnings(scenario, task)
+    yield from _data_warnings(task)
     if task.model.stateful_apply is not None and not task.model.has_shared_state:
         yield (
             "model: epsilon does not cover its running means, which evaluations and exports recompute from all "
@@ -96,6 +97,19 @@ def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
         )
     if any(spec.build().sees_honest_updates for spec in scenario.faults):
         yield "faults: epsilon does not hold against attackers that see the honest updates, as those of `attack` do"
+
+
+def _data_warnings(task: Task) -> Iterator[str]:
+    """Yield what the samples give away without noise."""
+    data = task.dataset
+    if data.source is not None and (derived := data.source.derived):
+        keys = join_with_and([f"data.{key}" for key in derived])
+        yield f"data: epsilon leaves out {'; '.join(derived.values())}, which are taken from the samples; write {keys}"
+    if data.sites:
+        yield (
+            "data.sites: epsilon holds for the models alone; the coordinator and the server also see each site's "
+            "counts, scores, losses and updates without noise"
+        )
 
 
 def _group_warnings(scenario: Scenario, task: Task) -> Iterator[str]:

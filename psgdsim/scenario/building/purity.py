@@ -50,7 +50,8 @@ def _check_model(subject: str, _spec: PartSpec, _scenario: Scenario, task: Task,
     state_advice = "return state from Model(stateful_apply=), or write the model in PyTorch, with buffers"
     rule = PurityRule(subject, COMPILED_ONCE, state_advice, "draw from the key of Model(noisy_apply=)")
     functions = model.apply, model.noisy_apply, model.stateful_apply, model.loss
-    _check_compiled(rule, functions, losses, params, data.train_inputs[:2], data.train_targets[:2])
+    ids = data.trial_ids(np.arange(min(2, len(data.train_inputs))))
+    _check_compiled(rule, functions, losses, params, data.train_inputs[ids], data.train_targets[ids])
 
 
 def _check_optimizer(subject: str, spec: PartSpec, scenario: Scenario, task: Task, params: Params) -> None:

@@ -1,30 +1,46 @@
-"""Load data for a run's workers, and refuse the settings that have no meaning with streams."""
+"""What a scenario asks of its data's loader, and the settings that have no meaning with streams."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.data.base import DataDemand, Dataset
 from psgdsim.data.blocks.stream_order import StreamDataset
+from psgdsim.models import hub
+from psgdsim.scenario.building.earlier_run import is_pretrained
 from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import DataSpec
 
 
-def load_for_workers(scenario: Scenario, data: DataSpec, *, as_batches: bool) -> Dataset:
-    """Return the data; `as_batches` is as in `DataSpec.load`.
+def data_demand(scenario: Scenario, site: int | None = None) -> DataDemand:
+    """Return how a scenario reads its data, or the data of the site with this rank."""
+    accumulation, count = scenario.strategy.build().steps.accumulation, scenario.model.build().facts.count_terms
+    return DataDemand(scenario.world_size, scenario.global_rows, accumulation, scenario.evaluate.max_rows, site, count)
 
-    Raises:
-        ScenarioError: the data is streamed, and the scenario has a setting that streams do not support.
-    """
-    accumulation = scenario.strategy.build().steps.accumulation
-    demand = DataDemand(scenario.world_size, scenario.global_rows, accumulation, scenario.evaluate.max_rows)
-    dataset = data.load(scenario.seed, as_batches=as_batches, demand=demand)
+
+def data_spec(scenario: Scenario) -> DataSpec:
+    """Return the data spec; a tokenizer that belongs to a pinned model gets the model's revision."""
+    data = scenario.data
+    name = scenario.model.parameters.get("name")
+    revision = scenario.model.parameters.get("revision")
+    if not is_pretrained(scenario.model) or revision is None or data.parameters.get("tokenizer") != name:
+        return data
+    try:
+        return replace(
+            data, parameters={**data.parameters, "tokenizer": str(hub.tokenizer_folder(str(name), revision))}
+        )
+    except ValueError as error:
+        raise ScenarioError(f"scenario {scenario.name!r}: model {scenario.model.kind!r}: {error}") from None
+
+
+def check_streams(scenario: Scenario, dataset: Dataset) -> None:
+    """Raise `ScenarioError` if the data is streamed, and the scenario has a setting that streams do not support."""
     if isinstance(dataset, StreamDataset):
         for problem in _stream_conflicts(scenario, dataset):
             raise ScenarioError(f"scenario {scenario.name!r}: {problem}")
-    return dataset
 
 
 def _stream_conflicts(scenario: Scenario, dataset: StreamDataset) -> Iterator[str]:

@@ -30,7 +30,7 @@ from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.parts.families import plugin_module, refuse_during_import, script_name
 from psgdsim.scenario.parts.local_code import object_digest, pin_object_digest
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.spec import PARTITION
+from psgdsim.scenario.spec import PARTITION, SITES
 
 ANONYMOUS: Final = "<object>"
 
@@ -38,7 +38,7 @@ MAX_INTERPRETATIONS: Final = 8
 
 _FAMILIES: Final = {"model": models, "data": datasets}
 _TYPES: Final[dict[str, tuple[type, ...]]] = {"model": (Model,), "data": (DatasetPart, Dataset)}
-_COMMON_KEYS: Final = {"model": [*(field.name for field in fields(Tuning)), "outputs_last"], "data": [PARTITION]}
+_COMMON_KEYS: Final = {"model": [*(field.name for field in fields(Tuning)), "outputs_last"], "data": [PARTITION, SITES]}
 _MAIN_GUARDS: Final = ("__name__ == '__main__'", "'__main__' == __name__")
 
 Data = DatasetPart | Dataset

@@ -21,6 +21,7 @@ from psgdsim.core.columns import PREFIXED_COLUMNS, RECORDED_PREFIX
 from psgdsim.core.task import Task
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import dataset_warnings
+from psgdsim.data.sites.report import site_warnings
 from psgdsim.models import tuning
 from psgdsim.models.base import split_state
 from psgdsim.models.weights import run_folder_of
@@ -38,6 +39,7 @@ from psgdsim.scenario.warnings.early_model import early_model_warning
 from psgdsim.scenario.warnings.idle_keys import changed_key_warnings, idle_key_warnings
 from psgdsim.scenario.warnings.learning import has_batches_of_one, no_learning_warning
 from psgdsim.scenario.warnings.long_links import long_link_warning
+from psgdsim.scenario.warnings.missing_sites import missing_sites_warning
 from psgdsim.scenario.warnings.skipped_faults import skipped_fault_warning
 from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast_warning
 from psgdsim.scenario.warnings.uncertain_times import uncertain_time_warning
@@ -366,6 +368,7 @@ CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
 def warnings_before(experiment: Experiment) -> Iterator[Diagnostic]:
     """Yield the warnings about an experiment before the run."""
     yield from dataset_warnings(experiment.task.dataset)
+    yield from site_warnings(experiment.task.dataset)
     yield from (line.prefixed("model: ") for line in with_code("suspect-model", experiment.task.model.setup.warnings))
     yield from experiment.assumptions
     yield from idle_key_warnings(experiment.scenario)
@@ -615,6 +618,7 @@ CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     no_learning_warning: "not-learning",
     early_model_warning: "early-model",
     _idle_attackers: "late-events",
+    missing_sites_warning: "missing-sites",
     _idle_server_rule: "no-effect",
     _unused_codec: "no-effect",
     _unused_codec_rate: "no-effect",

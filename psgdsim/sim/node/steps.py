@@ -100,7 +100,8 @@ class StepEndHandler:
         if not run.has_values:
             return None if self._verdict is None else self._verdict(step, time)
         num_awaited = self._collect_replicas(step, time) if self._needs_replicas else 0
-        return run.evaluations.add(time, step, run.members.leader.models, num_awaited)
+        absent = [rank for rank in range(len(run.experiment.task.dataset.sites)) if not run.nodes[rank].is_up]
+        return run.evaluations.add(time, step, run.members.leader.models, num_awaited, absent)
 
     def end_in_pause(self) -> None:
         """Evaluate the last step of an elastic run that ends while its members wait."""

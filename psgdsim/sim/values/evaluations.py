@@ -28,7 +28,7 @@ class ModelSnapshot:
     """The models at the end of a step, and the evaluation rows once computed.
 
     If the evaluation needs the models of all workers, `replicas` has the models by rank, and `num_awaited` is the
-    number of workers.
+    number of workers. `absent` are the sites that are down.
     """
 
     time: float
@@ -36,6 +36,7 @@ class ModelSnapshot:
     models: Sequence[Params]
     replicas: Mapping[int, Sequence[Params]]
     num_awaited: int = 0
+    absent: Sequence[int] = ()
     rows: list[dict[str, Any]] | None = None
 
     @property
@@ -106,7 +107,9 @@ class SimEvaluations:
             self._replicas.setdefault(step, {}).update(replicas)
             self._run_deferred(len(self._deferred))
 
-    def add(self, time: float, step: int, models: Sequence[Params], num_awaited: int = 0) -> TargetScore:
+    def add(
+        self, time: float, step: int, models: Sequence[Params], num_awaited: int = 0, absent: Sequence[int] = ()
+    ) -> TargetScore:
         """Evaluate models after a step, once `num_awaited` replicas have arrived; return `Schedule.score`."""
         schedule = self._task.schedule
         needs_replicas = self._task.measures.needs_replicas
@@ -118,7 +121,7 @@ class SimEvaluations:
         replicas: dict[int, Sequence[Params]] = {}
         if needs_replicas:  # the snapshot shares this dict with `add_replicas`, which may fill it later
             replicas = self._replicas.setdefault(step, {})
-        self._deferred.append(ModelSnapshot(time, step, models, replicas, num_awaited))
+        self._deferred.append(ModelSnapshot(time, step, models, replicas, num_awaited, absent))
         if schedule.has_target or needs_replicas:
             settled = self._run_deferred(len(self._deferred))
             return schedule.score([row for row in settled if row["step"] == step], self._log.since_best)
@@ -157,7 +160,7 @@ class SimEvaluations:
             return snapshot.rows
         replicas = snapshot.replicas if snapshot.is_complete else None
         models, replicas = unwrap((list(snapshot.models), replicas))
-        measured = self._task.evaluator.evaluate_all(models, replicas)
+        measured = self._task.evaluator.evaluate_all(models, replicas, snapshot.absent)
         rows = self._task.measures.after(snapshot.step, measured)
         start = {"time": snapshot.time, "step": snapshot.step}
         snapshot.rows = [{**start, "model": i, **row} for i, row in enumerate(rows)]

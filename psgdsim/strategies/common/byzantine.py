@@ -70,7 +70,12 @@ def _make_relabeller(attack: Attack) -> Callable[[Task], Task]:
         if id(honest) not in cache:
             data = honest.dataset
             seeded = RepeatableFunction("the attack", honest.seed, relabel)
-            labels = np.asarray(seeded(data.train_targets[:].copy(), data.num_outputs), data.train_targets.dtype)
+
+            def falsify(labels: np.ndarray) -> np.ndarray:
+                return np.asarray(seeded(labels.copy(), data.num_outputs), labels.dtype)
+
+            targets: Any = data.train_targets
+            labels = targets.map_sites(falsify) if data.sites else falsify(targets[:])
             cache[id(honest)] = honest, honest.derived(dataset=replace(data, train_targets=labels))
         return cache[id(honest)][1]
 

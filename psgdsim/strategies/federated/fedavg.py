@@ -198,6 +198,7 @@ def fedavg(
             is_personal=bool(local_parameters),
             keeps_state=sharing.keeps_state,
             shares_worker_state=True,
+            sends_state_uncoded=not (control_variates or privacy),
         ),
         needs=Needs(values=sends_loss, idle_keys=clients.idle_keys | _ineffective_keys(clients, privacy, aggregation)),
         updates=Updates(

@@ -1,0 +1,106 @@
+"""What the sites of a run have agreed on before training: the content of `sites.json`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from psgdsim.base.errors import DatasetError, SiteError
+from psgdsim.data.array_samples import ArraySummary
+from psgdsim.data.base import Dataset
+from psgdsim.data.pytorch.stream_summary import StreamSummary
+from psgdsim.data.streams import StreamedRows
+from psgdsim.data.summaries import common_value
+from psgdsim.data.tabular.summary import TableSummary
+
+AGREEMENT_FILE: Final = "sites.json"
+FORMAT: Final = 1
+
+AnySummary = TableSummary | ArraySummary | StreamSummary
+
+
+class SiteFacts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What a site tells about its data besides the summary.
+
+    Attributes:
+        name: the site's name.
+        num_train: the number of training samples.
+        num_test: the number of test samples.
+        digest: a hash of the site's files, or else of its samples.
+        is_streamed: whether the site reads samples on demand.
+        dropped: as in `DataProvenance`.
+        filled: likewise.
+        warnings: the codes of the warnings about the data; their texts may quote samples, and stay at the site.
+    """
+
+    name: str
+    num_train: int
+    num_test: int
+    digest: str
+    is_streamed: bool
+    dropped: dict[str, int]
+    filled: dict[str, int]
+    warnings: tuple[str, ...]
+
+    @classmethod
+    def of_dataset(cls, name: str, data: Dataset, sizes: tuple[int, int], digest: str) -> SiteFacts:
+        """Return the facts of a site's encoded samples."""
+        assert data.source is not None
+        splits = data.train_inputs, data.train_targets, data.test_inputs, data.test_targets
+        is_streamed = any(isinstance(rows, StreamedRows) for rows in splits)
+        codes = tuple(sorted({data.source.warning_codes.get(text, "suspect-data") for text in data.source.warnings}))
+        return cls(name, *sizes, digest, is_streamed, dict(data.source.dropped), dict(data.source.filled), codes)
+
+    def renamed(self, name: str) -> SiteFacts:
+        """Return the same facts of another site."""
+        return msgspec.structs.replace(self, name=name)
+
+
+class Agreement(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The summary of all sites' samples, and the facts of each site, by rank."""
+
+    summary: AnySummary
+    sites: tuple[SiteFacts, ...]
+    format: int = FORMAT
+
+    def as_json(self) -> bytes:
+        """Return the content of the file."""
+        return msgspec.json.encode(self) + b"\n"
+
+    @classmethod
+    def from_json(cls, text: bytes, place: object) -> Agreement:
+        """Parse the result of `as_json`; raise `DatasetError` with the `place` for anything else."""
+        try:
+            agreement = msgspec.json.decode(text, type=cls)
+            if agreement.format != FORMAT:
+                raise ValueError(f"it has format {agreement.format}")
+        except (msgspec.MsgspecError, ValueError) as error:
+            raise DatasetError(f"{place}: expected format {FORMAT} of {AGREEMENT_FILE}; {error}") from None
+        return agreement
+
+
+def read_agreement(folder: Path) -> Agreement | None:
+    """Return the agreement in a run folder; None if the run has no sites."""
+    path = folder / AGREEMENT_FILE
+    try:
+        return Agreement.from_json(path.read_bytes(), path)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise DatasetError(f"{path}: cannot be read: {error.strerror}") from None
+
+
+def merge_summaries(summaries: Mapping[str, AnySummary]) -> AnySummary:
+    """Return the summary of the pooled samples, given that of each site by name.
+
+    Raises:
+        SiteError: the sites' data do not fit together.
+    """
+    common_value("kind of data", {site: summary.__struct_config__.tag for site, summary in summaries.items()})
+    merged: AnySummary = type(next(iter(summaries.values()))).merge(summaries)  # type: ignore[arg-type]
+    if isinstance(merged, TableSummary) and merged.classes is not None and len(merged.classes.names) == 1:
+        raise SiteError(f"data.sites: {merged.target.name}: expected two classes or more; all sites have the same one")
+    return merged

@@ -1,0 +1,192 @@
+"""Summaries of samples: all that must be known to encode them, and all that a site tells about its data.
+
+A reader first summarizes its files, and then encodes them according to a summary. For data in one place, that is its
+own summary. Sites merge theirs first, and so encode their samples as if the files had been pooled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, Protocol, Self
+
+import msgspec
+
+from psgdsim.base.errors import SiteError, format_list, format_value
+from psgdsim.base.lazy import np
+from psgdsim.data.base import DataDemand, Dataset
+from psgdsim.data.source import DataProvenance
+
+NUM_MADE_UP: Final = 256
+"""The least number of made-up samples; a user's metric may need several of each class."""
+
+MAX_UNCHECKED_WORDS: Final = 3
+"""So few different words identify nobody, however few rows there are."""
+
+
+class Summary(msgspec.Struct, frozen=True, tag_field="kind", forbid_unknown_fields=True):
+    """The summary of one site's samples, or of several sites' samples together."""
+
+    @classmethod
+    def merge(cls, summaries: Mapping[str, Self]) -> Self:
+        """Return the summary of the pooled samples, given that of each site by name; raise `SiteError` if none fits."""
+        raise NotImplementedError
+
+    def outline(self) -> Self:
+        """Return the part that shows whether sites fit together, without any value from a sample."""
+        return self
+
+    def with_other_sites(self) -> Self:
+        """Return the summary with whatever one site may lack, for a trial without the other sites."""
+        return self
+
+    def made_up(self) -> Dataset:
+        """Return a data set of this form, with random samples that are the same in every process."""
+        raise NotImplementedError
+
+    def disclosed(self) -> list[str]:
+        """Return what the summary tells about the samples, one line for each kind of fact."""
+        raise NotImplementedError
+
+
+class SampleReader(Protocol):
+    """Files that have been read, but whose samples are not encoded yet."""
+
+    @property
+    def source(self) -> DataProvenance:
+        """The record of the files."""
+
+    @property
+    def sizes(self) -> tuple[int, int]:
+        """The numbers of training and of test samples."""
+
+    def digest(self) -> str:
+        """Return a hash of the samples, for data whose files are not known."""
+
+    def summary(self) -> Any:
+        """Return the `Summary` of the samples."""
+
+    def dataset(self, summary: Any) -> Dataset:
+        """Return the samples, encoded according to their own summary or to one that includes it."""
+
+
+def dataset_or_reader(reader: SampleReader, demand: DataDemand | None) -> Any:
+    """Return the result of a `load`: the data set, or for a site the reader, which must wait for the other sites."""
+    return reader if demand is not None and demand.is_site else reader.dataset(reader.summary())
+
+
+def common_value(what: str, values: Mapping[str, Any], advice: str = "") -> Any:
+    """Return the value that all sites have, by name; raise `SiteError` if two differ."""
+    (first, expected), *others = values.items()
+    for name, value in others:
+        if value != expected:
+            got = f"got {expected} at site {first} and {value} at site {name}"
+            raise SiteError(f"data.sites: expected the same {what} at all sites; {got}{advice and ': '}{advice}")
+    return expected
+
+
+def may_identify(num_words: int, num_rows: int) -> bool:
+    """Whether so many rows have a word of their own that the list of words would give samples away."""
+    return num_words > MAX_UNCHECKED_WORDS and 2 * num_words > num_rows
+
+
+def normalize_label(name: str) -> float | str:
+    """Return equal values for `1`, `+1.0` and `TRUE`: YAML and the readers of tables do not keep the spelling."""
+    try:
+        return float({"true": "1", "false": "0"}.get(name.lower(), name))
+    except ValueError:
+        return name
+
+
+def places_among(names: Sequence[str], known: Sequence[str], on_unknown: Callable[[str], Exception]) -> list[int]:
+    """Return the index of each name among the known names, in whichever spelling of a number."""
+    exact = {name: place for place, name in enumerate(known)}
+    respelled = {normalize_label(name): place for place, name in enumerate(known)}
+    places = [exact.get(name, respelled.get(normalize_label(name), -1)) for name in names]
+    if -1 in places:
+        raise on_unknown(names[places.index(-1)])
+    return places
+
+
+class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The classes of samples, in the order of a model's outputs.
+
+    Attributes:
+        names: the name of each class.
+        are_numbers: whether the names are sorted as numbers.
+        counts: the training and the test samples of each class; None if the scenario lists the classes.
+    """
+
+    names: tuple[str, ...]
+    are_numbers: bool = False
+    counts: tuple[tuple[int, int], ...] | None = None
+
+    @classmethod
+    def count(cls, names: Sequence[str], train: np.ndarray, test: np.ndarray, *, are_numbers: bool) -> ClassSummary:
+        """Summarize the class numbers of the training and the test samples."""
+        counts = (np.bincount(split, minlength=len(names)).tolist() for split in (train, test))
+        return cls(tuple(names), are_numbers, tuple(zip(*counts, strict=True)))
+
+    @classmethod
+    def merge(cls, summaries: Sequence[ClassSummary]) -> ClassSummary:
+        """Return the classes that any site has."""
+        if any(summary.counts is None for summary in summaries):
+            return summaries[0]
+        totals: dict[str, tuple[int, int]] = {}
+        for summary in summaries:
+            for name, (train, test) in zip(summary.names, summary.counts or (), strict=True):
+                known = totals.get(name, (0, 0))
+                totals[name] = known[0] + train, known[1] + test
+        are_numbers = all(summary.are_numbers for summary in summaries)
+        names = sorted(totals, key=float if are_numbers else str)
+        return cls(tuple(names), are_numbers, tuple(totals[name] for name in names))
+
+    def with_two_classes(self) -> ClassSummary:
+        """Return the classes with a second one, if there is only one, which another site may have."""
+        if len(self.names) > 1 or self.counts is None:
+            return self
+        return ClassSummary((*self.names, "(another class)"), counts=(*self.counts, (0, 0)))
+
+    def renumber(self, names: Sequence[str], place: str) -> np.ndarray:
+        """Return the class number of each name; `place` is the data's name in messages."""
+
+        def unknown(name: str) -> SiteError:
+            expected = f"expected one of data.classes, {format_list(self.names)}"
+            return SiteError(
+                f"{place}: {expected}; got another class", f"{place}: {expected}; got {format_value(name)}"
+            )
+
+        return np.array(places_among(names, self.names, unknown), np.int32)
+
+    def describe(self, source: DataProvenance) -> None:
+        """Record the classes in the description of a data set."""
+        source.classes = list(self.names)
+        if self.counts is not None:
+            source.class_counts = [list(pair) for pair in self.counts]
+            source.derive("classes", "the classes")
+
+    def disclosed(self) -> list[str]:
+        """Return the line for `Summary.disclosed`, unless the scenario lists the classes."""
+        if self.counts is None:
+            return []
+        sizes = [f"{name} ({train} + {test})" for name, (train, test) in zip(self.names, self.counts, strict=True)]
+        return [f"classes, with their training + test samples: {format_list(sizes, len(sizes))}"]
+
+
+def check_distinct(key: str, names: Sequence[str]) -> None:
+    """Raise `ValueError` if a list in the scenario has a name twice."""
+    if repeated := [name for place, name in enumerate(names) if name in names[:place]]:
+        raise ValueError(f"{key}: expected each name once; got {format_value(repeated[0])} twice")
+
+
+def made_up_rows(shape: Sequence[int], dtype: Any, num_values: int = 0, num_rows: int = NUM_MADE_UP) -> np.ndarray:
+    """Return random rows: floats from 0 to 1, or integers below `num_values`, which single targets take in turn."""
+    generator, size = np.random.default_rng(0), (num_rows, *shape)
+    if np.dtype(dtype).kind == "f":
+        return np.asarray(generator.random(size, np.float32), dtype)
+    values = generator.integers(max(2, num_values), size=size) if shape else np.arange(num_rows) % max(2, num_values)
+    return np.asarray(values, dtype)
+
+
+def num_made_up(shape: Sequence[int]) -> int:
+    """Return how many samples of a shape to make up: fewer for large ones, which are then repeated."""
+    return max(8, min(NUM_MADE_UP, 2**22 // max(1, int(np.prod(shape)))))

@@ -1,0 +1,106 @@
+"""The means and variances by which a table's columns are standardized."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from psgdsim.base.lazy import np
+from psgdsim.data.streams import row_chunks
+
+_MAX_ESTIMATE_ROWS: Final = 2**13
+"""The most rows that a first estimate of the means takes."""
+
+
+class Moments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The known values of a column in the training rows.
+
+    Attributes:
+        count: the number of values; None if the scenario gives the scale.
+        mean: their mean.
+        variance: their variance.
+        is_dwarfed: whether the values vary very little, and a thousand times more in the test rows.
+    """
+
+    count: int | None
+    mean: float
+    variance: float
+    is_dwarfed: bool = False
+
+    @classmethod
+    def merge(cls, parts: Sequence[Moments]) -> Moments:
+        """Return the moments of the pooled values.
+
+        Source: Chan, Golub and LeVeque, "Updating Formulae and a Pairwise Algorithm for Computing Sample Variances",
+        COMPSTAT 1982.
+
+        Example:
+            >>> Moments.merge([Moments(1, 0.0, 0.0), Moments(3, 4.0, 0.0)])
+            Moments(count=4, mean=3.0, variance=3.0, is_dwarfed=False)
+        """
+        counted = [(part.count, part) for part in parts if part.count]
+        if len(counted) < 2:
+            return counted[0][1] if counted else parts[0]
+        count, base = sum(num for num, _ in counted), counted[0][1].mean  # equal means must give exactly that mean
+        mean = base + math.fsum(num * (part.mean - base) for num, part in counted) / count
+        variance = math.fsum(num * (part.variance + (part.mean - mean) ** 2) for num, part in counted) / count
+        return cls(count, mean, variance, any(part.is_dwarfed for part in parts))
+
+    @property
+    def std(self) -> float:
+        """The standard deviation, or 1 instead of 0."""
+        return math.sqrt(self.variance) or 1.0
+
+    @property
+    def spread(self) -> float:
+        """The divisor of an input: `std`, or 1 for a column that is constant in training but for rounding errors."""
+        is_rounding = self.std < 1e-14 * abs(self.mean) or (self.is_dwarfed and _is_small(self.std, self.mean))
+        return 1.0 if is_rounding and self.count is not None else self.std
+
+
+def _is_small(std: Any, mean: Any) -> Any:
+    return std < 2e-7 * abs(mean) + 1e-12
+
+
+def scaling_moments(matrix: np.ndarray, train: np.ndarray) -> tuple[np.ndarray, ...]:
+    """Return the fields of each column's `Moments` as arrays of float64."""
+    count, mean, variance = column_moments(matrix, train)
+    std = _std(variance)
+    # Errors of float32, or around 0, look like the small steps of a clock; but other rows then dwarf them.
+    is_dwarfed = np.asarray(_is_small(std, mean))
+    if is_dwarfed.any():
+        is_dwarfed &= std < 1e-3 * _std(column_moments(matrix, np.arange(len(matrix)))[2])
+    return count, mean, variance, is_dwarfed.astype(float)
+
+
+def _std(variance: np.ndarray) -> np.ndarray:
+    return np.sqrt(np.where(variance > 0, variance, 1.0))
+
+
+def column_moments(matrix: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return each column's count, mean and variance over `rows`, skipping missing cells."""
+    # Sums around a first estimate of the mean, for squares of dates would lose their differences.
+    zeros = np.zeros(matrix.shape[1])
+    counts, sums, _ = _centred_sums(matrix, rows[:: 1 + len(rows) // _MAX_ESTIMATE_ROWS], zeros)
+    if not counts.all():
+        counts, sums, _ = _centred_sums(matrix, rows, zeros)
+    estimate = sums / np.maximum(counts, 1)
+    counts, *powers = _centred_sums(matrix, rows, estimate)
+    shift, square = powers / np.maximum(counts, 1)
+    return counts, estimate + shift, np.where(square > shift**2, square - shift**2, 0.0)
+
+
+def _centred_sums(matrix: np.ndarray, rows: np.ndarray, centre: np.ndarray) -> np.ndarray:
+    """Return per column the count of known values, and the sums of offsets and squared offsets from `centre`."""
+    sums = np.zeros((3, len(centre)))
+    for chunk in row_chunks(len(rows), centre.nbytes):
+        offsets = matrix[rows[chunk]]
+        offsets -= centre
+        counts = np.full(len(centre), len(offsets))
+        if not (is_known := np.isfinite(offsets)).all():
+            offsets[~is_known], counts = 0.0, is_known.sum(0)
+        sums += [counts, offsets.sum(0), np.square(offsets, out=offsets).sum(0)]
+    return sums

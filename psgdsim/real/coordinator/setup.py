@@ -1,0 +1,83 @@
+"""What a coordinator needs before it listens: the token, the commands and the layout of the processes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import os
+import secrets
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from psgdsim.base.errors import ProtocolError, ScenarioError
+from psgdsim.base.system import event_loop
+from psgdsim.base.system.interfaces import resolve_interface
+from psgdsim.base.system.processes import module_command
+from psgdsim.real.coordinator.launching import LaunchCommands
+from psgdsim.real.coordinator.membership import ProcessLayout
+from psgdsim.real.launchers import launch
+from psgdsim.real.net import tls
+from psgdsim.real.net.tcp import is_loopback
+from psgdsim.scenario.cluster.hosts import HostsFile
+from psgdsim.scenario.cluster.placement import place_ranks
+from psgdsim.scenario.fields import RealMode
+from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.site_keys import has_named_sites
+
+T = TypeVar("T")
+
+
+def default_commands() -> LaunchCommands:
+    """Return the commands `psgdsim worker` and `psgdsim relay`."""
+    return module_command("psgdsim", "worker", "--connect"), module_command("psgdsim", "relay", "--connect")
+
+
+def with_certificates(hosts: HostsFile | None) -> HostsFile | None:
+    """Return the machines, each with the folder of its certificates if the coordinator has some."""
+    return None if hosts is None else replace(hosts, hosts=tuple(map(tls.with_certificates, hosts.hosts)))
+
+
+def choose_token(settings: RealMode, *, is_launched: bool) -> str:
+    """Return the secret of a run; raise `ScenarioError` if an open address would have neither it nor certificates."""
+    token = os.environ.get(launch.TOKEN_VARIABLE, "")
+    try:
+        has_certificates = tls.load_context(is_acceptor=True) is not None
+    except ProtocolError as error:
+        raise ScenarioError(str(error)) from None
+    if settings.processes == "local" or is_launched:
+        return token or secrets.token_hex(32)
+    if not token and not has_certificates and not is_loopback(resolve_interface(settings.host)):
+        raise ScenarioError(
+            f"real.host: {settings.host} can be reached from other machines; set {launch.TOKEN_VARIABLE} to the "
+            "same secret text here and for the workers, or use real.host: 127.0.0.1"
+        )
+    return token
+
+
+def plain_layout(scenario: Scenario, hosts: HostsFile | None, port: int | None = None) -> ProcessLayout:
+    """Return the layout of a scenario's workers and servers; `port` is where workers started by hand have joined."""
+    settings = scenario.real
+    placement = () if hosts is None else place_ranks(scenario, hosts)
+    is_manual, are_named = settings.processes == "manual" and not placement, has_named_sites(scenario)
+    address = {"host": resolve_interface(settings.host), **({"port": port} if is_manual and port else {})}
+    return ProcessLayout(
+        scenario.world_size,
+        settings if address == {"host": settings.host} else settings.model_copy(update=address),
+        num_servers=scenario.num_servers,
+        placement=placement,
+        starts_servers=is_manual and (settings.servers == "local" or (settings.servers is None and are_named)),
+        sites=scenario.data.sites,
+        needs_site_names=are_named,
+    )
+
+
+def run_in_a_loop(run: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    """Run a coroutine function to completion; use a thread if an event loop is already running, as in a notebook."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return event_loop.run(run())
+    with ThreadPoolExecutor(1) as executor:
+        return executor.submit(contextvars.copy_context().run, lambda: event_loop.run(run())).result()

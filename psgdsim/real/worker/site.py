@@ -1,0 +1,115 @@
+"""A worker at a site: what it tells the coordinator about its data, and what it keeps to itself."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import traceback
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from psgdsim.base.errors import (
+    CodecError,
+    DatasetError,
+    PeerLost,
+    ProtocolError,
+    PsgdsimError,
+    RecvTimeout,
+    SiteError,
+    error_location,
+    format_error,
+)
+from psgdsim.base.output.log import logger
+from psgdsim.base.system.user_cache import user_cache_folder
+from psgdsim.data.report import source_lines, source_warnings
+from psgdsim.data.sites.agreement import AnySummary
+from psgdsim.real.control import messages
+from psgdsim.real.launchers import launch
+from psgdsim.real.net.connection import ConnectionEnded
+from psgdsim.scenario.building.sites import OpenSite
+
+_HARMLESS_ERRORS: Final = (PeerLost, RecvTimeout, ProtocolError, ConnectionEnded, CodecError)
+"""The errors whose messages never quote a sample."""
+
+
+class WorkerSite:
+    """The site of a worker's process, once the coordinator has named it.
+
+    Args:
+        is_watched: whether the process's output stays on its machine; a launcher takes it to the coordinator.
+
+    Attributes:
+        name: the site's name; empty for a server, and in a run without sites.
+    """
+
+    def __init__(self, *, is_watched: bool = True) -> None:
+        self.name = ""
+        self._is_watched = is_watched
+        self._details_place = "its output"
+        self._open: OpenSite | None = None
+
+    def become(self, name: str) -> None:
+        """Take a site's name, and keep all further output on this machine."""
+        if name and not self.name and not self._is_watched:
+            self._details_place = _divert_output(name)
+        self.name = name
+
+    def answer(self, request: messages.SiteRequest, agreed: bytes) -> bytes:
+        """Return the answer to one of the coordinator's questions; the last comes with the `agreed` summary."""
+        from psgdsim import scenario
+
+        if self._open is None or request.question == "outline":
+            self._open = OpenSite(scenario.loads(request.scenario), request.rank)
+        if request.question != "facts":
+            summary = self._open.summary
+            return msgspec.json.encode(summary.outline() if request.question == "outline" else summary)
+        site, self._open = self._open, None
+        data, facts = site.encode(msgspec.json.decode(agreed, type=AnySummary))
+        assert data.source is not None
+        logger.info(f"site {self.name} has {facts.num_train:,} training and {facts.num_test:,} test samples")
+        for line in (*source_lines(data.source), *source_warnings(data.source)):
+            logger.info(f"data: {line}")
+        return msgspec.json.encode(facts)
+
+    def public_message(self, error: BaseException) -> str:
+        """Return what others may learn of an error; a site shows the rest in its own output."""
+        if not self.name or isinstance(error, _HARMLESS_ERRORS):
+            return format_error(error)
+        if not isinstance(error, PsgdsimError):
+            traceback.print_exception(error)
+        if isinstance(error, SiteError):
+            logger.warning(str(error))
+            return error.public
+        what = "its data cannot be read" if isinstance(error, DatasetError) else f"{type(error).__name__} was raised"
+        where = "" if isinstance(error, PsgdsimError) else error_location(error)
+        return self.withhold(format_error(error), f"site {self.name}: {what}{where}")
+
+    def withhold(self, message: str, public: str) -> str:
+        """Show a message that may quote samples at the site, and return one that says where it is."""
+        logger.warning(message)
+        return f"{public}; the reason may quote samples, so it stays at the site, in {self._details_place}"
+
+
+def keep_rank(rank: int) -> None:
+    """Let this process ask for the same rank whenever it joins again, because the data belongs to the rank."""
+    os.environ[launch.RANK_VARIABLE] = str(rank)
+
+
+def _divert_output(name: str) -> str:
+    """Send this process's output to a file, and return the file's name for messages."""
+    path, descriptor = Path(os.devnull), None
+    if (cache := user_cache_folder()) is not None:
+        with contextlib.suppress(OSError):
+            (cache / "psgdsim").mkdir(parents=True, exist_ok=True)
+            log = cache / "psgdsim" / f"site_{name}.log"
+            path, descriptor = log, os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    target = os.open(os.devnull, os.O_WRONLY) if descriptor is None else descriptor
+    for number, stream in enumerate((sys.stdout, sys.stderr), start=1):
+        with contextlib.suppress(OSError, AttributeError):
+            stream.flush()
+            os.dup(number)  # a launcher may take the end of the output for the end of the process
+        os.dup2(target, number)
+    return f"the output of `psgdsim check --site {name}`" if descriptor is None else str(path)
