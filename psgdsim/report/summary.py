@@ -13,6 +13,7 @@ from psgdsim.base.errors import PsgdsimError, format_count, plural
 from psgdsim.base.output.display import DisplayBlock, TextTable
 from psgdsim.base.output.terminal import TextStyle
 from psgdsim.base.output.text_tables import StyledText, VerbatimText
+from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.core.views.rules import describe_ranks, format_rank_list
 from psgdsim.report.large_models import model_rows
 from psgdsim.report.next_step import SUGGESTED_COMPUTE, suggest_next_command
@@ -92,7 +93,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         "per device": _format_memory(summary.get("device_memory")),
         **_score_rows(summary, scenario),
         "perplexity": _format_number(final.get("test_perplexity"), ".4g"),
-        **{name: _format_number(final.get(name), ".6g") for name in summary.get("metrics", ())},
+        **{name: _format_number(final.get(name), ".6g") for name in _own_rows(summary)},
         **_privacy_rows(summary.get("privacy")),
         "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
         "bytes sent": _format_nbytes(sent.get("total")),
@@ -101,6 +102,14 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         "trade-off": _format_trade_off(summary, scenario),
     }
     return {name: value for name, value in rows.items() if value is not None}
+
+
+def _own_rows(summary: Mapping[str, Any]) -> list[str]:
+    """Return the metrics that get a row; the table of sites tells more than statistics over them."""
+    of_sites = next(iter(summary.get("sites", {}).values()), {}).get("final", ())
+    final = summary.get("final") or {}
+    in_table = {name + suffix for name in of_sites for suffix in STATISTIC_SUFFIXES if final.get(name) is not None}
+    return [name for name in summary.get("metrics", ()) if name not in in_table]
 
 
 def _score_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dict[str, str | None]:

@@ -66,6 +66,7 @@ from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.reading.objects import Data, SourceWithObjects, UserObjects, is_object_kind, scenario_objects
 from psgdsim.scenario.reading.overrides import Overrides, to_assignments
 from psgdsim.scenario.schema import CHANGEABLE_ON_RESUME, STOP_RULES
+from psgdsim.scenario.site_keys import with_implied_sites
 from psgdsim.scenario.stored import AS_WRITTEN, legacy_override_notes, resume_obstacle, scenario_data
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, write
@@ -333,7 +334,9 @@ def _plan_resume(
             f"{run.folder}: strategy.privacy.epsilon has set the noise for the run's length: expected the same "
             "max_steps and epochs; a run with strategy.privacy.noise can be extended"
         )
-    identity = with_former_hashes(compute_identity(now, run.summary["mode"]), now, original)
+    agreement = read_agreement(run.folder)
+    effective = now if agreement is None else with_implied_sites(now)
+    identity = with_former_hashes(compute_identity(now, run.summary["mode"], effective), now, original)
     warnings = [
         *with_code("changed-schedule", _schedule_warnings(before, now)),
         *with_code("outdated-run", resume_warnings(old)),
@@ -349,7 +352,7 @@ def _plan_resume(
         identity = _resumed_identity(original, identity)
     warnings += with_code("outdated-run", _correction_warnings(run))
     text = _updated_scenario_text(run.folder, original, now)
-    return before, now, RunStart(text, state, identity, warnings=tuple(warnings), agreement=read_agreement(run.folder))
+    return before, now, RunStart(text, state, identity, warnings=tuple(warnings), agreement=agreement)
 
 
 def _with_stored_kinds(folder: Path, objects: UserObjects) -> UserObjects:

@@ -36,8 +36,9 @@ def check_site(scenario: Scenario, name: str) -> list[str]:
     source = dataset.sites[rank].source
     assert source is not None
     notes = [*source_lines(source), *source_warnings(source)]
+    without_classes = replace(dataset, source=replace(source, classes=[]))  # other sites may have more
     return [
-        *prefixed("data: ", [*form_lines(dataset), *notes]),
+        *prefixed("data: ", [*form_lines(without_classes), *notes]),
         *example_lines(replace(dataset, source=source)),
         *disclosure_lines(access.agreement.sites[rank], summary),
     ]

@@ -56,11 +56,15 @@ SHARD_WARNING: Final = "strategy.shard is only simulated: real ranks keep whole 
 class StrategyWorkload(Workload):
     """Trains a scenario's model with the configured strategy."""
 
-    loading_stage = "reading the data"
     _compiled_before: float
     _attempts: RestartLoop
     _machines: HostsFile | None = None
     _survey_port: int | None = None
+
+    @property
+    def loading_stage(self) -> str:
+        """The stage of `build`, in which the coordinator of sites reads nothing itself."""
+        return "waiting for the sites" if self.mode == "real" and self.scenario.data.sites else "reading the data"
 
     def check(self, **_placement: bool) -> None:
         """Refuse the settings that real mode cannot follow."""

@@ -42,12 +42,14 @@ class ActiveRun:
 class Workload(ABC):
     """The steps of a run that differ between strategies and scripts; `preflight.make_workload` chooses the subclass."""
 
-    loading_stage: str
-    """The name of the stage in which the inputs are read."""
-
     def __init__(self, scenario: Scenario, mode: Mode) -> None:
         self.scenario = scenario
         self.mode = mode
+
+    @property
+    @abstractmethod
+    def loading_stage(self) -> str:
+        """The name of the stage in which the inputs are read."""
 
     @abstractmethod
     def check(self, *, has_hosts: bool = False, is_for_slurm: bool = False) -> None:

@@ -75,12 +75,10 @@ def test_other_data_is_a_warning_and_a_declared_difference_is_none(tmp_path):
     assert "table.csv differs from the coordinator's; copy it there, or add table.csv to real.may_differ" in line
 
 
-def test_a_shorter_table_has_the_coordinators_epochs_and_a_warning_even_if_declared(tmp_path):
+def test_a_table_that_may_differ_has_its_own_epochs(tmp_path):
     half = TABLE[: TABLE.index("30,")]
     code, summary = run_beside_an_old_copy(tmp_path, {"table.csv": half}, may_differ=["table.csv"])
-    [line] = [each for each in summary["remarks"] if "differs" in each]
-    assert (code, summary["steps"]) == (0, 48 // 8)
-    assert "the number of training samples differs from the coordinator's" in line
+    assert (code, summary["steps"], summary.get("remarks")) == (0, 24 // 8, None)
 
 
 @pytest.mark.parametrize(("table", "num_warnings"), [(TABLE, 0), (TABLE.replace("59,", "61,"), 1)], ids=["same", "old"])

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import copy
 import itertools
+import os
 import random
+from pathlib import Path
 
 import numpy as np
 import torch
@@ -107,3 +109,16 @@ def averaged(streams, rounds, weights):
 model = psgdsim.models.from_torch(net, loss=loss)
 drawn = psgdsim.data.from_torch(drawing, TEST)
 shuffled = psgdsim.data.from_torch(lambda rank: DataLoader(SHARDS[rank], BATCH, shuffle=True), TEST)
+
+
+def site_loader(rank):
+    """Leaves a file that tells which process has opened which rank's stream."""
+    Path(f"opened-{rank}-{os.getpid()}").touch()
+    return loader(rank)
+
+
+def site_test(rank):
+    return table(5 + 2 * rank, 20 + rank)
+
+
+at_sites = psgdsim.data.from_torch(site_loader, lambda rank: DataLoader(site_test(rank), BATCH))

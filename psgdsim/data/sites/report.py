@@ -37,6 +37,8 @@ def site_lines(dataset: Dataset) -> Iterator[str]:
     if (num := len(dataset.sites) - MAX_LISTED_SITES) > 0:
         yield f"data: and {format_count(num, 'more site')}, which summary.json lists"
     yield from prefixed("data: ", [*form_lines(dataset), *source_lines(dataset.source or DataProvenance())])
+    if dataset.sites[0].source is None:
+        yield "data: what was guessed about a site's files stays there; `psgdsim check --site NAME` shows it"
 
 
 def _describe_counts(site: SiteFacts) -> str:

@@ -191,7 +191,8 @@ class TableReader:
         )
         data = summary.as_dataset((train_inputs, targets[train], test_inputs, targets[test]), table.source)
         review_columns(table, self._features, len(rows))
-        record_missing(table, self._features, rows)
+        if self._options.tokens is None:
+            record_missing(table, self._features, rows)
         return replace(data, train_groups=groups[train], test_groups=groups[test]) if table.group else data
 
     def _encode_targets(self, summary: TableSummary) -> np.ndarray:

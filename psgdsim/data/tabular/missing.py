@@ -21,13 +21,11 @@ def record_missing(table: EncodedTable, features: Sequence[ColumnEncoder], rows:
         dict(zip(table.columns, counts, strict=True)) for counts in table.statistics(_count_non_finite, rows)
     )
     numeric = [column for column in features if column.kind in ("number", "date")]
-    categorical = [column for column in features if column.kind == "text" and column.codes]
-    filled = {
-        column.name: int(missing[column] + infinite[column])
-        for column in features
-        if column.kind != "text" or column.codes
-    }
+    categorical = [column for column in features if column.kind == "text"]
+    filled = {column.name: int(missing[column] + infinite[column]) for column in features}
     table.source.filled = {name: num for name, num in filled.items() if num}
+    if names := [column.name for column in features if missing[column] == len(rows)]:
+        table.source.warn("unused-columns", f"columns without any value: {format_list(names)}")
     if cells := _format_counts(numeric, missing):
         table.source.guess(f"the column's mean for missing numbers ({cells})")
     if cells := _format_counts(categorical, missing):

@@ -26,8 +26,6 @@ def review_columns(encoded: EncodedTable, features: Sequence[ColumnEncoder], num
     for kind in ("text", "date"):
         if names := [column.name for column in features if column.kind == kind and not column.is_literal]:
             source.guesses.append(f"{'words' if kind == 'text' else 'dates'} in {format_list(names)}")
-    if names := [column.name for column in features if column.kind is None]:
-        source.warn("unused-columns", f"columns without any value: {format_list(names)}")
     if (num := source.dropped.get(no_target_reason(target), 0)) > num_rows / 10:
         source.warn(
             "dropped-samples",

@@ -16,6 +16,9 @@ from psgdsim.real.coordinator.supervisor import Supervisor
 REPORT_TIMEOUT: Final = 30.0
 """How long the ranks of a failed run may all be silent before the missing reports are given up [s]."""
 
+START_UP_REPORT_TIMEOUT: Final = 2.0
+"""The same before training, when a rank that is still building its model has no report to send [s]."""
+
 
 class ReportCollector:
     """The reports of one run.
@@ -105,7 +108,7 @@ class ReportCollector:
             )
         # A signal to a whole job may reach the workers first. They must still be able to send the model.
         ignores_signal = is_deserted
-        end = loop.time() + REPORT_TIMEOUT
+        end = loop.time() + (REPORT_TIMEOUT if self._has_trained else START_UP_REPORT_TIMEOUT)
         while awaited and loop.time() < end:
             event = await _next_event(membership.events, end)
             if isinstance(event, SignalReceived):
@@ -124,10 +127,14 @@ class ReportCollector:
         except ProtocolError:  # an unreadable report counts as missing
             return False
 
+    @property
+    def _has_trained(self) -> bool:
+        return any(member.stage == "training" for member in self._membership.workers.values())
+
     def _describe_missing(self) -> Iterator[str]:
+        if not self._has_trained:
+            return
         members = [member for _, member in sorted(self._membership.workers.items())]
-        if not any(member.stage == "training" for member in members):
-            return  # training had not started
         silent = [
             member.name
             for member in members

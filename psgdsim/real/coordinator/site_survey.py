@@ -108,7 +108,7 @@ class _SiteSurvey:
         merge_summaries(await self._ask("outline", AnySummary))
         summary = merge_summaries(await self._ask("summary", AnySummary))
         facts = await self._ask("facts", SiteFacts, msgspec.json.encode(summary))
-        logger.info("the sites have agreed on the form of their data")
+        logger.info("the sites have agreed on the form of their data, and join again for the run")
         return Agreement(summary, tuple(facts.values()))
 
     async def _ask(self, question: messages.SiteQuestion, kind: Any, agreed: bytes = b"") -> dict[str, Any]:

@@ -105,8 +105,8 @@ class RankEvaluations:
         criterion = self._task.schedule.keep_best
         if self._site_scoring is None:
             rows = await loop.run_in_executor(self._executor, self._task.evaluator.evaluate_all, models, replicas)
-        else:
-            rows = await self._site_scoring.evaluate(models, replicas)
+        else:  # a site that is returning listens only once it is a member
+            rows = await self._site_scoring.evaluate(models, replicas, self._node.view.members)
         rows = self._task.measures.after(step, rows)
         if criterion is None:
             return rows

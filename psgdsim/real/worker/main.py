@@ -104,6 +104,7 @@ async def join_run(
         if isinstance(result, int):
             return result
         ticket = result
+        level = logging.DEBUG if site.name else level  # the coordinator stops listening for a moment after a survey
         gc.collect()  # the last attempt's objects refer to each other, and hold its models
 
 

@@ -43,19 +43,22 @@ class SiteScoring:
         self._evaluator, self._node, self._executor, self._site = evaluator, node, executor, site
         self._serials = itertools.count()
 
-    async def evaluate(self, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]]) -> EvalRows:
-        """Return a row for each model, from the sites that are not lost; see `Evaluator.evaluate_all`.
+    async def evaluate(
+        self, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]], ranks: Sequence[int]
+    ) -> EvalRows:
+        """Return a row for each model, from the sites at `ranks` that are not lost; see `Evaluator.evaluate_all`.
 
         Raises:
             SiteError: a site has failed to score its samples.
         """
-        serial, ranks = next(self._serials), range(len(self._evaluator.dataset.sites))
+        serial = next(self._serials)
         answers = await gather([self._ask(rank, serial, list(models), list(replicas.get(rank, ()))) for rank in ranks])
         for failure in (answer for answer in answers if isinstance(answer, str)):
             raise SiteError(failure)
 
         def merge() -> EvalRows:
-            by_model = ({rank: own[i] for rank, own in enumerate(answers) if own} for i in range(len(models)))
+            by_rank = {rank: own for rank, own in zip(ranks, answers, strict=True) if own}
+            by_model = ({rank: own[i] for rank, own in by_rank.items()} for i in range(len(models)))
             parts = enumerate(zip(models, by_model, strict=True))
             return [
                 self._evaluator.merge(model, scores, replicas_of_model(replicas, i)) for i, (model, scores) in parts

@@ -78,9 +78,9 @@ class SweepJob(NamedTuple):
         """Return a copy of the job that reuses the run in `folder`, or no run."""
         return self._replace(reused_run=self.reused_run._replace(source=folder))
 
-    def changed_input_error(self) -> str | None:
+    def changed_input_error(self, mode: str) -> str | None:
         """Return an error message if an input has changed since the sweep was planned, else None."""
-        now = compute_identity(self.resolved, "").inputs if self.inputs else {}
+        now = compute_identity(self.resolved, mode).inputs if self.inputs else {}
         file = next((name for name, digest in self.inputs.items() if now.get(name) != digest), None)
         return None if file is None else f"{file} has changed since the sweep began; repeat the sweep"
 

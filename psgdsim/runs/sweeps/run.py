@@ -335,7 +335,7 @@ def _run_missing(
     )
 
     def done(job: SweepJob, error: str | None, seconds: float) -> None:
-        error = error or job.changed_input_error()
+        error = error or job.changed_input_error(mode)
         record = SweepRecord(folder / job.name, job.key, job.settings, error)
         record.write()
         table.add(record)

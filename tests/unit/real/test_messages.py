@@ -17,7 +17,9 @@ from psgdsim.real.control.emulation import SendStarted
 
 MESSAGES = [
     messages.Hello("0.1.0", 123, 4567, "here"),
+    messages.Hello("0.1.0", 123, 4567, "here", site="north"),
     messages.Refused("no"),
+    messages.SiteRequest("outline", 1, "north", "name: x", 10.0),
     messages.QuorumQuery(MembershipRequest("regroup", 1, 3, 0.5, (2,))),
     messages.QuorumReply("regroup", 1, 0.5, View(2, (0, 1), 3, ((0, 1),))),
     messages.Welcome(1, 2, "name: x", "x", [("127.0.0.1", 1), ("::1", 2)], "ab", 2**30, 10.0),

@@ -1,0 +1,61 @@
+"""PyTorch's streams at sites: a function of the rank, which each process calls only for its own site."""
+
+from __future__ import annotations
+
+import os
+
+import numpy as np
+import pytest
+from patience import PATIENT
+from site_files import scenario
+
+import psgdsim
+from psgdsim.data import from_torch
+from psgdsim.errors import PsgdsimError
+
+NAMES = ["north", "south", "west"]
+
+
+@pytest.fixture
+def own(tmp_path, monkeypatch):
+    pytest.importorskip("torch")
+    import torch_streams
+
+    monkeypatch.chdir(tmp_path)
+    return torch_streams
+
+
+def run(own, data, mode="sim"):
+    given = scenario(batch_size=own.BATCH, data={"sites": NAMES}, max_steps=2, **PATIENT)
+    del given["model"]
+    return psgdsim.run(given, model=own.model, data=data, mode=mode)
+
+
+def test_fedavg_equals_a_plain_loop_and_each_site_scores_its_own_test_stream(own):
+    import torch
+
+    result = run(own, own.at_sites)
+    rounds = [{0: 3, 1: 5, 2: 2}] * 2
+    module = own.averaged([own.plain(lambda rank=rank: own.loader(rank)) for rank in range(3)], rounds, own.SIZES)
+    for name, tensor in result.module().state_dict().items():
+        np.testing.assert_allclose(tensor, module.state_dict()[name], atol=1e-6)
+    with torch.no_grad():
+        losses = [own.loss(module, [part.clone() for part in own.site_test(rank).tensors]).item() for rank in range(3)]
+    sites = result.summary["sites"].values()
+    assert [site["final"]["test_loss"] for site in sites] == pytest.approx(losses, rel=1e-5)
+    total = np.average(losses, weights=[site["test"] for site in sites])
+    assert result.summary["final"]["test_loss"] == pytest.approx(total, rel=1e-5)
+
+
+@pytest.mark.real
+def test_a_real_process_opens_only_its_own_stream(own, tmp_path):
+    real = run(own, own.at_sites, "real").summary
+    openers = [int(path.name.split("-")[2]) for path in tmp_path.glob("opened-*")]
+    assert len({*openers} - {os.getpid()}) == len(openers) >= len(NAMES)
+    simulated = run(own, own.at_sites).summary
+    assert (real["params_sha256"], real["sites"]) == (simulated["params_sha256"], simulated["sites"])
+
+
+def test_one_dataset_for_all_is_refused_with_what_to_give(own):
+    with pytest.raises(PsgdsimError, match=r"expected from_torch\(train\) with a function of the rank"):
+        run(own, from_torch(own.SHARDS[0], own.TEST))

@@ -1,0 +1,227 @@
+"""Simulated runs on data that stays at its sites: what the sites agree on, what is refused, and what is reported."""
+
+from __future__ import annotations
+
+import csv
+import json
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pytest
+from site_files import DATA, FEDAVG, MARKER, SITES, SPECIES, edit_site, scenario, set_cell, write_rows, write_sites
+
+import psgdsim
+from psgdsim.cli import main
+from psgdsim.errors import PsgdsimError
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
+
+PRIVATE = {**FEDAVG, "privacy": {"clip": 1.0, "noise": 1.0}}
+WRITTEN = {
+    "classes": SPECIES[::-1],
+    "categories": {"sex": ["male", "female", "other"]},
+    "scales": {
+        "bill_length_mm": [44, 5],
+        "bill_depth_mm": [17, 2],
+        "flipper_length_mm": [200, 14],
+        "body_mass_g": [4e3, 800],
+    },
+}
+
+
+@pytest.fixture(autouse=True)
+def _islands(tmp_path, monkeypatch):
+    write_sites(tmp_path)
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def command(capsys):
+    def command(*arguments, **changes):
+        """Return the exit code and all output of a command; `s.yaml` has the scenario."""
+        Path("s.yaml").write_text(json.dumps(scenario(**changes)), encoding="utf-8")
+        capsys.readouterr()
+        with pytest.raises(SystemExit) as ended:
+            main(list(arguments))
+        return ended.value.code, "".join(capsys.readouterr())
+
+    return command
+
+
+def bits(**changes):
+    return psgdsim.run(scenario(**changes)).summary["params_sha256"]
+
+
+def without(column):
+    return lambda row: {name: cell for name, cell in row.items() if name != column}
+
+
+def remove_sites(*sites):
+    for site in sites:
+        shutil.rmtree(site)
+
+
+@pytest.mark.parametrize("site", ["biscoe", "torgersen"])
+def test_the_order_of_columns_and_the_dialect_of_one_site_change_nothing(tmp_path, site):
+    expected = bits()
+
+    def as_in_germany(row):
+        return {name: row[name].replace(".", ",").replace("NA", "") for name in reversed(row)}
+
+    edit_site(tmp_path, site, as_in_germany, delimiter=";", quoting=csv.QUOTE_ALL)
+    assert bits() == expected
+
+
+def test_a_column_that_only_one_site_has_can_be_left_out(tmp_path):
+    expected = bits()
+    edit_site(tmp_path, "dream", lambda row: {"ring": row["body_mass_g"] + "x", **row})
+    assert bits(data=DATA | {"leave_out": ["ring"]}) == expected
+
+
+def test_a_column_that_is_empty_at_one_site_is_filled_and_reported(tmp_path):
+    edit_site(tmp_path, "torgersen", lambda row: row | {"sex": "", "body_mass_g": ""})
+    run = psgdsim.run(scenario())
+    filled = run.summary["sites"]["torgersen"]["filled"]
+    assert (filled["sex"], filled["body_mass_g"], run.params["weight"].shape) == (52, 52, (6, 3))
+    assert "data: site torgersen: columns without any value: body_mass_g, sex" in run.summary["remarks"]
+
+
+@pytest.mark.parametrize(
+    ("edit", "error"),
+    [
+        (without("sex"), "the column 'sex' is missing at site dream, but not at biscoe, torgersen"),
+        (without("species"), "site dream: .*species"),
+        (lambda row: row | {"body_mass_g": "heavy"}, "got numbers at site biscoe and words at site dream"),
+        (
+            lambda row: row | {"sex": "x" + "".join(row.values())},
+            "site dream: .*a value of their own in the column 'sex'",
+        ),
+    ],
+    ids=["input", "target", "kind", "names"],
+)
+def test_a_table_that_does_not_fit_is_refused_with_its_site(tmp_path, edit, error):
+    edit_site(tmp_path, "dream", edit)
+    with pytest.raises(PsgdsimError, match=error):
+        psgdsim.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("changes", "error"),
+    [
+        ({"world_size": 4}, "data.sites: expected a name for each of the 4 workers"),
+        ({"data": DATA | {"sites": []}}, r"data.path: \${site} needs the names of the sites"),
+        ({"data": DATA | {"sites": ["biscoe", "dream", "dream"]}}, "data.sites: .*dream"),
+        ({"data": DATA | {"sites": ["biscoe", "dream", "anvers"]}}, "site anvers: .*anvers/train.csv: no such file"),
+        ({"data": DATA | {"partition": {"kind": "dirichlet", "alpha": 1}}}, "data.partition: expected none with sites"),
+        ({"data": DATA | {"classes": SPECIES[:2]}}, "site biscoe: .*expected one of data.classes.*got 'Gentoo'"),
+        ({"strategy": {"kind": "coded_shuffle", "redundancy": 2}}, "needs blocks of samples that several workers"),
+        ({"strategy": {"kind": "gradient_coding", "stragglers": 1}}, "needs blocks of samples that several workers"),
+        ({"evaluate": {"metrics": ["gradient_norm"], "keep_best": "gradient_norm"}}, "cannot be merged from the sites"),
+    ],
+)
+def test_what_does_not_go_with_sites_is_refused(changes, error):
+    with pytest.raises(PsgdsimError, match=error):
+        psgdsim.run(scenario(**changes))
+
+
+@pytest.mark.parametrize("sites", [SITES, ()], ids=["sites", "one table"])
+def test_written_classes_categories_and_scales_replace_those_of_the_data(sites):
+    paths = {} if sites else {"path": "biscoe/train.csv", "test_path": "biscoe/test.csv"}
+    data = build(from_dict(scenario(data=DATA | WRITTEN | paths | {"sites": sites}))).task.dataset
+    first = np.arange(1)  # Adelie,37.7,18.7,180,3600,male
+    np.testing.assert_allclose(data.train_inputs[first][0], [-1.26, 0.85, -20 / 14, -0.5, 1, 0, 0], rtol=1e-6)
+    assert (data.train_targets[first].tolist(), data.num_outputs) == ([2], 3)
+
+
+def test_a_private_run_says_what_its_epsilon_leaves_out():
+    def left_out(data):
+        return [
+            line for line in psgdsim.run(scenario(strategy=PRIVATE, data=data)).summary["remarks"] if "leaves" in line
+        ]
+
+    [line] = left_out(DATA | {"classes": SPECIES})
+    assert "epsilon leaves out the categories of sex; the means and spreads of bill_length_mm" in line
+    assert not left_out(DATA | WRITTEN)
+
+
+def test_a_metric_without_sums_has_only_the_scores_of_the_sites(tmp_path, command):
+    for site in SITES:
+        edit_site(tmp_path, site, lambda row: row | {"sex": row["sex"].replace("NA", "male")})
+    _, said = command("run", "s.yaml", "--out", "run", data=DATA | {"target": "sex"}, evaluate={"metrics": ["auc"]})
+    summary = psgdsim.load_run("run").summary
+    assert "auc cannot be merged from the sites' sums, so it has no total" in said
+    assert summary["final"].get("auc") is None
+    assert summary["final"]["auc_mean"] == pytest.approx(
+        np.mean([own["final"]["auc"] for own in summary["sites"].values()])
+    )
+
+
+def test_a_total_without_a_site_says_so_and_reaches_no_target(command):
+    changes = {
+        "strategy": {**FEDAVG, "on_peer_loss": "drop", "quorum": 0.5},
+        "faults": [{"kind": "crash", "rank": 1, "at_step": 2}],
+        "target": {"metric": "test_accuracy", "value": 0.5},
+    }
+    _, said = command("run", "s.yaml", "--out", "run", **changes)
+    summary = psgdsim.load_run("run").summary
+    assert (summary["ended_by"], summary["final"]["missing_sites"]) == ("max_steps", 1)
+    assert summary["sites"]["dream"]["final"]["test_accuracy"] is None
+    assert "all but 1" in said
+
+
+def test_check_site_needs_only_that_sites_files_and_shows_what_leaves(command):
+    remove_sites("biscoe", "dream")
+    code, said = command("check", "s.yaml", "--site", "torgersen")
+    assert code == 0
+    assert "leaves the site: classes, with their training + test samples: Adelie (41 + 11)" in said
+    assert "leaves the site: categories of sex: female, male" in said
+    assert "another class" not in said
+    set_cell(Path("torgersen/train.csv"), "body_mass_g", MARKER)
+    code, said = command("check", "s.yaml", "--site", "torgersen")
+    assert (code, MARKER in said) == (2, True)
+
+
+def test_resume_gives_the_same_bits_and_notices_a_changed_file():
+    psgdsim.run(scenario(checkpoint={"every": "2 steps"}), out="run")
+    assert psgdsim.resume("run", overrides=["max_steps=6"]).summary["params_sha256"] == bits(max_steps=6)
+    set_cell(Path("dream/train.csv"), "body_mass_g", "4000")
+    with pytest.raises(PsgdsimError, match="dream"):
+        psgdsim.resume("run", overrides=["max_steps=8"])
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "explain run",
+        "plot run --out p.png",
+        "report run",
+        "compare run run",
+        "export run --to safetensors --out m.safetensors",
+    ],
+)
+def test_the_tools_need_no_sites_files(command, arguments):
+    psgdsim.run(scenario(), out="run")
+    remove_sites(*SITES)
+    code, said = command(*arguments.split())
+    assert code == 0, said
+
+
+def test_a_sweep_repeats_its_runs_when_a_sites_file_has_changed():
+    def swept(folder):
+        sweep = psgdsim.sweep(scenario(sweep={"grid": {"optimizer.learning_rate": [0.1, 0.2]}}), out=folder)
+        return [run.summary["params_sha256"] for run in sweep.runs]
+
+    before = swept("first")
+    set_cell(Path("dream/train.csv"), "body_mass_g", "4000")
+    assert before[0] != bits() == swept("first")[0]
+
+
+def test_65_sites_are_listed_in_full_only_in_the_summary(tmp_path, command):
+    names = [f"s{i}" for i in range(65)]
+    for i, name in enumerate(names):
+        write_rows(tmp_path / f"{name}.csv", [{"x": str(i + j), "label": "ab"[j % 2]} for j in range(10 + i % 3)])
+    data = {"kind": "table", "path": "${site}.csv", "sites": names}
+    code, said = command("run", "s.yaml", "--out", "run", world_size=65, data=data, max_steps=1, batch_size=4)
+    assert (code, said.count("45 more sites")) == (0, 2)
+    assert list(psgdsim.load_run("run").summary["sites"]) == names
