@@ -106,7 +106,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
 
 def _own_rows(summary: Mapping[str, Any]) -> list[str]:
     """Return the metrics that get a row; the table of sites tells more than statistics over them."""
-    of_sites = next(iter(summary.get("sites", {}).values()), {}).get("final", ())
+    of_sites = {name for site in summary.get("sites", {}).values() for name in site["final"]}
     final = summary.get("final") or {}
     in_table = {name + suffix for name in of_sites for suffix in STATISTIC_SUFFIXES if final.get(name) is not None}
     return [name for name in summary.get("metrics", ()) if name not in in_table]

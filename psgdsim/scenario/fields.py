@@ -280,7 +280,8 @@ class RealMode(Section):
         default=None, description="the largest message that a rank accepts; null for 2 GiB plus 16 times the model"
     )
     may_differ: Annotated[tuple[str, ...], Strict(strict=False)] = Field(
-        default=(), description="paths and plugins whose content is meant to differ between machines, as written here"
+        default=(),
+        description="paths and plugins that are meant to differ between machines; such training data acts like data.sites",
     )
     heartbeat_timeout: Annotated[Duration, Field(gt=0)] = Field(
         default="10 s", description="a rank that is silent for this time is lost; also in a simulation"
