@@ -31,12 +31,12 @@ class CopyingNode(WrappedNode):
     Args:
         node: the driver's node.
         first_step: the step at which the program starts.
-        own_ids: the ids of the only samples that the rank has, if the data stays at its sites.
+        foreign_ids: the ids of the samples that only other sites have.
     """
 
-    def __init__(self, node: Node, first_step: int = 1, own_ids: range | None = None) -> None:
+    def __init__(self, node: Node, first_step: int = 1, foreign_ids: Sequence[range] = ()) -> None:
         super().__init__(node)
-        self._own_ids = own_ids
+        self._foreign_ids = foreign_ids
         self._must_restore = first_step > 1
 
     def __getattr__(self, name: str) -> Any:
@@ -53,8 +53,8 @@ class CopyingNode(WrappedNode):
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         if kernel.is_mapped and arguments:
             _check_model_list(f"task.{kernel.name}", arguments[0])
-        if kernel.is_mapped and self._own_ids is not None and len(arguments) > 1:
-            _check_own_samples(self._own_ids, arguments[1])
+        if kernel.is_mapped and self._foreign_ids and len(arguments) > 1:
+            _check_own_samples(self._foreign_ids, arguments[1])
         if kernel.as_impure is not None:
             return await self._node.compute(kernel.as_impure, *arguments)
         return await self._node.compute(kernel, *frozen_copy(arguments))
@@ -164,9 +164,9 @@ def _check_model_list(where: str, models: Any) -> None:
         raise ProgramError(f"{where}: expected a list of models; got a dict: write [params]")
 
 
-def _check_own_samples(own_ids: range, blocks: Sequence[Any]) -> None:
-    for ids in (block for block in blocks if isinstance(block, np.ndarray) and block.size):
-        if ids.min() < own_ids.start or ids.max() >= own_ids.stop:
+def _check_own_samples(foreign_ids: Sequence[range], blocks: Sequence[Any]) -> None:
+    for ids in (block for block in blocks if isinstance(block, np.ndarray)):
+        if any(((ids >= span.start) & (ids < span.stop)).any() for span in foreign_ids):
             raise SiteError(
                 "strategy: a rank computes the block of another one, but each site has only its own samples"
             )

@@ -281,7 +281,7 @@ class RealMode(Section):
     )
     may_differ: Annotated[tuple[str, ...], Strict(strict=False)] = Field(
         default=(),
-        description="paths and plugins that are meant to differ between machines; such training data acts like data.sites",
+        description="paths and plugins meant to differ between machines; such training data acts like data.sites",
     )
     heartbeat_timeout: Annotated[Duration, Field(gt=0)] = Field(
         default="10 s", description="a rank that is silent for this time is lost; also in a simulation"

@@ -53,7 +53,7 @@ def _guard_program(program: Program) -> Program:
 
     def start(node: Node, task: Task, *args: Any) -> Coroutine[Any, Any, None]:
         if needs_copies and type(node) is not CopyingNode:
-            node = CopyingNode(node, task.first_step, _own_ids(node, task))
+            node = CopyingNode(node, task.first_step, _foreign_ids(node, task))
         try:
             coroutine = function(node, task, *args)
         except Exception as error:
@@ -68,11 +68,13 @@ def _guard_program(program: Program) -> Program:
     return start
 
 
-def _own_ids(node: Node, task: Task) -> range | None:
-    """Return the ids of a rank's samples if they are a site's; streams and renumbered ranks are not checked here."""
+def _foreign_ids(node: Node, task: Task) -> list[range]:
+    """Return the ids of the samples at other sites; streams and renumbered ranks are not checked here."""
     if type(task) is not Task or not task.dataset.sites or task.dataset.has_batches or type(node.rank) is not int:
-        return None
-    return task.dataset.sites[node.rank].train_ids if node.rank < len(task.dataset.sites) else range(0)
+        return []
+    sites = task.dataset.sites
+    own = sites[node.rank].train_ids if node.rank < len(sites) else range(0)
+    return [range(own.start), range(own.stop, sites[-1].train_ids.stop)]
 
 
 async def _raise_async(error: Exception) -> None:

@@ -19,7 +19,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from combinations import draw, plain_scenario
+from combinations import Draw, draw, is_accepted, plain_scenario
 from divided_steps import IN_JAX, IN_PYTORCH, on_chat
 from drawn_jobs import by_group_clock, by_messages
 from early_storage import store_early
@@ -349,7 +349,7 @@ def _check_python(case: Case) -> None:
     assert psgdsim.run(run.scenario, out=run).summary == run.summary
     assert re.search(f">{run.summary['bytes']['total']:,}[ <]", run._repr_html_())
     assert run.plot().has_data()
-    if run.summary.get("own_aggregate"):  # one worker alone has no server
+    if run.summary.get("own_aggregate") or "sites" in run.summary:  # one worker has no server, and one site's data
         return
     source = SourceWithObjects(case.scenario, {})
     [alone] = baseline._plan_baselines(
@@ -436,6 +436,15 @@ def test_a_server_rule_in_pytorch_keeps_every_law(tmp_path, monkeypatch, capsys)
     parts = {"plugins": [own.__name__], "model": {"kind": f"{own.__name__}.on_digits"}, "data": {"kind": "digits"}}
     strategy = {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 2}
     _check_laws(Case(plain_scenario(3) | {"seed": 0, "strategy": strategy} | parts, tmp_path), monkeypatch, capsys)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_data_at_sites_keeps_every_law(seed, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    drawn = Draw(seed, is_accepted, world_size=3)
+    assert drawn.add_sites()
+    strategy = [{"kind": "all_reduce"}, {"kind": "fedavg", "local_steps": 2}, {"kind": "asgd"}][seed]
+    _check_laws(Case(drawn.scenario | {"strategy": strategy}, tmp_path), monkeypatch, capsys)
 
 
 def test_one_worker_keeps_every_law(tmp_path, monkeypatch, capsys):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from drawn_parts import LEARNING_RATE, OPTIONAL, QUANTITIES, PartDrawer, UndrawableError, schema_of
+from site_files import ISLANDS, SEXES, SITES, SPECIES
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.runs import dry_run
@@ -363,6 +364,16 @@ class Draw:
         elif self._happens(0.2):
             self._grow(plugins | each for each in self._shuffled([{"codec": codec}, optimizer]))
 
+    def add_sites(self) -> bool:
+        """Let each worker keep a table of its own; beyond three workers, all have copies of one."""
+        has_islands = self._world_size <= len(SITES)
+        names = SITES[: self._world_size] if has_islands else [f"site{rank}" for rank in range(self._world_size)]
+        path = str(ISLANDS / ("${site}.csv" if has_islands else "dream.csv"))
+        written = {"classes": list(SPECIES), "categories": {"sex": list(SEXES)}, "scales": {"body_mass_g": [4200, 800]}}
+        data = {"kind": "table", "path": path, "target": "species", "sites": list(names)}
+        data |= written if self._happens(0.3) else {}
+        return self._grow([{"data": data}, {"data": data, "model": {"kind": "mlp", "hidden": [4]}}])
+
     def whole(self) -> dict[str, Any]:
         """Take each step with its probability, and return the scenario."""
         self._add_basics()
@@ -398,6 +409,8 @@ class Draw:
             self._add_own_code()
         if self._happens(0.25):
             self._add_large_job()
+        if self._happens(0.15):
+            self.add_sites()
         return self.scenario
 
 

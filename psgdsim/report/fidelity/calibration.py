@@ -213,6 +213,11 @@ def calibrate(
     """
     resolved = _calibration_scenario(scenario.read(source, overrides))
     machines = None if hosts is None else find_hosts(hosts)
+    if machines is not None and resolved.data.sites:
+        raise ScenarioError(
+            "data.sites: a calibration on several machines trains on each of their slots; expected data that all "
+            "of them have, such as a made-up table with the same columns"
+        )
     with messages_to(announce):
         return calibrate_hosts(resolved, machines, None if machines is None else measure_cluster(resolved, machines))
 

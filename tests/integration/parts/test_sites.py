@@ -170,6 +170,16 @@ def test_a_total_without_a_site_says_so_and_reaches_no_target(command):
     assert "all but 1" in said
 
 
+def test_a_strategy_of_ones_own_cannot_read_another_sites_block():
+    async def program(node, task):
+        params = (await node.compute(task.init, 0, None)).params
+        await node.compute(task.gradients, [params], [task.blocks(3).ids(1, (node.rank + 1) % 3)])
+
+    psgdsim.register_strategy("peeking_at_sites")(lambda: psgdsim.strategies.Strategy(program))
+    with pytest.raises(PsgdsimError, match="a rank computes the block of another one"):
+        psgdsim.run(scenario(strategy={"kind": "peeking_at_sites"}))
+
+
 def test_check_site_needs_only_that_sites_files_and_shows_what_leaves(command):
     remove_sites("biscoe", "dream")
     code, said = command("check", "s.yaml", "--site", "torgersen")
