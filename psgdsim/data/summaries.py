@@ -6,7 +6,7 @@ own summary. Sites merge theirs first, and so encode their samples as if the fil
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, Protocol, Self
 
 import msgspec
@@ -97,6 +97,21 @@ def normalize_label(name: str) -> float | str:
         return name
 
 
+def are_truth_values(words: Iterable[str]) -> bool:
+    """Whether all words say true or false, in the spelling of some file format."""
+    return all(normalize_label(word) in (0, 1) for word in words)
+
+
+def common_spellings(words_of_sites: Sequence[Sequence[str]]) -> dict[str, str]:
+    """Map each word to its spelling at all sites; only truth values change, which file formats write differently."""
+    words = {word for own in words_of_sites for word in own}
+    styles = {(word.isalpha(), word.islower(), word.isupper()) for word in words}
+    are_distinct = all(len({*map(normalize_label, own)}) == len(own) for own in words_of_sites)
+    if len(styles) > 1 and are_distinct and are_truth_values(words):
+        return {word: str(bool(normalize_label(word))) for word in words}
+    return {word: word for word in words}
+
+
 def places_among(names: Sequence[str], known: Sequence[str], on_unknown: Callable[[str], Exception]) -> list[int]:
     """Return the index of each name among the known names, in whichever spelling of a number."""
     exact = {name: place for place, name in enumerate(known)}
@@ -132,8 +147,11 @@ class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if any(summary.counts is None for summary in summaries):
             return summaries[0]
         totals: dict[str, tuple[int, int]] = {}
+        spellings = common_spellings([summary.names for summary in summaries])
         for summary in summaries:
-            for name, (train, test) in zip(summary.names, summary.counts or (), strict=True):
+            for name, (train, test) in zip(
+                map(spellings.__getitem__, summary.names), summary.counts or (), strict=True
+            ):
                 known = totals.get(name, (0, 0))
                 totals[name] = known[0] + train, known[1] + test
         are_numbers = all(summary.are_numbers for summary in summaries)

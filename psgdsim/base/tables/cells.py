@@ -51,6 +51,9 @@ Cells: TypeAlias = "np.ndarray | Sequence[str]"
 
 ColumnFilter = Callable[[str], bool]
 
+HEADER_GUESS: Final = "the first row is a header (header: true)"
+NO_HEADER_GUESS: Final = "there is no header (header: false)"
+
 
 class TableChunk(NamedTuple):
     """Consecutive rows of a table, stored by column.

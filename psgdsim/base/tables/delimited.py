@@ -12,7 +12,9 @@ from pathlib import Path
 from psgdsim.base.errors import format_value
 from psgdsim.base.tables import bulk, quoting
 from psgdsim.base.tables.cells import (
+    HEADER_GUESS,
     MISSING_TEXT,
+    NO_HEADER_GUESS,
     TOTAL_LABELS,
     TableChunk,
     TableReadOptions,
@@ -100,7 +102,7 @@ def _find_first_row(head: list[TextRow], options: TableReadOptions) -> tuple[int
 def column_titles(head: list[TextRow], header: TextRow | None, start: int, options: TableReadOptions) -> list[str]:
     """Return the titles of all columns; see `TableDialect` for the arguments."""
     if options.header is None:
-        options.on_guess("the first row is a header (header: true)" if header else "there is no header (header: false)")
+        options.on_guess(HEADER_GUESS if header else NO_HEADER_GUESS)
     if start > bool(header):
         options.on_guess(f"{format_value(' '.join(head[0].cells))} is a title above the table")
     if header is None:

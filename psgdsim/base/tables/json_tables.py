@@ -11,7 +11,14 @@ from typing import Any, Final
 
 from psgdsim.base.errors import format_value
 from psgdsim.base.tables import bulk, leaf
-from psgdsim.base.tables.cells import Cells, TableChunk, TableReadOptions, columns_from_values
+from psgdsim.base.tables.cells import (
+    HEADER_GUESS,
+    NO_HEADER_GUESS,
+    Cells,
+    TableChunk,
+    TableReadOptions,
+    columns_from_values,
+)
 from psgdsim.base.tables.lines import MAX_LINE, TextFileLines, chunk_rows
 
 LINE_SUFFIXES: Final = frozenset({".jsonl", ".ndjson"})
@@ -200,9 +207,7 @@ def _records_from_lists(rows: list[list[Any]], options: TableReadOptions) -> lis
     has_header = options.header
     if has_header is None:
         has_header = _is_list_of(rows[0], str) and not all(_is_list_of(row, str) for row in rows[1:])
-        options.on_guess(
-            "the first row is a header (header: true)" if has_header else "there is no header (header: false)"
-        )
+        options.on_guess(HEADER_GUESS if has_header else NO_HEADER_GUESS)
     return (
         _zip_with_titles(rows[0], rows[1:]) if has_header else _zip_with_titles(list(range(1, len(rows[0]) + 1)), rows)
     )

@@ -46,8 +46,10 @@ class BatchForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
         return IGNORED_TARGET in self.values or any(item.has_ignored_targets for item in self.items)
 
     def __str__(self) -> str:
-        if self.kind in ("tensor", "array", "constant"):
-            return self.dtype if self.kind == "constant" else f"{self.dtype}{list(self.shape)}"
+        if self.kind == "constant":
+            return self.dtype
+        if self.kind in ("tensor", "array"):
+            return f"{self.dtype}{list(self.shape)} with {'/'.join(map(str, self.values)) or 'fractions'}"
         if self.keys:
             return "{" + ", ".join(f"{key}: {item}" for key, item in zip(self.keys, self.items, strict=True)) + "}"
         texts = [*map(str, self.items)]

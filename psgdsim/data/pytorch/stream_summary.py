@@ -74,9 +74,9 @@ class StreamSummary(Summary, frozen=True, tag="streams"):
     def disclosed(self) -> list[str]:
         """Return the number of batches, the form of a batch, and the number of terms."""
         num = sum(len(stream.train) + len(stream.test) for stream in self.streams)
-        lines = [f"the size of each batch that evaluations use ({num:,})"]
+        lines = [f"the sizes of the {num:,} batches that evaluations use"]
         if self.form is not None:
-            lines.append(f"the form of a batch, and whether a tensor has 0, 1, 2, -100 or fractions: {self.form}")
+            lines.append(f"the form of a batch: {self.form}")
         if self.terms is not None:
             lines.append(f"the terms of the loss in {self.terms[0]:,} samples: {self.terms[1]:,.0f}")
         return lines

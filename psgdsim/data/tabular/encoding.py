@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from psgdsim.base.errors import SiteError, format_list, format_value
 from psgdsim.base.lazy import np
-from psgdsim.base.tables.cells import as_numbers, as_texts, has_long_ids, is_number
+from psgdsim.base.tables.cells import HEADER_GUESS, as_numbers, as_texts, has_long_ids, is_number
 from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.data.base import Dataset
 from psgdsim.data.language.tokens import Vocabulary
@@ -19,7 +19,7 @@ from psgdsim.data.summaries import ClassSummary, may_identify, places_among
 from psgdsim.data.tabular.missing import record_missing
 from psgdsim.data.tabular.moments import Moments, column_moments, scaling_moments
 from psgdsim.data.tabular.reading import Request, read_table
-from psgdsim.data.tabular.review import review_columns
+from psgdsim.data.tabular.review import review_columns, warn_of_single_words
 from psgdsim.data.tabular.samples import choose_samples
 from psgdsim.data.tabular.store import ColumnEncoder
 from psgdsim.data.tabular.summary import MAX_CLASSES, ColumnSummary, TableForm, TableSummary
@@ -75,6 +75,8 @@ class TableReader:
     def summary(self) -> TableSummary:
         """Return the summary of the table, with the scenario's classes, categories and scales in their places."""
         table, options, samples = self._table, self._options, self._samples
+        if self._request.is_site:
+            self._check_titles()
         form = TableForm(options.window, options.standardize, options.scale_target, *options.tokens or (None, None))
         classes = self._summarize_classes()
         if options.tokens is None:
@@ -86,6 +88,21 @@ class TableReader:
         left_out = {name: name in table.left_out for name in self._request.leave_out}
         num_sparse_rows = len(samples.train) if table.is_sparse else None
         return TableSummary(form, tuple(columns), self._summarize_target(), classes, left_out, num_sparse_rows)
+
+    def _check_titles(self) -> None:
+        """Raise `SiteError` if the titles, which leave the site, may be a sample that was taken for a header."""
+        columns, target = self._table.columns, self._request.target
+        has_numbers = any(is_number(column.name) for column in columns)
+        if HEADER_GUESS in self.source.guesses:
+            has_only_words = all(column.kind in ("text", None) for column in columns)
+            is_doubtful = (target is None or is_number(target)) and (has_numbers or has_only_words)
+        else:
+            is_doubtful = bool(self._request.header) and target is None and has_numbers
+        if is_doubtful:
+            raise SiteError(
+                f"data table: {self._table.path}: the first row may be titles, which leave the site, or a sample: set "
+                "data.header, and name data.target"
+            )
 
     def _summarize_column(self, column: ColumnEncoder, statistics: Sequence[float]) -> ColumnSummary:
         name = column.name
@@ -99,7 +116,7 @@ class TableReader:
         if name in self._request.scales:
             raise self._table.error(f"scales: expected columns of numbers; got {format_value(name)}, which has words")
         self._check_anonymous(name, len(column.codes), "name it in data.leave_out, or list its data.categories")
-        return ColumnSummary(name, "text", tuple(sorted(column.codes)))
+        return ColumnSummary(name, "text", tuple(sorted(column.codes)), is_boolean=_is_boolean(column))
 
     def _summarize_target(self) -> ColumnSummary:
         column, is_scaled = self._table.target, self._options.scale_target
@@ -107,7 +124,7 @@ class TableReader:
         if written and not self._options.window and (column.kind == "text" or not is_scaled):
             raise self._table.error(f"scales: expected none for {format_value(column.name)} without scale_target: true")
         if column.kind == "text" or not is_scaled:
-            return ColumnSummary(column.name, column.kind)
+            return ColumnSummary(column.name, column.kind, is_boolean=_is_boolean(column))
         return ColumnSummary(column.name, column.kind, moments=written or self._target_moments())
 
     def _target_moments(self) -> Moments:
@@ -193,6 +210,9 @@ class TableReader:
         review_columns(table, self._features, len(rows))
         if self._options.tokens is None:
             record_missing(table, self._features, rows)
+        if self._request.is_site and self._options.tokens is None:
+            written = {column.name for column in summary.columns if column.is_written}
+            warn_of_single_words(table, [column for column in self._features if column.name not in written])
         return replace(data, train_groups=groups[train], test_groups=groups[test]) if table.group else data
 
     def _encode_targets(self, summary: TableSummary) -> np.ndarray:
@@ -277,6 +297,10 @@ def _class_names(names: np.ndarray) -> list[str]:
     return names.tolist() if names.dtype == object else list(as_texts(names))
 
 
+def _is_boolean(column: ColumnEncoder) -> bool:
+    return column.kind == "text" and all(word.lower() in ("true", "false") for word in column.codes)
+
+
 def _is_misread(column: ColumnEncoder, words: Sequence[str]) -> bool:
-    """Whether a column has taken one of these words for the mark of a missing value."""
-    return column.kind is None or (column.is_dash_missing and "-" in words and "-" not in column.codes)
+    """Whether a column has taken one of these words for a number, or for the mark of a missing value."""
+    return column.kind != "text" or (column.is_dash_missing and "-" in words and "-" not in column.codes)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -56,11 +57,22 @@ def _warn_of_ids(encoded: EncodedTable, column: ColumnEncoder, num_rows: int) ->
         source.warn("suspect-column", f"the column {format_value(column.name)} numbers the rows: {advice}")
 
 
+def warn_of_single_words(encoded: EncodedTable, columns: Iterable[ColumnEncoder]) -> None:
+    """Warn a site of the categories that only one row has, because these may be misplaced cells."""
+    for column in (column for column in columns if column.kind == "text"):
+        codes = encoded.values(column)
+        counts = np.bincount(codes[np.isfinite(codes)].astype(int), minlength=len(column.codes))
+        if words := [format_value(word) for word, code in column.codes.items() if counts[code] == 1]:
+            problem = f"only one row has {format_list(words, 3)} in the column {format_value(column.name)}"
+            encoded.source.warn("suspect-column", f"{problem}; such words leave the site as categories")
+
+
 def spelling_warning(name: str, words: Iterable[str]) -> str | None:
-    """Return a warning if two words of a column differ only in letter case or a final period."""
+    """Return a warning if two words of a column differ only in letter case, letter width or a final period."""
     firsts: dict[str, str] = {}
     for word in words:
-        if len(word) > 1 and (first := firsts.setdefault(word.lower().rstrip("."), word)) != word:
+        plain = unicodedata.normalize("NFKC", word).lower().rstrip(".")
+        if len(word) > 1 and (first := firsts.setdefault(plain, word)) != word:
             variants = f"{format_value(first)} and {format_value(word)}"
             return f"the column {format_value(name)} has {variants}, which count as different words"
     return None

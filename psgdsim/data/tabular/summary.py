@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -14,7 +14,15 @@ from psgdsim.base.io.model_metadata import ColumnScale
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset
 from psgdsim.data.source import DataProvenance
-from psgdsim.data.summaries import ClassSummary, Summary, common_value, made_up_rows, num_made_up
+from psgdsim.data.summaries import (
+    ClassSummary,
+    Summary,
+    are_truth_values,
+    common_spellings,
+    common_value,
+    made_up_rows,
+    num_made_up,
+)
 from psgdsim.data.tabular.moments import Moments
 from psgdsim.data.tabular.review import spelling_warning
 from psgdsim.data.tabular.store import ColumnKind
@@ -23,6 +31,7 @@ MAX_CLASSES: Final = 100
 """Whole numbers with more different values than this are numbers, unless a scenario says otherwise."""
 
 _NO_VALUES: Final = Moments(0, 0.0, 0.0)
+_TRUTH_VALUES: Final = ("False", "True")
 _PLURALS: Final = {"number": "numbers", "date": "dates", "text": "words"}
 
 
@@ -36,6 +45,8 @@ class ColumnSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
             if another site has words in the column.
         is_written: whether the scenario lists the categories.
         moments: the scale of a column that has no words.
+        is_boolean: whether a site's words are true and false, for which other file formats have numbers.
+        is_disjoint: whether two sites each have several words, but none in common.
     """
 
     name: str
@@ -43,24 +54,41 @@ class ColumnSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     words: tuple[str, ...] = ()
     is_written: bool = False
     moments: Moments = _NO_VALUES
+    is_boolean: bool = False
+    is_disjoint: bool = False
 
     @classmethod
     def merge(cls, columns: Mapping[str, ColumnSummary]) -> ColumnSummary:
         """Return the column of the pooled tables, given that of each site."""
         first = next(iter(columns.values()))
-        kind = _common_kind(first.name, {site: column.kind for site, column in columns.items()})
         if first.is_written:
             return first
+        if _are_booleans_and_numbers(columns.values()):
+            return cls(first.name, "text", _TRUTH_VALUES, is_boolean=True)
+        kind = _common_kind(first.name, {site: column.kind for site, column in columns.items()})
         if kind != "text":
             return cls(first.name, kind, moments=Moments.merge([column.moments for column in columns.values()]))
-        words = {word for column in columns.values() for word in column.words}
+        spellings = common_spellings([column.words for column in columns.values()])
+        by_site = [{spellings[word] for word in column.words} for column in columns.values()]
+        words = set[str]().union(*by_site)
         is_dash_a_word = "+" in words or any(column.kind and "-" in column.words for column in columns.values())
-        return cls(first.name, kind, tuple(sorted(words if is_dash_a_word else words - {"-"})))
+        several = [own for own in by_site if len(own) > 1]
+        is_disjoint = any(own.isdisjoint(several[0]) for own in several)
+        return cls(first.name, kind, tuple(sorted(words if is_dash_a_word else words - {"-"})), is_disjoint=is_disjoint)
+
+    def outline(self) -> ColumnSummary:
+        """Return the title and the kind."""
+        return ColumnSummary(self.name, self.kind, is_boolean=self.is_boolean)
 
     @property
     def input_names(self) -> list[str]:
         """The names of the model's inputs that come from the column."""
         return [f"{self.name}={word}" for word in self.words] if self.kind == "text" else [self.name]
+
+
+def _are_booleans_and_numbers(columns: Collection[ColumnSummary]) -> bool:
+    """Whether some sites have true and false in a column and all others numbers, which must then be 1 and 0."""
+    return {"boolean" if column.is_boolean else column.kind for column in columns} - {None} == {"boolean", "number"}
 
 
 def _common_kind(name: str, kinds: Mapping[str, ColumnKind | None]) -> ColumnKind | None:
@@ -102,8 +130,8 @@ class TableSummary(Summary, frozen=True, tag="table"):
 
     def outline(self) -> TableSummary:
         """Return the titles and the kinds of the columns."""
-        columns = tuple(ColumnSummary(column.name, column.kind) for column in self.columns)
-        return replace(self, columns=columns, target=ColumnSummary(self.target.name, self.target.kind), classes=None)
+        columns = tuple(column.outline() for column in self.columns)
+        return replace(self, columns=columns, target=self.target.outline(), classes=None)
 
     def with_other_sites(self) -> TableSummary:
         """Return the summary with two classes or more, and with all columns that are left out."""
@@ -123,7 +151,7 @@ class TableSummary(Summary, frozen=True, tag="table"):
         _check_same_columns(by_site)
         columns = (ColumnSummary.merge({site: own[name] for site, own in by_site.items()}) for name in order)
         target = ColumnSummary.merge({site: summary.target for site, summary in summaries.items()})
-        classes = _merge_classes([summary.classes for summary in summaries.values()], target.kind)
+        classes = _merge_classes([summary.classes for summary in summaries.values()], target)
         return cls(first.form, tuple(columns), target, classes, left_out, None)
 
     @property
@@ -186,6 +214,9 @@ class TableSummary(Summary, frozen=True, tag="table"):
         words |= {self.target.name: self.classes.names} if self.classes and self.classes.counts else {}
         for text in filter(None, (spelling_warning(name, texts) for name, texts in words.items())):
             source.warn("suspect-column", text)
+        for column in (column for column in self._categorical if column.is_disjoint):
+            problem = f"two sites have no word in common in the column {format_value(column.name)}"
+            source.warn("suspect-column", f"{problem}, so each is an input of its own: {format_list(column.words)}")
         return self.as_dataset((inputs, targets, inputs, targets), source)
 
     def disclosed(self) -> list[str]:
@@ -206,7 +237,10 @@ class TableSummary(Summary, frozen=True, tag="table"):
 def _check_targets(summaries: Mapping[str, TableSummary]) -> None:
     (first, expected), *others = ((site, summary.target.name) for site, summary in summaries.items())
     if other := next((site for site, name in others if name != expected), None):
-        raise SiteError(f"data.target: required, because sites {first} and {other} have different last columns")
+        raise SiteError(
+            f"data.target: required, because the last columns of sites {first} and {other} have different titles; or "
+            "one of the two has no header"
+        )
 
 
 def _columns_by_name(summary: TableSummary, summaries: Mapping[str, TableSummary]) -> dict[str, ColumnSummary]:
@@ -226,14 +260,20 @@ def _check_same_columns(by_site: Mapping[str, Mapping[str, ColumnSummary]]) -> N
     for name, count in counts.most_common():
         if count < len(by_site):
             having, lacking = ([site for site in by_site if (name in by_site[site]) == has] for has in (True, False))
+            extra = [format_value(title) for title in by_site[lacking[0]] if title not in by_site[having[0]]]
+            remedy = f"rename {format_list(extra, 3)} there if that is the same" if extra else "add it there"
             raise SiteError(
                 f"data.sites: the column {format_value(name)} is missing at site {format_list(lacking, 5)}, but not "
-                f"at {format_list(having, 5)}: add it there, or name it in data.leave_out"
+                f"at {format_list(having, 5)}: {remedy}, or name it in data.leave_out"
             )
 
 
-def _merge_classes(parts: Sequence[ClassSummary | None], kind: ColumnKind | None) -> ClassSummary | None:
-    if None in parts:
+def _merge_classes(parts: Sequence[ClassSummary | None], target: ColumnSummary) -> ClassSummary | None:
+    known = [part for part in parts if part is not None]
+    is_complete = len(known) == len(parts)
+    if known and target.is_boolean and not (is_complete and all(are_truth_values(part.names) for part in known)):
+        raise SiteError(f"data.sites: {target.name}: some sites have true and false; expected 1 and 0 at the others")
+    if not is_complete:
         return None
-    classes = ClassSummary.merge([part for part in parts if part is not None])
-    return classes if kind == "text" or len(classes.names) <= MAX_CLASSES else None
+    classes = ClassSummary.merge(known)
+    return classes if target.kind == "text" or len(classes.names) <= MAX_CLASSES else None

@@ -83,14 +83,22 @@ class WorkerSite:
         if isinstance(error, SiteError):
             logger.warning(str(error))
             return error.public
-        what = "its data cannot be read" if isinstance(error, DatasetError) else f"{type(error).__name__} was raised"
-        where = "" if isinstance(error, PsgdsimError) else error_location(error)
-        return self.withhold(format_error(error), f"site {self.name}: {what}{where}")
+        return self.withhold(format_error(error), f"site {self.name}: {_describe_without_text(error)}")
 
     def withhold(self, message: str, public: str) -> str:
         """Show a message that may quote samples at the site, and return one that says where it is."""
         logger.warning(message)
         return f"{public}; the reason may quote samples, so it stays at the site, in {self._details_place}"
+
+
+def _describe_without_text(error: BaseException) -> str:
+    """Return the type and the place of an error, or of the error in the user's code that has caused it."""
+    cause = error
+    while isinstance(cause, PsgdsimError) and cause.__cause__ is not None:
+        cause = cause.__cause__
+    if isinstance(cause, DatasetError):
+        return "its data cannot be read"
+    return f"{type(cause).__name__} was raised{'' if isinstance(cause, PsgdsimError) else error_location(cause)}"
 
 
 def keep_rank(rank: int) -> None:

@@ -13,6 +13,7 @@ from site_files import DATA, FEDAVG, MARKER, SITES, SPECIES, edit_site, scenario
 
 import psgdsim
 from psgdsim.cli import main
+from psgdsim.data.sites.agreement import read_agreement
 from psgdsim.errors import PsgdsimError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -91,6 +92,7 @@ def test_a_column_that_is_empty_at_one_site_is_filled_and_reported(tmp_path):
     ("edit", "error"),
     [
         (without("sex"), "the column 'sex' is missing at site dream, but not at biscoe, torgersen"),
+        (lambda row: without("sex")(row) | {"SEX": row["sex"]}, "'sex' is missing at site dream.*rename 'SEX' there"),
         (without("species"), "site dream: .*species"),
         (lambda row: row | {"body_mass_g": "heavy"}, "got numbers at site biscoe and words at site dream"),
         (
@@ -98,7 +100,7 @@ def test_a_column_that_is_empty_at_one_site_is_filled_and_reported(tmp_path):
             "site dream: .*a value of their own in the column 'sex'",
         ),
     ],
-    ids=["input", "target", "kind", "names"],
+    ids=["input", "title", "target", "kind", "names"],
 )
 def test_a_table_that_does_not_fit_is_refused_with_its_site(tmp_path, edit, error):
     edit_site(tmp_path, "dream", edit)
@@ -132,6 +134,53 @@ def test_written_classes_categories_and_scales_replace_those_of_the_data(sites):
     first = np.arange(1)  # Adelie,37.7,18.7,180,3600,male
     np.testing.assert_allclose(data.train_inputs[first][0], [-1.26, 0.85, -20 / 14, -0.5, 1, 0, 0], rtol=1e-6)
     assert (data.train_targets[first].tolist(), data.num_outputs) == ([2], 3)
+
+
+@pytest.mark.parametrize("keys", [{}, {"as_text": ["heavy"], "predict": "class"}], ids=["as read", "as words"])
+def test_truth_values_are_the_same_in_any_spelling(tmp_path, keys):
+    def trained(*spellings):
+        write_sites(tmp_path)
+        for site, words in zip(SITES, spellings, strict=True):
+
+            def edit(row, words=words):
+                return row | {"heavy": words[row["body_mass_g"] > "4"], "sex": words[row["sex"] == "male"]}
+
+            edit_site(tmp_path, site, edit)
+        run = psgdsim.run(scenario(data=DATA | {"target": "sex"} | keys))
+        return run.summary["params_sha256"], (run.folder / "meaning.json").read_bytes()
+
+    assert trained(["FALSE", "TRUE"], ["0", "1"], ["false", "true"]) == trained(*[["False", "True"]] * 3)
+
+
+@pytest.mark.parametrize(
+    ("edit", "warning"),
+    [
+        (lambda row: row | {"sex": row["sex"][0].upper()}, "two sites have no word in common in the column 'sex'"),
+        (lambda row: row | {"sex": MARKER} if row["body_mass_g"] == "2700" else row, f"only one row has '{MARKER}'"),
+    ],
+    ids=["spelling", "misplaced"],
+)
+def test_doubtful_categories_cause_a_warning(tmp_path, edit, warning):
+    edit_site(tmp_path, "dream", edit)
+    assert any(warning in line for line in psgdsim.run(scenario()).summary["remarks"])
+
+
+@pytest.mark.parametrize(
+    ("text", "header"),
+    [("Jane,3,a\n1,2,b\n4,5,a\n", None), ("Jane,no,c\nx,yes,b\nx,yes,a\n", None), ("7,3,a\n1,2,b\n4,5,a\n", True)],
+    ids=["a bad cell", "words", "no header"],
+)
+def test_a_first_row_that_may_be_a_sample_does_not_become_the_titles(tmp_path, text, header):
+    (tmp_path / "all.csv").write_text(text, encoding="utf-8")
+    with pytest.raises(PsgdsimError, match="the first row may be titles, which leave the site, or a sample"):
+        psgdsim.run(scenario(data={"kind": "table", "path": "all.csv", "header": header, "sites": SITES}))
+
+
+def test_format_1_of_the_agreement_is_read_and_holds_the_same_hashes():
+    agreement = read_agreement(Path(__file__).parents[1] / "compat" / "sites_of_0_24_0")
+    assert [(site.name, site.num_train) for site in agreement.sites] == [*zip(SITES, (134, 99, 41), strict=True)]
+    today = read_agreement(psgdsim.run(scenario(max_steps=0)).folder)
+    assert (today.sites, today.summary.classes) == (agreement.sites, agreement.summary.classes)
 
 
 def test_a_private_run_says_what_its_epsilon_leaves_out():
