@@ -90,9 +90,8 @@ def _dataset_digests(scenario: Scenario, dataset: Dataset) -> dict[str, dict[str
     columns = () if dataset.input_scale is None else dataset.input_scale.names
     digests = {DATA_LAYOUT: hashlib.sha256(repr((columns, dataset.class_names)).encode()).hexdigest()}
     digests[DATA_SIZE] = str(dataset.epoch_samples)
-    if (
-        data := scenario_objects(scenario).get("data")
-    ) is not None and not dataset.sites:  # it may hold a site's samples
+    data = scenario_objects(scenario).get("data")
+    if data is not None and not dataset.sites:  # the object may hold a site's samples
         digests[data.kind] = data.digest
     return {name: {"": digest[:DIGEST_LENGTH]} for name, digest in digests.items()}
 

@@ -150,9 +150,8 @@ class DataSpec(PartSpec):
 
     def _names_file(self, key: str, text: str, /) -> bool:
         """A plugin's data set may use any name for a parameter that is a path."""
-        if super()._names_file(key, text) or self.part.is_built_in:
-            return super()._names_file(key, text)
-        return any(map(str.isalnum, text)) and os.path.exists(text)  # noqa: PTH110 - any text, without an error
+        may_be_path = not self.part.is_built_in and any(map(str.isalnum, text))
+        return super()._names_file(key, text) or (may_be_path and os.path.exists(text))  # noqa: PTH110 - any text
 
     def load(self, seed: int, *, as_batches: bool = False, demand: DataDemand | None = None) -> Dataset:
         """Return the samples for a seed; the factory and its `load` draw from one sequence of random numbers.

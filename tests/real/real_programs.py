@@ -174,6 +174,7 @@ def build(text):
         end_time=lambda reports: max((each.rows[-1]["time"] for each in reports if each.rows), default=0.0),
         task=_record(
             model=SimpleNamespace(host=None),
+            dataset=SimpleNamespace(sites=(), agreement=None),
             backward=SimpleNamespace(leaf_nbytes=[PAYLOAD.nbytes]),
             schedule=schedule,
             evaluator=evaluator,
@@ -184,7 +185,14 @@ def build(text):
         strategy=Strategy(PROGRAMS[program], is_lock_step=program != "roams"),
         topology=topology,
         server_takes_workers_back=False,
-        scenario=SimpleNamespace(name=program, real=real, topology=SimpleNamespace(build=lambda: topology)),
+        scenario=SimpleNamespace(
+            name=program,
+            world_size=int(world_size),
+            num_servers=0,
+            data=SimpleNamespace(sites=()),
+            real=real,
+            topology=SimpleNamespace(build=lambda: topology),
+        ),
     )
 
 

@@ -205,11 +205,8 @@ def _describe_problem(scenario: Scenario, model: Model, data: Dataset) -> ModelC
     ids = data.trial_ids(np.arange(len(ids))) if data.sites else ids
 
     def is_binary() -> bool:
-        return bool(
-            np.isin(
-                data.train_targets[data.trial_ids(np.arange(NUM_MADE_UP)) if data.sites else slice(None)], (0, 1)
-            ).all()
-        )
+        known = data.trial_ids(np.arange(NUM_MADE_UP)) if data.sites else slice(None)
+        return bool(np.isin(data.train_targets[known], (0, 1)).all())
 
     def read_tokenizer() -> Any:
         return None if data.tokenizer is None else load_tokenizer(data.tokenizer, DataProvenance())
