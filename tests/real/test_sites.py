@@ -163,9 +163,11 @@ def test_data_that_may_differ_makes_each_worker_a_site_also_after_resume(sites):
     assert (real["params_sha256"], list(real["sites"])) == (simulated["params_sha256"], ["rank0", "rank1", "rank2"])
 
 
-def test_a_real_sweep_and_a_replay_give_the_simulations_bits(sites):
+def test_a_real_sweep_reuses_no_run_on_other_files_and_is_replayed(sites):
     given = scenario(real={**PATIENT["real"], "record": "hashes"})
-    sweep = psgdsim.sweep(given | {"sweep": {"grid": {"optimizer.learning_rate": [0.1]}}}, mode="real", out="sweep")
-    [run] = sweep.runs
+    given["sweep"] = {"grid": {"optimizer.learning_rate": [0.1]}}
+    psgdsim.sweep(given, mode="real", out="sweep")
+    set_cell(sites.folder / "dream" / "train.csv", "body_mass_g", "4000")
+    [run] = psgdsim.sweep(given, mode="real", out="sweep").runs
     assert run.summary["params_sha256"] == psgdsim.run(scenario()).summary["params_sha256"]
     assert psgdsim.replay(run.folder).step == 4

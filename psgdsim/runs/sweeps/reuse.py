@@ -15,6 +15,7 @@ from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.xla.plugins import has_accelerator_plugin
 from psgdsim.compat.sweeps import LegacySweepRun
+from psgdsim.data.sites.agreement import AGREEMENT_FILE
 from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity, with_former_hashes
 from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
@@ -102,6 +103,8 @@ def _reuse_key(record: SweepRecord, planned: Sequence[SweepJob], mode: str, *, i
         with suppress(PsgdsimError, OSError, LookupError):
             return _key_of_old_run(record, planned, mode) or record.key
         return record.key
+    if identity.mode != "sim" and (record.folder / AGREEMENT_FILE).exists():
+        return ""  # only the sites know whether their files have changed
     if is_local and not matches_local_device(record.folder, identity):
         return ""
     return _key_with_present_hashes(record, identity, planned) if identity.has_former_hashes else record.key
