@@ -15,7 +15,7 @@ from psgdsim.data.base import Dataset
 from psgdsim.data.preprocessing import ImageOptions, PixelMoments, measure_pixels, transform_images
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import StreamedRows, row_chunks
-from psgdsim.data.summaries import ClassSummary, Summary, common_value, made_up_rows, num_made_up
+from psgdsim.data.summaries import ClassSummary, SampleSummary, common_value, made_up_rows, num_made_up
 
 _PADDING: Final = -1
 _MAX_MADE_UP_TOKEN: Final = 100
@@ -42,7 +42,7 @@ class ArrayFacts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     drop_last: bool
 
 
-class ArraySummary(Summary, frozen=True, tag="arrays"):
+class ArraySummary(SampleSummary, frozen=True, tag="arrays"):
     """Arrays of inputs and targets.
 
     Attributes:

@@ -11,7 +11,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.types import HASHED_IF_SET, Array, Key, TorchSampleReader
 from psgdsim.data.other_names import DATASET_NAMES, PARTITION_NAMES
-from psgdsim.data.site_rows import Site
+from psgdsim.data.site_rows import SiteSamples
 from psgdsim.data.source import DataProvenance
 
 
@@ -46,7 +46,7 @@ class Dataset:
         input_scale: how the columns of a table were scaled to give the inputs.
         target_scale: likewise for the target.
         sites: the sites that each keep their own samples, by rank; set by psgdsim.
-        agreement: the sites' `Agreement`; likewise.
+        agreement: the sites' `SiteAgreement`; likewise.
     """
 
     train_inputs: np.ndarray
@@ -70,7 +70,7 @@ class Dataset:
     stop_tokens: tuple[int, ...] = ()
     input_scale: ColumnScale | None = None
     target_scale: ColumnScale | None = None
-    sites: tuple[Site, ...] = field(default=(), metadata=HASHED_IF_SET)
+    sites: tuple[SiteSamples, ...] = field(default=(), metadata=HASHED_IF_SET)
     agreement: Any = field(default=None, metadata=HASHED_IF_SET)
 
     def trial_ids(self, ids: np.ndarray) -> np.ndarray:

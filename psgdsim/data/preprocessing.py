@@ -77,7 +77,7 @@ class PixelMoments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return cls(sum(sizes), min(part.black for part in parts), tuple(means), tuple(squares))
 
     def disclosed(self) -> list[str]:
-        """Return the line for `Summary.disclosed`."""
+        """Return the line for `SampleSummary.disclosed`."""
         pairs = (
             f", a channel's mean {a:g} and mean square {b:g}" for a, b in zip(self.means, self.squares, strict=True)
         )

@@ -20,7 +20,7 @@ ABSENT_MESSAGE: Final = "data.sites: a process has asked for samples of a site o
 
 
 @dataclass(frozen=True)
-class Site:
+class SiteSamples:
     """One site of a data set.
 
     Attributes:

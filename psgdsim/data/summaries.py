@@ -23,7 +23,7 @@ MAX_UNCHECKED_WORDS: Final = 3
 """So few different words identify nobody, however few rows there are."""
 
 
-class Summary(msgspec.Struct, frozen=True, tag_field="kind", forbid_unknown_fields=True):
+class SampleSummary(msgspec.Struct, frozen=True, tag_field="kind", forbid_unknown_fields=True):
     """The summary of one site's samples, or of several sites' samples together."""
 
     @classmethod
@@ -63,7 +63,7 @@ class SampleReader(Protocol):
         """Return a hash of the samples, for data whose files are not known."""
 
     def summary(self) -> Any:
-        """Return the `Summary` of the samples."""
+        """Return the `SampleSummary` of the samples."""
 
     def dataset(self, summary: Any) -> Dataset:
         """Return the samples, encoded according to their own summary or to one that includes it."""
@@ -183,7 +183,7 @@ class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             source.derive("classes", "the classes")
 
     def disclosed(self) -> list[str]:
-        """Return the line for `Summary.disclosed`, unless the scenario lists the classes."""
+        """Return the line for `SampleSummary.disclosed`, unless the scenario lists the classes."""
         if self.counts is None:
             return []
         sizes = [f"{name} ({train} + {test})" for name, (train, test) in zip(self.names, self.counts, strict=True)]

@@ -19,7 +19,7 @@ from psgdsim.core import run_checkpoints
 from psgdsim.core.metrics.base import metric_values
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Outcome
-from psgdsim.data.sites.agreement import AGREEMENT_FILE, Agreement
+from psgdsim.data.sites.agreement import AGREEMENT_FILE, SiteAgreement
 from psgdsim.runs import results
 from psgdsim.runs.results import backup, recovery
 from psgdsim.runs.results.identity import RunIdentity, device_kinds
@@ -60,7 +60,7 @@ class RunStart(NamedTuple):
     totals: RunTotals = RunTotals()
     move_warning: Diagnostic | None = None
     probe: Mapping[str, Any] | None = None
-    agreement: Agreement | None = None
+    agreement: SiteAgreement | None = None
 
 
 def create_run_folder(

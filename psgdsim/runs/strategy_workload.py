@@ -22,7 +22,7 @@ from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
 from psgdsim.core.timeline_budget import EXPLAINED_EVENTS
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import example_lines
-from psgdsim.data.sites.agreement import Agreement
+from psgdsim.data.sites.agreement import SiteAgreement
 from psgdsim.real.launchers import devices
 from psgdsim.real.net.tls import CERTS_VARIABLE
 from psgdsim.runs import dry_run
@@ -110,7 +110,7 @@ class StrategyWorkload(Workload):
         is_timed = self.mode == "sim" or effective.real.emulate != "none"
         reused = start.cache and start.cache.experiment(effective, start.reused_run.source, time.perf_counter)
 
-        def build_with(agreement: Agreement | None) -> Experiment:
+        def build_with(agreement: SiteAgreement | None) -> Experiment:
             access = SiteAccess(None if self.mode == "sim" else (), agreement)
             with device_context(self.scenario, self.mode):
                 return reused or build(effective, clock=time.perf_counter, is_timed=is_timed, access=access)

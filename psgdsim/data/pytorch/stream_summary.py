@@ -17,7 +17,7 @@ from psgdsim.data.pytorch.batches import copy_batch
 from psgdsim.data.pytorch.samples import as_dataset_error
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import BatchSlots
-from psgdsim.data.summaries import Summary
+from psgdsim.data.summaries import SampleSummary
 
 NUM_INSPECTED: Final = 256
 """The samples from which the values in a batch's form, and the mean number of a loss's terms, are taken."""
@@ -31,7 +31,7 @@ class StreamSizes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     test: tuple[int, ...]
 
 
-class StreamSummary(Summary, frozen=True, tag="streams"):
+class StreamSummary(SampleSummary, frozen=True, tag="streams"):
     """Streams of batches, one for each site.
 
     Attributes:

@@ -59,7 +59,7 @@ class SiteFacts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.structs.replace(self, name=name)
 
 
-class Agreement(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class SiteAgreement(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The summary of all sites' samples, and the facts of each site, by rank."""
 
     summary: AnySummary
@@ -71,7 +71,7 @@ class Agreement(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.json.encode(self) + b"\n"
 
     @classmethod
-    def from_json(cls, text: bytes, place: object) -> Agreement:
+    def from_json(cls, text: bytes, place: object) -> SiteAgreement:
         """Parse the result of `as_json`; raise `DatasetError` with the `place` for anything else."""
         try:
             agreement = msgspec.json.decode(text, type=cls)
@@ -82,11 +82,11 @@ class Agreement(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return agreement
 
 
-def read_agreement(folder: Path) -> Agreement | None:
+def read_agreement(folder: Path) -> SiteAgreement | None:
     """Return the agreement in a run folder; None if the run has no sites."""
     path = folder / AGREEMENT_FILE
     try:
-        return Agreement.from_json(path.read_bytes(), path)
+        return SiteAgreement.from_json(path.read_bytes(), path)
     except FileNotFoundError:
         return None
     except OSError as error:

@@ -13,14 +13,14 @@ from psgdsim.base.types import TorchSampleReader
 from psgdsim.data.base import Dataset
 from psgdsim.data.blocks.stream_order import FIRST_TRAIN_ID, StreamDataset
 from psgdsim.data.pytorch.stream_summary import StreamSummary
-from psgdsim.data.site_rows import ABSENT_MESSAGE, Site, SiteRows, consecutive_spans
-from psgdsim.data.sites.agreement import Agreement
+from psgdsim.data.site_rows import ABSENT_MESSAGE, SiteRows, SiteSamples, consecutive_spans
+from psgdsim.data.sites.agreement import SiteAgreement
 from psgdsim.data.streams import StreamedRows
 
 _SPLITS = ("train", "test")
 
 
-def join_sites(agreement: Agreement, made_up: Dataset, present: Mapping[int, Dataset]) -> Dataset:
+def join_sites(agreement: SiteAgreement, made_up: Dataset, present: Mapping[int, Dataset]) -> Dataset:
     """Return the data set of all sites.
 
     Args:
@@ -32,7 +32,9 @@ def join_sites(agreement: Agreement, made_up: Dataset, present: Mapping[int, Dat
     spans = _spans(agreement)
     sources = {rank: data.source for rank, data in present.items()}
     sites = tuple(
-        Site(facts.name, spans["train"][rank], spans["test"][rank], facts.num_train, facts.num_test, sources.get(rank))
+        SiteSamples(
+            facts.name, spans["train"][rank], spans["test"][rank], facts.num_train, facts.num_test, sources.get(rank)
+        )
         for rank, facts in enumerate(agreement.sites)
     )
     made_up.source.groups = [site.name for site in sites]
@@ -52,7 +54,7 @@ def join_sites(agreement: Agreement, made_up: Dataset, present: Mapping[int, Dat
     return replace(joined, has_worker_groups=True, augment=augment, **arrays)
 
 
-def _spans(agreement: Agreement) -> dict[str, list[range]]:
+def _spans(agreement: SiteAgreement) -> dict[str, list[range]]:
     """Return the ids of each site in each split."""
     if isinstance(summary := agreement.summary, StreamSummary):
         sizes = {

@@ -10,16 +10,16 @@ from psgdsim.base.errors import format_count, format_list, join_with_and
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.data.base import Dataset
 from psgdsim.data.report import form_lines, prefixed, source_lines, source_warnings
-from psgdsim.data.sites.agreement import Agreement, SiteFacts
+from psgdsim.data.sites.agreement import SiteAgreement, SiteFacts
 from psgdsim.data.source import DataProvenance
-from psgdsim.data.summaries import Summary
+from psgdsim.data.summaries import SampleSummary
 from psgdsim.data.tabular.missing import MAX_NAMED_COLUMNS
 
 MAX_LISTED_SITES: Final = 20
 """The most sites that get lines of their own; `summary.json` has all."""
 
 
-def site_entries(agreement: Agreement) -> dict[str, Any]:
+def site_entries(agreement: SiteAgreement) -> dict[str, Any]:
     """Return what each site has, by name."""
     return {
         site.name: {"train": site.num_train, "test": site.num_test, "dropped": site.dropped, "filled": site.filled}
@@ -29,7 +29,7 @@ def site_entries(agreement: Agreement) -> dict[str, Any]:
 
 def site_lines(dataset: Dataset) -> Iterator[str]:
     """Yield the lines to print before the first step: each site, and then what they have agreed on."""
-    agreement: Agreement = dataset.agreement
+    agreement: SiteAgreement = dataset.agreement
     for site, facts in zip(dataset.sites[:MAX_LISTED_SITES], agreement.sites, strict=False):
         yield f"data: site {site.name}: {_describe_counts(facts)}"
         if site.source is not None:
@@ -53,7 +53,7 @@ def site_warnings(dataset: Dataset) -> Iterator[Diagnostic]:
     """Yield the warnings about each site's files; of a site that is elsewhere, only that there are some."""
     if not dataset.sites:
         return
-    agreement: Agreement = dataset.agreement
+    agreement: SiteAgreement = dataset.agreement
     for site, facts in zip(dataset.sites, agreement.sites, strict=True):
         if site.source is not None:
             yield from (warning.prefixed(f"data: site {site.name}: ") for warning in source_warnings(site.source))
@@ -69,7 +69,7 @@ def site_warnings(dataset: Dataset) -> Iterator[Diagnostic]:
         yield Diagnostic("same-batches", f"data: {text}")
 
 
-def disclosure_lines(site: SiteFacts, summary: Summary) -> list[str]:
+def disclosure_lines(site: SiteFacts, summary: SampleSummary) -> list[str]:
     """Return all that leaves a site before training."""
     facts = [_describe_counts(site), *summary.disclosed(), f"a hash of the data: {site.digest}"]
     facts += [f"the codes of the warnings: {', '.join(site.warnings)}"] if site.warnings else []

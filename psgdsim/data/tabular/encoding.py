@@ -17,7 +17,7 @@ from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import some_rows
 from psgdsim.data.summaries import ClassSummary, may_identify, places_among
 from psgdsim.data.tabular.missing import record_missing
-from psgdsim.data.tabular.moments import Moments, column_moments, scaling_moments
+from psgdsim.data.tabular.moments import ColumnMoments, column_moments, scaling_moments
 from psgdsim.data.tabular.reading import Request, read_table
 from psgdsim.data.tabular.review import review_columns, warn_of_single_words
 from psgdsim.data.tabular.samples import choose_samples
@@ -127,14 +127,14 @@ class TableReader:
             return ColumnSummary(column.name, column.kind, is_boolean=_is_boolean(column))
         return ColumnSummary(column.name, column.kind, moments=written or self._target_moments())
 
-    def _target_moments(self) -> Moments:
+    def _target_moments(self) -> ColumnMoments:
         return _as_moments([*np.ravel(column_moments(self._targets[:, None], self._samples.train)).tolist(), False])
 
-    def _written_scale(self, name: str) -> Moments | None:
+    def _written_scale(self, name: str) -> ColumnMoments | None:
         if name not in self._request.scales:
             return None
         mean, spread = self._request.scales[name]
-        return Moments(None, mean, spread * spread)
+        return ColumnMoments(None, mean, spread * spread)
 
     def _summarize_classes(self) -> ClassSummary | None:
         if (found := self._find_classes()) is None:
@@ -288,9 +288,9 @@ class TableReader:
         return [codes.get(place, len(texts)) for place in range(len(words))]
 
 
-def _as_moments(statistics: Sequence[float]) -> Moments:
+def _as_moments(statistics: Sequence[float]) -> ColumnMoments:
     count, mean, variance, is_dwarfed = statistics
-    return Moments(int(count), mean, variance, bool(is_dwarfed))
+    return ColumnMoments(int(count), mean, variance, bool(is_dwarfed))
 
 
 def _class_names(names: np.ndarray) -> list[str]:

@@ -15,7 +15,7 @@ _MAX_ESTIMATE_ROWS: Final = 2**13
 """The most rows that a first estimate of the means takes."""
 
 
-class Moments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ColumnMoments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The known values of a column in the training rows.
 
     Attributes:
@@ -31,15 +31,15 @@ class Moments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     is_dwarfed: bool = False
 
     @classmethod
-    def merge(cls, parts: Sequence[Moments]) -> Moments:
+    def merge(cls, parts: Sequence[ColumnMoments]) -> ColumnMoments:
         """Return the moments of the pooled values.
 
         Source: Chan, Golub and LeVeque, "Updating Formulae and a Pairwise Algorithm for Computing Sample Variances",
         COMPSTAT 1982.
 
         Example:
-            >>> Moments.merge([Moments(1, 0.0, 0.0), Moments(3, 4.0, 0.0)])
-            Moments(count=4, mean=3.0, variance=3.0, is_dwarfed=False)
+            >>> ColumnMoments.merge([ColumnMoments(1, 0.0, 0.0), ColumnMoments(3, 4.0, 0.0)])
+            ColumnMoments(count=4, mean=3.0, variance=3.0, is_dwarfed=False)
         """
         counted = [(part.count, part) for part in parts if part.count]
         if len(counted) < 2:
@@ -66,7 +66,7 @@ def _is_small(std: Any, mean: Any) -> Any:
 
 
 def scaling_moments(matrix: np.ndarray, train: np.ndarray) -> tuple[np.ndarray, ...]:
-    """Return the fields of each column's `Moments` as arrays of float64."""
+    """Return the fields of each column's `ColumnMoments` as arrays of float64."""
     count, mean, variance = column_moments(matrix, train)
     std = _std(variance)
     # Errors of float32, or around 0, look like the small steps of a clock; but other rows then dwarf them.

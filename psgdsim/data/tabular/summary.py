@@ -16,21 +16,21 @@ from psgdsim.data.base import Dataset
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.summaries import (
     ClassSummary,
-    Summary,
+    SampleSummary,
     are_truth_values,
     common_spellings,
     common_value,
     made_up_rows,
     num_made_up,
 )
-from psgdsim.data.tabular.moments import Moments
+from psgdsim.data.tabular.moments import ColumnMoments
 from psgdsim.data.tabular.review import spelling_warning
 from psgdsim.data.tabular.store import ColumnKind
 
 MAX_CLASSES: Final = 100
 """Whole numbers with more different values than this are numbers, unless a scenario says otherwise."""
 
-_NO_VALUES: Final = Moments(0, 0.0, 0.0)
+_NO_VALUES: Final = ColumnMoments(0, 0.0, 0.0)
 _TRUTH_VALUES: Final = ("False", "True")
 _PLURALS: Final = {"number": "numbers", "date": "dates", "text": "words"}
 
@@ -53,7 +53,7 @@ class ColumnSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     kind: ColumnKind | None
     words: tuple[str, ...] = ()
     is_written: bool = False
-    moments: Moments = _NO_VALUES
+    moments: ColumnMoments = _NO_VALUES
     is_boolean: bool = False
     is_disjoint: bool = False
 
@@ -67,7 +67,7 @@ class ColumnSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
             return cls(first.name, "text", _TRUTH_VALUES, is_boolean=True)
         kind = _common_kind(first.name, {site: column.kind for site, column in columns.items()})
         if kind != "text":
-            return cls(first.name, kind, moments=Moments.merge([column.moments for column in columns.values()]))
+            return cls(first.name, kind, moments=ColumnMoments.merge([column.moments for column in columns.values()]))
         spellings = common_spellings([column.words for column in columns.values()])
         by_site = [{spellings[word] for word in column.words} for column in columns.values()]
         words = set[str]().union(*by_site)
@@ -109,7 +109,7 @@ class TableForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     length: int | None
 
 
-class TableSummary(Summary, frozen=True, tag="table"):
+class TableSummary(SampleSummary, frozen=True, tag="table"):
     """A table.
 
     Attributes:
@@ -249,7 +249,7 @@ def _columns_by_name(summary: TableSummary, summaries: Mapping[str, TableSummary
     if summary.num_sparse_rows is None or any(other.num_sparse_rows is None for other in summaries.values()):
         return columns
     names = {column.name for other in summaries.values() for column in other.columns}
-    zeros = Moments(summary.num_sparse_rows, 0.0, 0.0)
+    zeros = ColumnMoments(summary.num_sparse_rows, 0.0, 0.0)
     in_order = sorted(names, key=lambda name: (name.isdigit(), len(name), name))
     return {name: columns.get(name) or ColumnSummary(name, "number", moments=zeros) for name in in_order}
 

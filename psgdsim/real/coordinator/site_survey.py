@@ -18,7 +18,7 @@ import msgspec
 from psgdsim.base.errors import DatasetError, Interrupted, ProtocolError, PsgdsimError, RankFailed
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.signals import route_interrupts
-from psgdsim.data.sites.agreement import Agreement, AnySummary, SiteFacts, merge_summaries
+from psgdsim.data.sites.agreement import AnySummary, SiteAgreement, SiteFacts, merge_summaries
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.group import ProcessGroup
 from psgdsim.real.coordinator.members import MessageReceived, SignalReceived
@@ -45,7 +45,7 @@ class SurveyResult(NamedTuple, Generic[T]):
 
 
 def survey_sites(
-    scenario: Scenario, text: str, hosts: HostsFile | None, build: Callable[[Agreement], T]
+    scenario: Scenario, text: str, hosts: HostsFile | None, build: Callable[[SiteAgreement], T]
 ) -> SurveyResult[T]:
     """Let the sites agree, and call `build` while they wait, so that they learn of its errors too.
 
@@ -86,7 +86,7 @@ class _SiteSurvey:
         with contextlib.suppress(RuntimeError):  # the loop is closed: the survey has ended
             self._loop.call_soon_threadsafe(self._membership.events.put_nowait, SignalReceived(signum))
 
-    async def run(self, build: Callable[[Agreement], T]) -> SurveyResult[T]:
+    async def run(self, build: Callable[[SiteAgreement], T]) -> SurveyResult[T]:
         """Ask the sites, and build the result; no process that was started here outlives this call."""
         self._loop, membership, is_done = asyncio.get_running_loop(), self._membership, False
         try:
@@ -104,12 +104,12 @@ class _SiteSurvey:
             await self._group.stop(timeout=launch.STOP_TIMEOUT if is_done else 0.0, is_restart=returns)
         return SurveyResult(built, self._group.port)
 
-    async def _agree(self) -> Agreement:
+    async def _agree(self) -> SiteAgreement:
         merge_summaries(await self._ask("outline", AnySummary))
         summary = merge_summaries(await self._ask("summary", AnySummary))
         facts = await self._ask("facts", SiteFacts, msgspec.json.encode(summary))
         logger.info("the sites have agreed on the form of their data, and join again for the run")
-        return Agreement(summary, tuple(facts.values()))
+        return SiteAgreement(summary, tuple(facts.values()))
 
     async def _ask(self, question: messages.SiteQuestion, kind: Any, agreed: bytes = b"") -> dict[str, Any]:
         """Return each site's answer by name, in the order of the ranks."""

@@ -19,7 +19,7 @@ from psgdsim.base.output.log import logger
 from psgdsim.base.system import budget, event_loop, lifetime
 from psgdsim.base.xla.buffer_pool import BUFFER_POOL, compute_in_calling_thread
 from psgdsim.base.xla.heap import LARGE_MODEL_NBYTES, keep_freed_memory
-from psgdsim.data.sites.agreement import Agreement
+from psgdsim.data.sites.agreement import SiteAgreement
 from psgdsim.models.host import HostExecutor
 from psgdsim.real import fingerprint
 from psgdsim.real.control import messages
@@ -64,7 +64,7 @@ def build_experiment(welcome: messages.Welcome) -> Experiment:
     access = None
     if welcome.agreement:
         access = SiteAccess(
-            [welcome.rank] if welcome.site else [], Agreement.from_json(welcome.agreement, "the welcome")
+            [welcome.rank] if welcome.site else [], SiteAgreement.from_json(welcome.agreement, "the welcome")
         )
     return build(resolved, is_timed=False, steps_per_epoch=welcome.steps_per_epoch, access=access)
 

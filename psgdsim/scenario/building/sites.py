@@ -16,7 +16,7 @@ from psgdsim.data.array_samples import ArrayReader
 from psgdsim.data.base import Dataset
 from psgdsim.data.memory import within_memory
 from psgdsim.data.pytorch.stream_summary import StreamSummary
-from psgdsim.data.sites.agreement import Agreement, AnySummary, SiteFacts, merge_summaries, read_agreement
+from psgdsim.data.sites.agreement import AnySummary, SiteAgreement, SiteFacts, merge_summaries, read_agreement
 from psgdsim.data.sites.joining import join_sites
 from psgdsim.data.summaries import SampleReader
 from psgdsim.scenario.building.streams import data_demand, data_spec
@@ -33,7 +33,7 @@ class SiteAccess(NamedTuple):
     """
 
     ranks: Sequence[int] | None = None
-    agreement: Agreement | None = None
+    agreement: SiteAgreement | None = None
 
 
 class OpenSite:
@@ -112,7 +112,7 @@ def load_sites(scenario: Scenario, access: SiteAccess, align: Callable[[Dataset]
         _check_unchanged(sites, agreement)
         summary = agreement.summary
     encoded = {rank: site.encode(summary) for rank, site in sites.items()}
-    agreement = agreement or Agreement(summary, tuple(facts for _, facts in encoded.values()))
+    agreement = agreement or SiteAgreement(summary, tuple(facts for _, facts in encoded.values()))
     present = {rank: _with_own_source(align(data), data) for rank, (data, _) in encoded.items()}
     return join_sites(agreement, align(_made_up(scenario, summary)), present)
 
@@ -122,7 +122,7 @@ def _with_own_source(aligned: Dataset, data: Dataset) -> Dataset:
     return replace(aligned, source=data.source)
 
 
-def _check_unchanged(sites: Mapping[int, OpenSite], agreement: Agreement) -> None:
+def _check_unchanged(sites: Mapping[int, OpenSite], agreement: SiteAgreement) -> None:
     for rank, site in sites.items():
         if site.digest != agreement.sites[rank].digest:
             raise SiteError(
@@ -143,7 +143,7 @@ def rehearsal_access(scenario: Scenario, rank: int) -> tuple[SiteAccess, AnySumm
     own = site.summary
     summary = merge_summaries(dict.fromkeys(scenario.data.sites, own.with_other_sites()))
     facts = site.encode(summary)[1]
-    return SiteAccess([rank], Agreement(summary, tuple(facts.renamed(name) for name in scenario.data.sites))), own
+    return SiteAccess([rank], SiteAgreement(summary, tuple(facts.renamed(name) for name in scenario.data.sites))), own
 
 
 def stored_access(folder: Path) -> SiteAccess | None:
