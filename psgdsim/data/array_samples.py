@@ -13,6 +13,8 @@ from psgdsim.base.lazy import np
 from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.data.base import Dataset
 from psgdsim.data.preprocessing import ImageOptions, PixelMoments, measure_pixels, transform_images
+from psgdsim.data.rare_words import WordCounts
+from psgdsim.data.sample_hash import SampleHash, hash_rows
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import StreamedRows, row_chunks
 from psgdsim.data.summaries import ClassSummary, SampleSummary, common_value, made_up_rows, num_made_up
@@ -168,6 +170,18 @@ class ArrayReader:
         data = self._data
         splits = data.train_inputs, data.train_targets, data.test_inputs, data.test_targets
         return content_digest([rows if isinstance(rows, np.ndarray) else [len(rows), rows[:1]] for rows in splits])
+
+    def sample_hash(self) -> SampleHash:
+        """Return the hash of all samples, as far as those that are read on demand allow."""
+        data = self._data
+        splits = (data.train_inputs, data.train_targets), (data.test_inputs, data.test_targets)
+        return SampleHash.merge(hash_rows(inputs, targets) for inputs, targets in splits)
+
+    def word_counts(self) -> list[WordCounts]:
+        """Return the classes of images; the user's code names other classes."""
+        if self._images is None or (classes := self._summarize_classes()) is None:
+            return []
+        return classes.word_counts("the names of the classes", "move the image, or list data.classes")
 
     def summary(self) -> ArraySummary:
         """Return the summary of the samples."""

@@ -6,7 +6,7 @@ own summary. Sites merge theirs first, and so encode their samples as if the fil
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, Protocol, Self
 
 import msgspec
@@ -14,13 +14,12 @@ import msgspec
 from psgdsim.base.errors import SiteError, format_list, format_value
 from psgdsim.base.lazy import np
 from psgdsim.data.base import DataDemand, Dataset
+from psgdsim.data.labels import common_spellings, places_among
+from psgdsim.data.rare_words import WordCounts
 from psgdsim.data.source import DataProvenance
 
 NUM_MADE_UP: Final = 256
 """The least number of made-up samples; a user's metric may need several of each class."""
-
-MAX_UNCHECKED_WORDS: Final = 3
-"""So few different words identify nobody, however few rows there are."""
 
 
 class SampleSummary(msgspec.Struct, frozen=True, tag_field="kind", forbid_unknown_fields=True):
@@ -62,6 +61,9 @@ class SampleReader(Protocol):
     def digest(self) -> str:
         """Return a hash of the samples, for data whose files are not known."""
 
+    def word_counts(self) -> list[WordCounts]:
+        """Return the categories and classes that the summary takes from files, unless rare ones may leave a site."""
+
     def summary(self) -> Any:
         """Return the `SampleSummary` of the samples."""
 
@@ -82,44 +84,6 @@ def common_value(what: str, values: Mapping[str, Any], advice: str = "") -> Any:
             got = f"got {expected} at site {first} and {value} at site {name}"
             raise SiteError(f"data.sites: expected the same {what} at all sites; {got}{advice and ': '}{advice}")
     return expected
-
-
-def may_identify(num_words: int, num_rows: int) -> bool:
-    """Whether so many rows have a word of their own that the list of words would give samples away."""
-    return num_words > MAX_UNCHECKED_WORDS and 2 * num_words > num_rows
-
-
-def normalize_label(name: str) -> float | str:
-    """Return equal values for `1`, `+1.0` and `TRUE`: YAML and the readers of tables do not keep the spelling."""
-    try:
-        return float({"true": "1", "false": "0"}.get(name.lower(), name))
-    except ValueError:
-        return name
-
-
-def are_truth_values(words: Iterable[str]) -> bool:
-    """Whether all words say true or false, in the spelling of some file format."""
-    return all(normalize_label(word) in (0, 1) for word in words)
-
-
-def common_spellings(words_of_sites: Sequence[Sequence[str]]) -> dict[str, str]:
-    """Map each word to its spelling at all sites; only truth values change, which file formats write differently."""
-    words = {word for own in words_of_sites for word in own}
-    styles = {(word.isalpha(), word.islower(), word.isupper()) for word in words}
-    are_distinct = all(len({*map(normalize_label, own)}) == len(own) for own in words_of_sites)
-    if len(styles) > 1 and are_distinct and are_truth_values(words):
-        return {word: str(bool(normalize_label(word))) for word in words}
-    return {word: word for word in words}
-
-
-def places_among(names: Sequence[str], known: Sequence[str], on_unknown: Callable[[str], Exception]) -> list[int]:
-    """Return the index of each name among the known names, in whichever spelling of a number."""
-    exact = {name: place for place, name in enumerate(known)}
-    respelled = {normalize_label(name): place for place, name in enumerate(known)}
-    places = [exact.get(name, respelled.get(normalize_label(name), -1)) for name in names]
-    if -1 in places:
-        raise on_unknown(names[places.index(-1)])
-    return places
 
 
 class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -158,6 +122,12 @@ class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         names = sorted(totals, key=float if are_numbers else str)
         return cls(tuple(names), are_numbers, tuple(totals[name] for name in names))
 
+    def word_counts(self, place: str, advice: str) -> list[WordCounts]:
+        """Return the classes for `SampleReader.word_counts`, unless the scenario lists them."""
+        if self.counts is None:
+            return []
+        return [WordCounts(place, dict(zip(self.names, map(sum, self.counts), strict=True)), advice)]
+
     def with_two_classes(self) -> ClassSummary:
         """Return the classes with a second one, if there is only one, which another site may have."""
         if len(self.names) > 1 or self.counts is None:
@@ -188,12 +158,6 @@ class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             return []
         sizes = [f"{name} ({train} + {test})" for name, (train, test) in zip(self.names, self.counts, strict=True)]
         return [f"classes, with their training + test samples: {format_list(sizes, len(sizes))}"]
-
-
-def check_distinct(key: str, names: Sequence[str]) -> None:
-    """Raise `ValueError` if a list in the scenario has a name twice."""
-    if repeated := [name for place, name in enumerate(names) if name in names[:place]]:
-        raise ValueError(f"{key}: expected each name once; got {format_value(repeated[0])} twice")
 
 
 def made_up_rows(shape: Sequence[int], dtype: Any, num_values: int = 0, num_rows: int = NUM_MADE_UP) -> np.ndarray:

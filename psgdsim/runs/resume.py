@@ -29,6 +29,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import ProgressCallback
 from psgdsim.data.sites.agreement import read_agreement
+from psgdsim.data.sites.report import partial_hash_warnings
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard
 from psgdsim.runs.console import ConsoleCallbacks, console
@@ -350,6 +351,8 @@ def _plan_resume(
         _refuse_edits(run.folder, original, before)
         warnings += with_code("changed-input", _check_changed_inputs(run.folder, original, identity))
         identity = _resumed_identity(original, identity)
+    if agreement is not None:
+        warnings += with_code("changed-input", partial_hash_warnings(agreement))
     warnings += with_code("outdated-run", _correction_warnings(run))
     text = _updated_scenario_text(run.folder, original, now)
     return before, now, RunStart(text, state, identity, warnings=tuple(warnings), agreement=agreement)

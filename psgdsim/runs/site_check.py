@@ -7,6 +7,7 @@ from dataclasses import replace
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_error, format_value, name_hint
 from psgdsim.base.lazy import jax, np
 from psgdsim.core.site_evaluation import SiteEvaluator
+from psgdsim.data.rare_words import rare_word_warnings
 from psgdsim.data.report import example_lines, form_lines, prefixed, source_lines, source_warnings
 from psgdsim.data.sites.report import disclosure_lines
 from psgdsim.runs.without_accelerator import without_accelerator
@@ -27,7 +28,7 @@ def check_site(scenario: Scenario, name: str) -> list[str]:
         hint = name_hint(name, sites) if sites else "it has no data.sites"
         raise ScenarioError(f"--site: scenario {scenario.name!r} has no site {format_value(name)}; {hint}")
     rank = sites.index(name)
-    access, summary = rehearsal_access(scenario, rank)
+    access, site = rehearsal_access(scenario, rank)
     assert access.agreement is not None
     with without_accelerator():
         experiment = build(scenario, is_timed=False, access=access)
@@ -35,12 +36,12 @@ def check_site(scenario: Scenario, name: str) -> list[str]:
     dataset = experiment.task.dataset
     source = dataset.sites[rank].source
     assert source is not None
-    notes = [*source_lines(source), *source_warnings(source)]
+    notes = [*source_lines(source), *source_warnings(source), *rare_word_warnings(site.word_counts)]
     without_classes = replace(dataset, source=replace(source, classes=[]))  # other sites may have more
     return [
         *prefixed("data: ", [*form_lines(without_classes), *notes]),
         *example_lines(replace(dataset, source=source)),
-        *disclosure_lines(access.agreement.sites[rank], summary),
+        *disclosure_lines(access.agreement.sites[rank], site.summary),
     ]
 
 

@@ -11,6 +11,7 @@ from site_files import scenario
 
 import psgdsim
 from psgdsim.data import from_torch
+from psgdsim.data.pytorch import stream_hash
 from psgdsim.errors import PsgdsimError
 
 NAMES = ["north", "south", "west"]
@@ -25,10 +26,10 @@ def own(tmp_path, monkeypatch):
     return torch_streams
 
 
-def run(own, data, mode="sim"):
-    given = scenario(batch_size=own.BATCH, data={"sites": NAMES}, max_steps=2, **PATIENT)
+def run(own, data, mode="sim", out=None, **changes):
+    given = scenario(batch_size=own.BATCH, data={"sites": NAMES}, max_steps=2, **PATIENT, **changes)
     del given["model"]
-    return psgdsim.run(given, model=own.model, data=data, mode=mode)
+    return psgdsim.run(given, model=own.model, data=data, mode=mode, out=out)
 
 
 def test_fedavg_equals_a_plain_loop_and_each_site_scores_its_own_test_stream(own):
@@ -54,6 +55,28 @@ def test_a_real_process_opens_only_its_own_stream(own, tmp_path):
     assert len({*openers} - {os.getpid()}) == len(openers) >= len(NAMES)
     simulated = run(own, own.at_sites).summary
     assert (real["params_sha256"], real["sites"]) == (simulated["params_sha256"], simulated["sites"])
+
+
+@pytest.mark.parametrize("kind", ["loader", "weighted", "generator", "endless"])
+def test_resume_notices_a_changed_sample_that_no_evaluation_reads(own, monkeypatch, kind):
+    import torch
+
+    def resumed(num_steps):
+        return psgdsim.resume("run", overrides=[f"max_steps={num_steps}"], model=own.model, data=data)
+
+    monkeypatch.setattr(stream_hash, "MAX_STREAMED_EVAL_ROWS", 60)
+    for rank in range(3):
+        torch.save(own.table(41, rank).tensors, f"{rank}.pt")
+    data = from_torch(own.STORED_STREAMS[kind], own.finite)
+    strategy = {"kind": "all_reduce"}
+    run(own, data, out="run", strategy=strategy, evaluate={"max_rows": 4}, checkpoint={"every": "2 steps"})
+    remarks = resumed(3).summary.get("remarks", ())
+    assert any("a change is noticed only in" in line for line in remarks) == (kind == "endless")
+    inputs, labels = torch.load("1.pt")
+    labels[-1] = 1 - labels[-1]
+    torch.save((inputs, labels), "1.pt")
+    with pytest.raises(PsgdsimError, match="site south: its data has changed"):
+        resumed(4)
 
 
 def test_one_dataset_for_all_is_refused_with_what_to_give(own):

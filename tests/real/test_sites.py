@@ -73,10 +73,20 @@ def test_an_asynchronous_run_scores_every_site_at_its_end(sites, kind):
     assert "missing_sites" not in summary["final"]
 
 
-@pytest.mark.parametrize("column", ["body_mass_g", "sex", "species"])
-def test_a_bad_cell_is_quoted_only_at_its_site(sites, column):
+@pytest.mark.parametrize(
+    ("column", "keys"),
+    [
+        ("body_mass_g", {}),
+        ("sex", {}),
+        ("species", {}),
+        ("sex", {"categories": {"sex": SEXES}}),
+        ("species", {"classes": SPECIES}),
+    ],
+    ids=["number", "category", "class", "listed category", "listed class"],
+)
+def test_a_bad_cell_is_quoted_only_at_its_site(sites, column, keys):
     set_cell(sites.folder / "dream" / "train.csv", column, MARKER)
-    assert sites.run(data=DATA | {"categories": {"sex": SEXES}, "classes": SPECIES}) == 2
+    assert sites.run(data=DATA | keys) == 2
     assert "site dream: " in sites.output("coordinator")
     assert MARKER in sites.output("dream")
     assert MARKER.encode() not in sites.all_at_coordinator()

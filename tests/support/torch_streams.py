@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 import torch
-from torch.utils.data import DataLoader, IterableDataset, TensorDataset
+from torch.utils.data import DataLoader, IterableDataset, TensorDataset, WeightedRandomSampler
 
 import psgdsim
 
@@ -122,3 +122,16 @@ def site_test(rank):
 
 
 at_sites = psgdsim.data.from_torch(site_loader, lambda rank: DataLoader(site_test(rank), BATCH))
+
+
+def stored(rank):
+    """Return the samples in a file that psgdsim does not know."""
+    return TensorDataset(*torch.load(f"{rank}.pt"))
+
+
+STORED_STREAMS = {
+    "loader": lambda rank: DataLoader(stored(rank), BATCH, shuffle=True, drop_last=True),
+    "weighted": lambda rank: DataLoader(stored(rank), BATCH, sampler=WeightedRandomSampler([1] * 41, 8)),
+    "generator": lambda rank: (batch for batch in DataLoader(stored(rank), BATCH)),
+    "endless": lambda rank: itertools.cycle(DataLoader(stored(rank), BATCH)),
+}

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import format_list, format_value
 from psgdsim.data.base import Dataset
+from psgdsim.data.labels import normalize_label
 from psgdsim.data.report import class_counts
-from psgdsim.data.summaries import normalize_label
 
 ClassName = str | bool | int | float
 """A class name as parsed from YAML."""

@@ -90,7 +90,7 @@ class SeekableStream:
 
     def reread_first_batch(self) -> Any:
         """Return the first batch from a new iterator."""
-        with as_dataset_error(f"{self.name}: batch 0"), self._seed_scope("stream", 0):
+        with as_dataset_error(f"{self.name}: batch 0"), self.seed_scope("stream", 0):
             entry = next(_iterate_entries(self.feed, self.num_items))
         return self._make_batch(entry, 0, 0)
 
@@ -103,12 +103,20 @@ class SeekableStream:
                 self._cache.add((self.name, position), entry)
             return entry
 
+    def is_in_first_pass(self, position: int) -> bool:
+        """Whether a position is before the end of the first pass."""
+        return self.entry(position).epoch == 0 if self.num_items is None else position < self.num_items
+
+    def seed_scope(self, purpose: str, *numbers: int) -> AbstractContextManager[None]:
+        """Return a context in which the global generators have a seed for this stream and purpose."""
+        return seeded(rng.derive(self._seed, f"{purpose} {self.name}", *numbers) % 2**63)
+
     def close(self) -> None:
         """Free the cursors of this process's evaluations."""
         self._cursors.pop((os.getpid(), True), None)
 
     def _make_batch(self, entry: StreamEntry, position: int, share: int) -> Any:
-        with as_dataset_error(f"{self.name}: batch {position}"), self._seed_scope("stream batch", position, share):
+        with as_dataset_error(f"{self.name}: batch {position}"), self.seed_scope("stream batch", position, share):
             return self.feed.batch(entry.item, share)
 
     def _read(self, position: int, *, is_evaluation: bool) -> StreamEntry:
@@ -117,7 +125,7 @@ class SeekableStream:
             cursor = cursors.pop(max(behind, key=lambda index: cursors[index].position))
         else:
             cursor = _StreamCursor(0, _iterate_entries(self.feed, self.num_items))
-        with self._seed_scope("stream", 0):
+        with self.seed_scope("stream", 0):
             if cursor.generators is not None:  # so that a seed that the stream has set holds
                 set_states(cursor.generators)
             for current in range(cursor.position, position + 1):
@@ -126,9 +134,6 @@ class SeekableStream:
             cursors.append(_StreamCursor(position + 1, cursor.entries, get_states()))
         del cursors[: -(1 if is_evaluation else MAX_CURSORS + self.feed.num_shares)]
         return entry
-
-    def _seed_scope(self, purpose: str, *numbers: int) -> AbstractContextManager[None]:
-        return seeded(rng.derive(self._seed, f"{purpose} {self.name}", *numbers) % 2**63)
 
 
 def _iterate_entries(feed: BatchFeed, num_items: int | None) -> Iterator[StreamEntry]:

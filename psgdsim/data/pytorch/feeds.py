@@ -6,7 +6,7 @@ import contextlib
 import copy
 import itertools
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from psgdsim.data.blocks.stream_order import StreamLength
@@ -73,10 +73,21 @@ class DataLoaderFeed(BatchFeed):
 
     def batch(self, item: Any, share: int) -> Any:  # noqa: ARG002
         """Read and collate the samples."""
+        return self._loader.collate_fn(self.samples(item))
+
+    def samples(self, indices: Iterable[Any]) -> Any:
+        """Read samples as the loader does, for its `collate_fn`."""
         dataset = self._loader.dataset
         if getattr(dataset, "__getitems__", None):
-            return self._loader.collate_fn(dataset.__getitems__(list(item)))
-        return self._loader.collate_fn([dataset[index] for index in item])
+            return dataset.__getitems__(list(indices))
+        return [dataset[index] for index in indices]
+
+    def drawable_indices(self) -> Sequence[int] | None:
+        """Return the indices that any epoch may draw; None with a sampler that is not PyTorch's."""
+        sampler = self._loader.batch_sampler.sampler if self._has_default_batching else None
+        if not type(sampler).__module__.startswith("torch.") or (num := _declared_length(self._loader.dataset)) is None:
+            return None
+        return getattr(sampler, "indices", range(num))
 
     def size(self, item: Any, share: int) -> int:  # noqa: ARG002
         """Return the number of indices."""

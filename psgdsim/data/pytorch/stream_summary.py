@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -14,7 +14,11 @@ from psgdsim.data.base import DataDemand
 from psgdsim.data.blocks.stream_order import FIRST_TRAIN_ID, StreamDataset, StreamLength, StreamOrder
 from psgdsim.data.pytorch.batch_forms import IGNORED_TARGET, BatchForm, form_of
 from psgdsim.data.pytorch.batches import copy_batch
+from psgdsim.data.pytorch.cursors import SeekableStream
 from psgdsim.data.pytorch.samples import as_dataset_error
+from psgdsim.data.pytorch.stream_hash import hash_stream
+from psgdsim.data.rare_words import WordCounts
+from psgdsim.data.sample_hash import SampleHash
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import BatchSlots
 from psgdsim.data.summaries import SampleSummary
@@ -87,15 +91,22 @@ class StreamReader:
 
     Args:
         data: the site's stream as a data set for one worker.
+        streams: its training stream, and any test stream.
         test_length: the declared length of the test stream, if any.
         demand: how the scenario reads the data.
         has_example: whether the user gives a batch to build the model on.
     """
 
     def __init__(
-        self, data: StreamDataset, test_length: StreamLength | None, demand: DataDemand, *, has_example: bool
+        self,
+        data: StreamDataset,
+        streams: Sequence[SeekableStream],
+        test_length: StreamLength | None,
+        demand: DataDemand,
+        *,
+        has_example: bool,
     ) -> None:
-        self._data, self._demand = data, demand
+        self._data, self._streams, self._demand = data, streams, demand
         self._has_example = has_example
         self._slots: list[Any] = [data.train_inputs, data.test_inputs]
         self.source = data.source or DataProvenance()
@@ -112,6 +123,14 @@ class StreamReader:
         """Return a hash of the stream's length, and of the batches that evaluations use."""
         batches = (batch for slots in self._slots for batch in self._batches(slots, len(slots)))
         return content_digest([self.sizes, *map(content_digest, batches)])
+
+    def sample_hash(self) -> SampleHash:
+        """Return the hash of all samples, as far as the streams' lengths allow."""
+        return SampleHash.merge(hash_stream(stream, self._data.order.batch_size) for stream in self._streams)
+
+    def word_counts(self) -> list[WordCounts]:
+        """Return none, because the summary has no words."""
+        return []
 
     def summary(self) -> StreamSummary:
         """Return the summary of the stream."""

@@ -61,7 +61,7 @@ class StreamLoader:
         data = builder.build()
         if not demand.is_site:
             return data
-        return StreamReader(data, builder.test_length, demand, has_example=self.example is not None)
+        return StreamReader(data, builder.streams, builder.test_length, demand, has_example=self.example is not None)
 
 
 class _StreamShare(NamedTuple):
@@ -86,7 +86,8 @@ class _StreamDatasetBuilder:
     """A builder of the `StreamDataset` for one scenario; for a site, of a data set with only the site's stream.
 
     Attributes:
-        test_length: the declared length of the first test stream, once the data set is built.
+        streams: the training and the test streams, once the data set is built.
+        test_length: the declared length of the first test stream; likewise.
     """
 
     def __init__(self, arguments: StreamLoader, seed: int, demand: DataDemand) -> None:
@@ -98,6 +99,7 @@ class _StreamDatasetBuilder:
         self._max_eval_samples = demand.evaluated_rows or MAX_STREAMED_EVAL_ROWS
         self._has_collated = False
         self._ranks = range(demand.world_size) if demand.site is None else [demand.site]
+        self.streams: list[SeekableStream] = []
         self.test_length: StreamLength | None = None
 
     def build(self) -> StreamDataset:
@@ -112,8 +114,9 @@ class _StreamDatasetBuilder:
         self._check_sizes(train, train_batches[0])
         self._check_first_batches(train, train_batches)
         self._record_notes(order, train, train_batches)
-        for share in (*train, *test):
-            share.stream.close()
+        self.streams = [share.stream for share in (*train, *test)]
+        for stream in self.streams:
+            stream.close()
         slots = self._make_slots(train_batches, 0), self._make_slots(test_batches, -FIRST_TRAIN_ID)
         owners = (
             np.repeat([batch.worker for batch in test_batches], self._batch_size) if len(test) == len(train) else None
@@ -235,7 +238,7 @@ class _StreamDatasetBuilder:
         batches, num = [], 0
         workers = [worker for worker, share in enumerate(shares) if share.stream.num_items != 0]
         for position in itertools.count():
-            workers = [worker for worker in workers if _is_in_first_pass(shares[worker].stream, position)]
+            workers = [worker for worker in workers if shares[worker].stream.is_in_first_pass(position)]
             for worker in workers:
                 stream, share = shares[worker]
                 size = stream.feed.size(stream.entry(position).item, share)
@@ -311,10 +314,6 @@ def _make_batch_reader(order: StreamOrder, train: _StreamSplit, test: _StreamSpl
         return shares[worker].batch(position)
 
     return read
-
-
-def _is_in_first_pass(stream: SeekableStream, position: int) -> bool:
-    return stream.entry(position).epoch == 0 if stream.num_items is None else position < stream.num_items
 
 
 def _batch_size(demand: DataDemand) -> int:

@@ -12,6 +12,7 @@ from psgdsim.base.errors import DatasetError, SiteError
 from psgdsim.data.array_samples import ArraySummary
 from psgdsim.data.base import Dataset
 from psgdsim.data.pytorch.stream_summary import StreamSummary
+from psgdsim.data.sample_hash import SampleHash
 from psgdsim.data.streams import StreamedRows
 from psgdsim.data.summaries import common_value
 from psgdsim.data.tabular.summary import TableSummary
@@ -22,18 +23,19 @@ FORMAT: Final = 1
 AnySummary = TableSummary | ArraySummary | StreamSummary
 
 
-class SiteFacts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class SiteFacts(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """What a site tells about its data besides the summary.
 
     Attributes:
         name: the site's name.
         num_train: the number of training samples.
         num_test: the number of test samples.
-        digest: a hash of the site's files, or else of its samples.
+        digest: a hash of the site's files, or else of some of its samples.
         is_streamed: whether the site reads samples on demand.
         dropped: as in `DataProvenance`.
         filled: likewise.
         warnings: the codes of the warnings about the data; their texts may quote samples, and stay at the site.
+        sample_hash: the hash of the samples, if the user's code loads them.
     """
 
     name: str
@@ -44,15 +46,19 @@ class SiteFacts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     dropped: dict[str, int]
     filled: dict[str, int]
     warnings: tuple[str, ...]
+    sample_hash: SampleHash | None = None
 
     @classmethod
-    def of_dataset(cls, name: str, data: Dataset, sizes: tuple[int, int], digest: str) -> SiteFacts:
+    def of_dataset(
+        cls, name: str, data: Dataset, sizes: tuple[int, int], digest: str, sample_hash: SampleHash | None
+    ) -> SiteFacts:
         """Return the facts of a site's encoded samples."""
         assert data.source is not None
         splits = data.train_inputs, data.train_targets, data.test_inputs, data.test_targets
         is_streamed = any(isinstance(rows, StreamedRows) for rows in splits)
         codes = tuple(sorted({data.source.warning_codes.get(text, "suspect-data") for text in data.source.warnings}))
-        return cls(name, *sizes, digest, is_streamed, dict(data.source.dropped), dict(data.source.filled), codes)
+        dropped, filled = dict(data.source.dropped), dict(data.source.filled)
+        return cls(name, *sizes, digest, is_streamed, dropped, filled, codes, sample_hash)
 
     def renamed(self, name: str) -> SiteFacts:
         """Return the same facts of another site."""

@@ -10,6 +10,7 @@ from psgdsim.base.errors import format_count, format_list, join_with_and
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.data.base import Dataset
 from psgdsim.data.report import form_lines, prefixed, source_lines, source_warnings
+from psgdsim.data.sample_hash import SampleHash
 from psgdsim.data.sites.agreement import SiteAgreement, SiteFacts
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.summaries import SampleSummary
@@ -46,7 +47,20 @@ def _describe_counts(site: SiteFacts) -> str:
     parts += [f"{num:,} dropped, {reason}" for reason, num in site.dropped.items()]
     if filled := [f"{num:,} in {name}" for name, num in sorted(site.filled.items(), key=lambda pair: -pair[1])]:
         parts.append(f"missing cells are filled in: {format_list(filled, MAX_NAMED_COLUMNS)}")
+    if site.sample_hash is not None and not site.sample_hash.is_complete:
+        parts.append(f"if the site returns, {_describe_comparison(site.sample_hash)}")
     return "; ".join(parts)
+
+
+def _describe_comparison(sample_hash: SampleHash) -> str:
+    return f"a change is noticed only in {sample_hash.num_samples:,} samples, as the data is large or has no length"
+
+
+def partial_hash_warnings(agreement: SiteAgreement) -> Iterator[str]:
+    """Yield the warnings of a resumed run about sites whose samples cannot all be compared with the earlier ones."""
+    for site in agreement.sites:
+        if site.sample_hash is not None and not site.sample_hash.is_complete:
+            yield f"data: site {site.name}: {_describe_comparison(site.sample_hash)}; the rest is taken to be the same"
 
 
 def site_warnings(dataset: Dataset) -> Iterator[Diagnostic]:
@@ -61,9 +75,9 @@ def site_warnings(dataset: Dataset) -> Iterator[Diagnostic]:
         for code in facts.warnings:
             text = f"its data has a warning, which may quote samples; `psgdsim check --site {site.name}` shows it there"
             yield Diagnostic(code, f"data: site {site.name}: {text}")
-    copies: dict[str, list[str]] = {}
+    copies: dict[tuple[str, SampleHash | None], list[str]] = {}
     for facts in agreement.sites:
-        copies.setdefault(facts.digest, []).append(facts.name)
+        copies.setdefault((facts.digest, facts.sample_hash), []).append(facts.name)
     for names in (names for names in copies.values() if len(names) > 1):
         text = f"sites {join_with_and(names[:MAX_LISTED_SITES])} have the same data, and each of them uses all of it"
         yield Diagnostic("same-batches", f"data: {text}")
@@ -72,5 +86,6 @@ def site_warnings(dataset: Dataset) -> Iterator[Diagnostic]:
 def disclosure_lines(site: SiteFacts, summary: SampleSummary) -> list[str]:
     """Return all that leaves a site before training."""
     facts = [_describe_counts(site), *summary.disclosed(), f"a hash of the data: {site.digest}"]
+    facts += [f"a hash of the samples: {site.sample_hash.digest}"] if site.sample_hash else []
     facts += [f"the codes of the warnings: {', '.join(site.warnings)}"] if site.warnings else []
     return prefixed("leaves the site: ", facts)

@@ -5,24 +5,28 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from psgdsim.base.errors import SiteError, format_list, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.tables.cells import HEADER_GUESS, as_numbers, as_texts, has_long_ids, is_number
 from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.data.base import Dataset
+from psgdsim.data.labels import places_among
 from psgdsim.data.language.tokens import Vocabulary
+from psgdsim.data.rare_words import WordCounts, are_identifiers
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import some_rows
-from psgdsim.data.summaries import ClassSummary, may_identify, places_among
+from psgdsim.data.summaries import ClassSummary
 from psgdsim.data.tabular.missing import record_missing
 from psgdsim.data.tabular.moments import ColumnMoments, column_moments, scaling_moments
 from psgdsim.data.tabular.reading import Request, read_table
-from psgdsim.data.tabular.review import review_columns, warn_of_single_words
+from psgdsim.data.tabular.review import review_columns
 from psgdsim.data.tabular.samples import choose_samples
 from psgdsim.data.tabular.store import ColumnEncoder
 from psgdsim.data.tabular.summary import MAX_CLASSES, ColumnSummary, TableForm, TableSummary
+
+_ALLOW_RARE: Final = "set data.send_rare_values: true"
 
 RowReader = Callable[["np.ndarray"], "np.ndarray"]
 """Maps rows of the matrix to the model's inputs."""
@@ -87,7 +91,38 @@ class TableReader:
             columns = [ColumnSummary(self._features[0].name, "text")]
         left_out = {name: name in table.left_out for name in self._request.leave_out}
         num_sparse_rows = len(samples.train) if table.is_sparse else None
-        return TableSummary(form, tuple(columns), self._summarize_target(), classes, left_out, num_sparse_rows)
+        target = self._summarize_target()
+        self._check_means([*columns, target])
+        return TableSummary(form, tuple(columns), target, classes, left_out, num_sparse_rows)
+
+    def word_counts(self) -> list[WordCounts]:
+        """Return the classes and the categories that the scenario does not list."""
+        if self._request.sends_rare_values:
+            return []
+        columns = self._features if self._options.tokens is None else ()
+        unlisted = [column for column in columns if column.name not in self._request.categories]
+        categories = [self._count_words(column) for column in unlisted if column.kind == "text"]
+        if (classes := self._summarize_classes()) is None:
+            return categories
+        remedies = "set data.predict: number, " if classes.are_numbers else ""
+        advice = f"mend the cell, {remedies}list data.classes, or {_ALLOW_RARE}"
+        return [*classes.word_counts(_column_place(self._table.target), advice), *categories]
+
+    def _count_words(self, column: ColumnEncoder) -> WordCounts:
+        codes = self._table.values(column)
+        counts = np.bincount(codes[np.isfinite(codes)].astype(int), minlength=len(column.codes))
+        advice = f"mend the cell, list the column's data.categories, or {_ALLOW_RARE}"
+        return WordCounts(_column_place(column), {word: int(counts[i]) for word, i in column.codes.items()}, advice)
+
+    def _check_means(self, columns: Sequence[ColumnSummary]) -> None:
+        """Raise `SiteError` if a mean that would leave the site is a single cell."""
+        single = [column.name for column in columns if column.moments.count == 1]
+        if single and self._request.is_site and not self._request.sends_rare_values:
+            raise SiteError(
+                f"data table: {self._table.path}: only one training row has a number in the column "
+                f"{format_value(single[0])}, which would leave the site as its mean: write its data.scales, name it in "
+                f"data.leave_out, or {_ALLOW_RARE}"
+            )
 
     def _check_titles(self) -> None:
         """Raise `SiteError` if the titles, which leave the site, may be a sample that was taken for a header."""
@@ -168,7 +203,7 @@ class TableReader:
         return names, classes[values.astype(int)]
 
     def _check_anonymous(self, name: str, num_words: int, advice: str) -> None:
-        if self._request.is_site and may_identify(num_words, len(self._samples.rows)):
+        if self._request.is_site and are_identifiers(num_words, len(self._samples.rows)):
             raise SiteError(
                 f"data table: {self._table.path}: most rows have a value of their own in the column "
                 f"{format_value(name)}, and the list of these would leave the site: {advice}"
@@ -210,9 +245,6 @@ class TableReader:
         review_columns(table, self._features, len(rows))
         if self._options.tokens is None:
             record_missing(table, self._features, rows)
-        if self._request.is_site and self._options.tokens is None:
-            written = {column.name for column in summary.columns if column.is_written}
-            warn_of_single_words(table, [column for column in self._features if column.name not in written])
         return replace(data, train_groups=groups[train], test_groups=groups[test]) if table.group else data
 
     def _encode_targets(self, summary: TableSummary) -> np.ndarray:
@@ -286,6 +318,10 @@ class TableReader:
                 f"{column.name}: expected one spelling of each of data.categories; got {format_list(texts)}"
             )
         return [codes.get(place, len(texts)) for place in range(len(words))]
+
+
+def _column_place(column: ColumnEncoder) -> str:
+    return f"the column {format_value(column.name)}"
 
 
 def _as_moments(statistics: Sequence[float]) -> ColumnMoments:

@@ -57,16 +57,6 @@ def _warn_of_ids(encoded: EncodedTable, column: ColumnEncoder, num_rows: int) ->
         source.warn("suspect-column", f"the column {format_value(column.name)} numbers the rows: {advice}")
 
 
-def warn_of_single_words(encoded: EncodedTable, columns: Iterable[ColumnEncoder]) -> None:
-    """Warn a site of the categories that only one row has, because these may be misplaced cells."""
-    for column in (column for column in columns if column.kind == "text"):
-        codes = encoded.values(column)
-        counts = np.bincount(codes[np.isfinite(codes)].astype(int), minlength=len(column.codes))
-        if words := [format_value(word) for word, code in column.codes.items() if counts[code] == 1]:
-            problem = f"only one row has {format_list(words, 3)} in the column {format_value(column.name)}"
-            encoded.source.warn("suspect-column", f"{problem}; such words leave the site as categories")
-
-
 def spelling_warning(name: str, words: Iterable[str]) -> str | None:
     """Return a warning if two words of a column differ only in letter case, letter width or a final period."""
     firsts: dict[str, str] = {}

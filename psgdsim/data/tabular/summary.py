@@ -13,12 +13,11 @@ from psgdsim.base.errors import SiteError, format_list, format_value, name_hint
 from psgdsim.base.io.model_metadata import ColumnScale
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset
+from psgdsim.data.labels import are_truth_values, common_spellings
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.summaries import (
     ClassSummary,
     SampleSummary,
-    are_truth_values,
-    common_spellings,
     common_value,
     made_up_rows,
     num_made_up,

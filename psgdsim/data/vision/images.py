@@ -23,6 +23,7 @@ from psgdsim.base.tables.leaf import is_leaf
 from psgdsim.base.tables.lines import decompressed_head
 from psgdsim.data.array_samples import ArrayReader
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart, register_dataset
+from psgdsim.data.labels import check_distinct
 from psgdsim.data.memory import within_memory
 from psgdsim.data.preprocessing import CropPadding, ImageOptions, PixelScale, scale_pixels
 from psgdsim.data.reading.files import is_documentation, list_data_files, read_bounded
@@ -38,7 +39,7 @@ from psgdsim.data.reading.table_files import leaf_files
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import StreamedRows, some_rows
-from psgdsim.data.summaries import check_distinct, dataset_or_reader
+from psgdsim.data.summaries import dataset_or_reader
 from psgdsim.data.vision.leaf_images import FEMNIST_CLASSES, is_femnist, read_images
 
 MAX_NBYTES: Final = 2**32

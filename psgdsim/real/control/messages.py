@@ -24,7 +24,7 @@ Address = tuple[str, int]
 
 PartKind = Literal["report", "models", "rank", "record", "best", "personal", "last", "site"]
 
-SiteQuestion = Literal["outline", "summary", "facts"]
+SiteQuestion = Literal["outline", "words", "summary", "facts"]
 
 
 MAX_CAUSE_LENGTH: Final = 10_000
@@ -87,7 +87,7 @@ class SiteRequest(ControlMessage):
     """The coordinator asks a site about its data before a run; the answer comes as parts of the kind `site`.
 
     Attributes:
-        question: what is asked; the merged summary precedes `facts`, in such parts too.
+        question: what is asked; the merged answers to `words` and `summary` precede the next one, in such parts too.
         rank: the rank that the process must ask for when it returns for the run.
         site: the site's name; empty for a server, which does not answer.
         scenario: as in `Welcome`.

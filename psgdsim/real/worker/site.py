@@ -24,8 +24,9 @@ from psgdsim.base.errors import (
 )
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.user_cache import user_cache_folder
+from psgdsim.data.rare_words import WordsByPlace, frequent_words
 from psgdsim.data.report import source_lines, source_warnings
-from psgdsim.data.sites.agreement import AnySummary
+from psgdsim.data.sites.agreement import AnySummary, SiteFacts
 from psgdsim.real.control import messages
 from psgdsim.real.launchers import launch
 from psgdsim.real.net.connection import ConnectionEnded
@@ -58,21 +59,29 @@ class WorkerSite:
         self.name = name
 
     def answer(self, request: messages.SiteRequest, agreed: bytes) -> bytes:
-        """Return the answer to one of the coordinator's questions; the last comes with the `agreed` summary."""
+        """Return the answer to one of the coordinator's questions; `agreed` has the merged answers to the last."""
         from psgdsim import scenario
 
         if self._open is None or request.question == "outline":
             self._open = OpenSite(scenario.loads(request.scenario), request.rank)
-        if request.question != "facts":
-            summary = self._open.summary
-            return msgspec.json.encode(summary.outline() if request.question == "outline" else summary)
-        site, self._open = self._open, None
-        data, facts = site.encode(msgspec.json.decode(agreed, type=AnySummary))
+        site = self._open
+        if request.question == "outline":
+            return msgspec.json.encode(site.summary.outline())
+        if request.question == "words":
+            return msgspec.json.encode(frequent_words(site.word_counts))
+        if request.question == "summary":
+            return msgspec.json.encode(site.summary_to_send(msgspec.json.decode(agreed, type=WordsByPlace)))
+        self._open = None
+        return msgspec.json.encode(self._report_facts(site, msgspec.json.decode(agreed, type=AnySummary)))
+
+    def _report_facts(self, site: OpenSite, summary: AnySummary) -> SiteFacts:
+        """Encode the samples, show at the site what was guessed about them, and return the facts to send."""
+        data, facts = site.encode(summary)
         assert data.source is not None
         logger.info(f"site {self.name} has {facts.num_train:,} training and {facts.num_test:,} test samples")
         for line in (*source_lines(data.source), *source_warnings(data.source)):
             logger.info(f"data: {line}")
-        return msgspec.json.encode(facts)
+        return facts
 
     def public_message(self, error: BaseException) -> str:
         """Return what others may learn of an error; a site shows the rest in its own output."""

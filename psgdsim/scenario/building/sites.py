@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import cached_property
@@ -15,7 +15,9 @@ from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.data.array_samples import ArrayReader
 from psgdsim.data.base import Dataset
 from psgdsim.data.memory import within_memory
-from psgdsim.data.pytorch.stream_summary import StreamSummary
+from psgdsim.data.pytorch.stream_summary import StreamReader, StreamSummary
+from psgdsim.data.rare_words import WordCounts, WordsByPlace, frequent_words, merge_words, refuse_rare_words
+from psgdsim.data.sample_hash import SampleHash
 from psgdsim.data.sites.agreement import AnySummary, SiteAgreement, SiteFacts, merge_summaries, read_agreement
 from psgdsim.data.sites.joining import join_sites
 from psgdsim.data.summaries import SampleReader
@@ -69,9 +71,30 @@ class OpenSite:
 
     @cached_property
     def digest(self) -> str:
-        """A hash of the site's files, or else of its samples."""
+        """A hash of the site's files, or else of some of its samples."""
         with self._naming_errors():
             return content_digest(self._file_hashes or self._reader.digest())[:DIGEST_LENGTH]
+
+    @cached_property
+    def sample_hash(self) -> SampleHash | None:
+        """The hash of the samples, if the user's code loads them, which may read any file."""
+        if self._spec.part.is_built_in or not isinstance(self._reader, ArrayReader | StreamReader):
+            return None
+        with self._naming_errors():
+            return self._reader.sample_hash()
+
+    @cached_property
+    def word_counts(self) -> list[WordCounts]:
+        """The words of the summary that come from the site's files."""
+        with self._naming_errors():
+            return self._reader.word_counts()
+
+    def summary_to_send(self, sent_words: WordsByPlace) -> AnySummary:
+        """Return the summary, given the `frequent_words` of all sites; raise `SiteError` if it has other rare words."""
+        summary, columns = self.summary, self.word_counts
+        with self._naming_errors():
+            refuse_rare_words(columns, sent_words)
+        return summary
 
     @cached_property
     def summary(self) -> AnySummary:
@@ -83,7 +106,14 @@ class OpenSite:
         """Return the site's samples in the form that all sites have agreed on, and the facts about them."""
         with self._naming_errors():
             data = self._reader.dataset(summary)
-        return data, SiteFacts.of_dataset(self.name, data, self._reader.sizes, self.digest)
+        return data, SiteFacts.of_dataset(self.name, data, self._reader.sizes, self.digest, self.sample_hash)
+
+    def check_unchanged(self, facts: SiteFacts) -> None:
+        """Raise `SiteError` if the data is not that of which the site has told these facts."""
+        if self.digest != facts.digest or (facts.sample_hash is not None and self.sample_hash != facts.sample_hash):
+            raise SiteError(
+                f"site {self.name}: its data has changed since the run began; a run continues only with the same"
+            )
 
 
 def _as_reader(loaded: Any) -> SampleReader:
@@ -107,9 +137,10 @@ def load_sites(scenario: Scenario, access: SiteAccess, align: Callable[[Dataset]
     ranks = range(len(names)) if access.ranks is None else access.ranks
     sites = {rank: OpenSite(scenario, rank) for rank in ranks}
     if agreement is None:
-        summary = merge_summaries({site.name: site.summary for site in sites.values()})
+        summary = _agree(list(sites.values()))
     else:
-        _check_unchanged(sites, agreement)
+        for rank, site in sites.items():
+            site.check_unchanged(agreement.sites[rank])
         summary = agreement.summary
     encoded = {rank: site.encode(summary) for rank, site in sites.items()}
     agreement = agreement or SiteAgreement(summary, tuple(facts for _, facts in encoded.values()))
@@ -117,17 +148,16 @@ def load_sites(scenario: Scenario, access: SiteAccess, align: Callable[[Dataset]
     return join_sites(agreement, align(_made_up(scenario, summary)), present)
 
 
+def _agree(sites: Sequence[OpenSite]) -> AnySummary:
+    """Return the merged summary, in the steps of a real run, so that the same error comes first."""
+    merge_summaries({site.name: site.summary.outline() for site in sites})
+    words = merge_words(frequent_words(site.word_counts) for site in sites)
+    return merge_summaries({site.name: site.summary_to_send(words) for site in sites})
+
+
 def _with_own_source(aligned: Dataset, data: Dataset) -> Dataset:
     """Return aligned samples without the notes on the alignment, which hold for all sites."""
     return replace(aligned, source=data.source)
-
-
-def _check_unchanged(sites: Mapping[int, OpenSite], agreement: SiteAgreement) -> None:
-    for rank, site in sites.items():
-        if site.digest != agreement.sites[rank].digest:
-            raise SiteError(
-                f"site {site.name}: its data has changed since the run began; a run continues only with the same"
-            )
 
 
 def _made_up(scenario: Scenario, summary: AnySummary) -> Dataset:
@@ -137,13 +167,12 @@ def _made_up(scenario: Scenario, summary: AnySummary) -> Dataset:
     return summary.made_up()
 
 
-def rehearsal_access(scenario: Scenario, rank: int) -> tuple[SiteAccess, AnySummary]:
-    """Return the access of a site that takes all other sites to be like itself, and the site's own summary."""
+def rehearsal_access(scenario: Scenario, rank: int) -> tuple[SiteAccess, OpenSite]:
+    """Return the access of a site that takes all other sites to be like itself, and the site."""
     site = OpenSite(scenario, rank)
-    own = site.summary
-    summary = merge_summaries(dict.fromkeys(scenario.data.sites, own.with_other_sites()))
+    summary = merge_summaries(dict.fromkeys(scenario.data.sites, site.summary.with_other_sites()))
     facts = site.encode(summary)[1]
-    return SiteAccess([rank], SiteAgreement(summary, tuple(facts.renamed(name) for name in scenario.data.sites))), own
+    return SiteAccess([rank], SiteAgreement(summary, tuple(facts.renamed(name) for name in scenario.data.sites))), site
 
 
 def stored_access(folder: Path) -> SiteAccess | None:

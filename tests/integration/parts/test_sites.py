@@ -9,11 +9,14 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from PIL import Image
 from site_files import DATA, FEDAVG, MARKER, SITES, SPECIES, edit_site, scenario, set_cell, write_rows, write_sites
 
 import psgdsim
 from psgdsim.cli import main
+from psgdsim.data import Dataset, sample_hash
 from psgdsim.data.sites.agreement import read_agreement
+from psgdsim.data.streams import StreamedRows
 from psgdsim.errors import PsgdsimError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -152,17 +155,52 @@ def test_truth_values_are_the_same_in_any_spelling(tmp_path, keys):
     assert trained(["FALSE", "TRUE"], ["0", "1"], ["false", "true"]) == trained(*[["False", "True"]] * 3)
 
 
-@pytest.mark.parametrize(
-    ("edit", "warning"),
-    [
-        (lambda row: row | {"sex": row["sex"][0].upper()}, "two sites have no word in common in the column 'sex'"),
-        (lambda row: row | {"sex": MARKER} if row["body_mass_g"] == "2700" else row, f"only one row has '{MARKER}'"),
-    ],
-    ids=["spelling", "misplaced"],
-)
-def test_doubtful_categories_cause_a_warning(tmp_path, edit, warning):
-    edit_site(tmp_path, "dream", edit)
+def test_sites_without_a_common_category_cause_a_warning(tmp_path):
+    edit_site(tmp_path, "dream", lambda row: row | {"sex": row["sex"].replace("NA", "male")[0].upper()})
+    warning = "two sites have no word in common in the column 'sex'"
     assert any(warning in line for line in psgdsim.run(scenario()).summary["remarks"])
+
+
+@pytest.mark.parametrize("split", ["train", "test"])
+@pytest.mark.parametrize("column", ["sex", "species"])
+def test_a_word_that_only_one_row_has_is_refused(command, column, split):
+    set_cell(Path(f"dream/{split}.csv"), column, MARKER)
+    problem = f"only one sample has '{MARKER}' in the column '{column}'"
+    code, said = command("check", "s.yaml", "--site", "dream")
+    assert (code, problem in said) == (0, True)
+    with pytest.raises(PsgdsimError, match=f"site dream: .*{problem}.*send_rare_values"):
+        psgdsim.run(scenario())
+
+
+def test_a_rare_word_leaves_if_that_is_allowed_or_if_another_site_has_it_twice():
+    def num_inputs(**keys):
+        return build(from_dict(scenario(data=DATA | keys))).task.dataset.train_inputs.shape[1]
+
+    set_cell(Path("dream/train.csv"), "sex", "other")
+    assert num_inputs(send_rare_values=True) == num_inputs(categories=WRITTEN["categories"]) == 7
+    set_cell(Path("biscoe/train.csv"), "sex", "other")
+    with pytest.raises(PsgdsimError, match=r"site biscoe: .*only one sample has 'other'"):
+        num_inputs()
+    set_cell(Path("biscoe/test.csv"), "sex", "other")
+    assert num_inputs() == 7
+
+
+def test_a_mean_of_one_cell_is_refused(tmp_path):
+    edit_site(tmp_path, "dream", lambda row: row | {"body_mass_g": ""})
+    set_cell(Path("dream/train.csv"), "body_mass_g", "4321")
+    with pytest.raises(PsgdsimError, match=r"site dream: .*only one training row has a number in .*'body_mass_g'"):
+        psgdsim.run(scenario())
+    build(from_dict(scenario(data=DATA | {"scales": WRITTEN["scales"]})))
+    build(from_dict(scenario(data=DATA | {"send_rare_values": True})))
+
+
+def test_a_folder_with_one_image_is_refused():
+    for site in SITES:
+        for i, name in enumerate(["ant", "bee"] * 4 + [MARKER] * (site == "dream")):
+            (folder := Path("images", site, name)).mkdir(parents=True, exist_ok=True)
+            Image.new("L", (4, 4), i).save(folder / f"{i}.png")
+    with pytest.raises(PsgdsimError, match=f"site dream: .*only one sample has '{MARKER}' in the names of the classes"):
+        psgdsim.run(scenario(data={"kind": "images", "path": "images/${site}", "sites": SITES}))
 
 
 @pytest.mark.parametrize(
@@ -247,6 +285,40 @@ def test_resume_gives_the_same_bits_and_notices_a_changed_file():
     set_cell(Path("dream/train.csv"), "body_mass_g", "4000")
     with pytest.raises(PsgdsimError, match="dream"):
         psgdsim.resume("run", overrides=["max_steps=8"])
+
+
+def own_dataset(kind):
+    """Register a data set that reads each site's rows on demand, from a file that psgdsim does not know."""
+
+    def factory(name: str):
+        def load(_seed):
+            rows = np.load(f"{name}.npy")
+            inputs, labels = StreamedRows(rows.__getitem__, np.arange(len(rows))), np.arange(len(rows)) % 2
+            return Dataset(inputs, labels, rows[:4], labels[:4], num_outputs=2)
+
+        return psgdsim.data.DatasetPart(load)
+
+    for rank, site in enumerate(SITES):
+        np.save(site, np.random.default_rng(rank).random((40, 2), np.float32))
+    psgdsim.register_dataset(kind)(factory)
+    return {"kind": kind, "name": "${site}", "sites": SITES}
+
+
+def test_resume_notices_a_change_of_the_last_row_that_ones_own_code_reads():
+    psgdsim.run(scenario(data=own_dataset("rows_on_demand"), checkpoint={"every": "2 steps"}), out="run")
+    assert "remarks" not in psgdsim.resume("run", overrides=["max_steps=6"]).summary
+    rows = np.load("dream.npy")
+    rows[-1] += 1
+    np.save("dream", rows)
+    with pytest.raises(PsgdsimError, match="site dream: its data has changed"):
+        psgdsim.resume("run", overrides=["max_steps=8"])
+
+
+def test_resume_says_if_it_compares_only_some_samples(monkeypatch):
+    monkeypatch.setattr(sample_hash, "MAX_HASHED_SAMPLES", 10)
+    psgdsim.run(scenario(data=own_dataset("many_rows_on_demand"), checkpoint={"every": "2 steps"}), out="run")
+    remarks = psgdsim.resume("run", overrides=["max_steps=6"]).summary["remarks"]
+    assert any(line.startswith("data: site dream: a change is noticed only in 14 samples") for line in remarks)
 
 
 @pytest.mark.parametrize(
