@@ -19,7 +19,8 @@ PLAIN_SENDS: Final = Diagnostic(
 def simulated_network(scenario: Scenario, strategy: Strategy) -> NetworkModel:
     """Return the scenario's `network`, with `linux` in place of `gloo` for servers and gossip."""
     spec = scenario.strategy
-    is_gossip = spec.part.is_built_in and not strategy.models.is_replicated and "algorithm" not in spec.parameters
+    is_built_in = spec.part.is_built_in and scenario.script is None  # a script's strategy is only a stand-in
+    is_gossip = is_built_in and not strategy.models.is_replicated and "algorithm" not in spec.parameters
     if scenario.network.tcp == "gloo" and (strategy.num_servers or is_gossip):
         return scenario.network.model_copy(update={"tcp": "linux"})
     return scenario.network

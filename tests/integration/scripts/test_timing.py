@@ -210,3 +210,20 @@ def test_a_script_gets_the_common_warnings_but_no_advice_about_its_stand_ins(run
     assert summary["remark_codes"] == ["script-timing", "diverged"]
     assert expected in summary["remarks"][-1]
     assert "optimizer" not in summary["remarks"][-1]
+
+
+@pytest.mark.parametrize(
+    ("backend", "world_size", "has_pauses"),
+    [("nccl", 4, True), ("gloo", 17, True), ("gloo", 2, False)],
+    ids=["nccl", "whole parts", "gloo's own messages"],
+)
+def test_the_preset_gloo_pauses_a_scripts_all_reduce(backend, world_size, has_pauses, tmp_path):
+    nbytes, latency = 2**25, 0.005
+    record = alike(world_size, [call("all_reduce", nbytes), Wait(1)])
+    keys = {"backend": backend, "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": f"{latency} s"}}
+    linux, gloo = (
+        run_record(record, tmp_path / name, network={"tcp": name}, **keys).summary["time_s"]
+        for name in ("linux", "gloo")
+    )
+    num_pauses = 2 * (1 - 1 / world_size) * nbytes / (2.7 * 2**20)
+    assert gloo - linux == pytest.approx(has_pauses * num_pauses * 2 * latency, rel=0.1)
