@@ -71,11 +71,14 @@ def test_the_result_is_that_of_a_plain_loop_and_of_the_simulation(cluster, disks
         assert real.summary[key] == simulated.summary[key]
 
 
-def test_a_bad_cell_appears_nowhere_at_the_coordinator(cluster, disks):
-    set_cell(disks / "dream" / "dream" / "train.csv", "body_mass_g", MARKER)
+@pytest.mark.parametrize(
+    ("column", "error"), [("body_mass_g", "its data cannot be read"), ("sex", "data: only one sample has a certain")]
+)
+def test_a_bad_cell_appears_nowhere_at_the_coordinator(cluster, disks, column, error):
+    set_cell(disks / "dream" / "dream" / "train.csv", column, MARKER)
     ended = run_everywhere(cluster, disks)
     assert [name for name, (said, _) in ended.items() if MARKER in said] == ["dream"]
     assert ended["coordinator"][1] == 2
-    assert "site dream: its data cannot be read" in ended["coordinator"][0]
+    assert f"site dream: {error}" in ended["coordinator"][0]
     files = [path for path in (disks / "coordinator").rglob("*") if path.is_file()]
     assert not any(MARKER.encode() in path.read_bytes() for path in files)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 
 import numpy as np
 import pytest
@@ -77,6 +78,17 @@ def test_resume_notices_a_changed_sample_that_no_evaluation_reads(own, monkeypat
     torch.save((inputs, labels), "1.pt")
     with pytest.raises(PsgdsimError, match="site south: its data has changed"):
         resumed(4)
+
+
+def test_a_run_says_that_one_stream_without_a_length_makes_all_weights_equal(own, capsys):
+    def make(rank):
+        return own.endless(rank) if rank == 1 else own.loader(rank)
+
+    strategy = {"kind": "fedavg", "client_fraction": 1.0, "local_steps": 2}
+    result = run(own, from_torch(make, own.finite), strategy=strategy, evaluate={"max_rows": 8})
+    assert "all sites count the same" in capsys.readouterr().err
+    module = own.averaged([own.plain(partial(make, rank)) for rank in range(3)], [{0: 2, 1: 2, 2: 2}] * 2, [1] * 3)
+    np.testing.assert_allclose(result.module().state_dict()["weight"], module.state_dict()["weight"], atol=1e-6)
 
 
 def test_one_dataset_for_all_is_refused_with_what_to_give(own):

@@ -48,7 +48,13 @@ def check_site_task(scenario: Scenario, strategy: Strategy, task: Task) -> None:
 def site_notes(strategy: Strategy, kind: str, task: Task) -> Iterator[str]:
     """Yield how the sites are weighted, and which metrics have no total."""
     sites = task.dataset.sites
-    if task.partition.has_rates:
+    if isinstance(task.dataset, StreamDataset) and task.dataset.order.num_samples is None:
+        yield Diagnostic(
+            "unequal-weights",
+            "data: all sites count the same, whatever their sizes, because a site's stream has no length; of such a "
+            "stream, only the samples that evaluations read are counted",
+        )
+    elif task.partition.has_rates:
         rows = format_list(task.rows(len(sites)))
         yield f"data: the sites' batches have {rows} samples, so that each site counts by its size"
     elif not strategy.steps.has_epochs and len({site.num_train for site in sites}) > 1:
