@@ -245,7 +245,7 @@ class _TableReader:
             if unshared := columns.keys() ^ set(filter(self._is_wanted, piece.columns)):
                 raise ValueError(
                     f"{file}: expected the same columns in all files; only one of it and {first} has "
-                    f"{format_value(min(unshared))}; to read fewer files, name them as path and test_path"
+                    f"{format_value(min(unshared))}; list it in leave_out, or name fewer files as path and test_path"
                 )
             yield str(file), piece
 
