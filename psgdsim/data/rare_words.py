@@ -54,12 +54,16 @@ def merge_words(words_of_sites: Iterable[WordsByPlace]) -> WordsByPlace:
 
 def refuse_rare_words(columns: Iterable[WordCounts], sent: WordsByPlace) -> None:
     """Raise `SiteError` if only one sample has a word, and no site has sent it; only the private message quotes it."""
-    for column in columns:
-        if words := _rare_words(column, sent.get(column.place, ())):
-            rest = f"in {column.place}, and no site has it twice, so it does not leave the site: {column.advice}"
-            raise SiteError(
-                f"data: only one sample has a certain value {rest}", f"data: only one sample has {_quote(words)} {rest}"
-            )
+    rare = [(column, words) for column in columns if (words := _rare_words(column, sent.get(column.place, ())))]
+    if not rare:
+        return
+    (first, words), *others = rare
+    rest = f"in {first.place}, and no site has it twice, so it does not leave the site: {first.advice}"
+    if others:
+        rest += f"; likewise in {format_list([column.place for column, _ in others])}"
+    raise SiteError(
+        f"data: only one sample has a certain value {rest}", f"data: only one sample has {_quote(words)} {rest}"
+    )
 
 
 def rare_word_warnings(columns: Iterable[WordCounts]) -> Iterator[Diagnostic]:
@@ -68,6 +72,14 @@ def rare_word_warnings(columns: Iterable[WordCounts]) -> Iterator[Diagnostic]:
         if words := _rare_words(column, ()):
             problem = f"only one sample has {_quote(words)} in {column.place}"
             yield Diagnostic("suspect-column", f"{problem}; unless a site has it twice, no run starts: {column.advice}")
+
+
+def withheld_lines(columns: Iterable[WordCounts]) -> Iterator[str]:
+    """Yield the exceptions to a list of all that leaves a site."""
+    for column in columns:
+        if words := _rare_words(column, ()):
+            listed = format_list(words, len(words))
+            yield f"of these, in {column.place}, the site keeps what no other site has twice: {listed}"
 
 
 def _rare_words(column: WordCounts, sent: Sequence[str]) -> list[str]:

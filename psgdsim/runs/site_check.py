@@ -7,7 +7,7 @@ from dataclasses import replace
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_error, format_value, name_hint
 from psgdsim.base.lazy import jax, np
 from psgdsim.core.site_evaluation import SiteEvaluator
-from psgdsim.data.rare_words import rare_word_warnings
+from psgdsim.data.rare_words import rare_word_warnings, withheld_lines
 from psgdsim.data.report import example_lines, form_lines, prefixed, source_lines, source_warnings
 from psgdsim.data.sites.report import disclosure_lines
 from psgdsim.runs.without_accelerator import without_accelerator
@@ -42,6 +42,7 @@ def check_site(scenario: Scenario, name: str) -> list[str]:
         *prefixed("data: ", [*form_lines(without_classes), *notes]),
         *example_lines(replace(dataset, source=source)),
         *disclosure_lines(access.agreement.sites[rank], site.summary),
+        *withheld_lines(site.word_counts),
     ]
 
 

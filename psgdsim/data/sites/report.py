@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from psgdsim.base.errors import format_count, format_list, join_with_and
+from psgdsim.base.errors import format_count, join_with_and
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.data.base import Dataset
 from psgdsim.data.report import form_lines, prefixed, source_lines, source_warnings
@@ -14,7 +14,7 @@ from psgdsim.data.sample_hash import SampleHash
 from psgdsim.data.sites.agreement import SiteAgreement, SiteFacts
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.summaries import SampleSummary
-from psgdsim.data.tabular.missing import MAX_NAMED_COLUMNS
+from psgdsim.data.tabular.missing import format_cell_counts
 
 MAX_LISTED_SITES: Final = 20
 """The most sites that get lines of their own; `summary.json` has all."""
@@ -45,8 +45,8 @@ def site_lines(dataset: Dataset) -> Iterator[str]:
 def _describe_counts(site: SiteFacts) -> str:
     parts = [f"{site.num_train:,} training and {site.num_test:,} test samples"]
     parts += [f"{num:,} dropped, {reason}" for reason, num in site.dropped.items()]
-    if filled := [f"{num:,} in {name}" for name, num in sorted(site.filled.items(), key=lambda pair: -pair[1])]:
-        parts.append(f"missing cells are filled in: {format_list(filled, MAX_NAMED_COLUMNS)}")
+    if site.filled:
+        parts.append(f"missing cells are filled in: {format_cell_counts(site.filled)}")
     if site.sample_hash is not None and not site.sample_hash.is_complete:
         parts.append(f"if the site returns, {_describe_comparison(site.sample_hash)}")
     return "; ".join(parts)

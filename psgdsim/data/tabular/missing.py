@@ -50,7 +50,16 @@ def _count_non_finite(matrix: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray,
 
 
 def _format_counts(columns: Sequence[ColumnEncoder], counts: Mapping[ColumnEncoder, float]) -> str:
-    """Return a text such as `177 in age, 1 in fare`, with the largest count first."""
-    affected = [column for column in columns if counts[column]]
-    affected.sort(key=lambda column: -counts[column])
-    return format_list([f"{counts[column]:,.0f} in {column.name}" for column in affected], MAX_NAMED_COLUMNS)
+    return format_cell_counts({column.name: int(counts[column]) for column in columns if counts[column]})
+
+
+def format_cell_counts(counts: Mapping[str, int]) -> str:
+    """Return the numbers of cells by column, with the largest first.
+
+    Example:
+        >>> format_cell_counts({"fare": 1, "age": 177, "12": 5})
+        '177 in age, 5 in column 12, 1 in fare'
+    """
+    titles = {name: f"column {name}" if name.isdigit() else name for name in counts}
+    largest_first = sorted(counts, key=lambda name: -counts[name])
+    return format_list([f"{counts[name]:,} in {titles[name]}" for name in largest_first], MAX_NAMED_COLUMNS)

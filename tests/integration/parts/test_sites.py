@@ -168,7 +168,15 @@ def test_a_word_that_only_one_row_has_is_refused(command, column, split):
     problem = f"only one sample has '{MARKER}' in the column '{column}'"
     code, said = command("check", "s.yaml", "--site", "dream")
     assert (code, problem in said) == (0, True)
+    assert f"in the column '{column}', the site keeps what no other site has twice: {MARKER}" in said
     with pytest.raises(PsgdsimError, match=f"site dream: .*{problem}.*send_rare_values"):
+        psgdsim.run(scenario())
+
+
+def test_a_refusal_names_all_columns_of_the_site_with_rare_words():
+    for column in ("sex", "species"):
+        set_cell(Path("dream/train.csv"), column, MARKER)
+    with pytest.raises(PsgdsimError, match=r"in the column 'species'.*likewise in the column 'sex'"):
         psgdsim.run(scenario())
 
 
