@@ -58,7 +58,7 @@ def test_a_real_process_opens_only_its_own_stream(own, tmp_path):
     assert (real["params_sha256"], real["sites"]) == (simulated["params_sha256"], simulated["sites"])
 
 
-@pytest.mark.parametrize("kind", ["loader", "weighted", "generator", "endless"])
+@pytest.mark.parametrize("kind", ["loader", "collated", "weighted", "generator", "endless"])
 def test_resume_notices_a_changed_sample_that_no_evaluation_reads(own, monkeypatch, kind):
     import torch
 

@@ -129,7 +129,17 @@ def stored(rank):
     return TensorDataset(*torch.load(f"{rank}.pt"))
 
 
+def opened_by_collate(rank):
+    """Return a loader whose samples only name rows, and whose `collate_fn` accepts only full batches."""
+
+    def collate(rows):
+        return stored(rank)[torch.tensor(rows).view(BATCH)]
+
+    return DataLoader(range(41), BATCH, shuffle=True, drop_last=True, collate_fn=collate)
+
+
 STORED_STREAMS = {
+    "collated": opened_by_collate,
     "loader": lambda rank: DataLoader(stored(rank), BATCH, shuffle=True, drop_last=True),
     "weighted": lambda rank: DataLoader(stored(rank), BATCH, sampler=WeightedRandomSampler([1] * 41, 8)),
     "generator": lambda rank: (batch for batch in DataLoader(stored(rank), BATCH)),

@@ -73,7 +73,11 @@ class DataLoaderFeed(BatchFeed):
 
     def batch(self, item: Any, share: int) -> Any:  # noqa: ARG002
         """Read and collate the samples."""
-        return self._loader.collate_fn(self.samples(item))
+        return self.collate(self.samples(item))
+
+    def collate(self, samples: Any) -> Any:
+        """Return the batch of these samples."""
+        return self._loader.collate_fn(samples)
 
     def samples(self, indices: Iterable[Any]) -> Any:
         """Read samples as the loader does, for its `collate_fn`."""

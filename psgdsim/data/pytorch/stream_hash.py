@@ -30,9 +30,17 @@ def hash_stream(stream: SeekableStream, batch_size: int) -> SampleHash:
 
 def _hash_samples(feed: DataLoaderFeed, indices: Sequence[int], limit: int, batch_size: int) -> SampleHash:
     chosen = [indices[place] for place in spaced_places(len(indices), limit).tolist()]
-    starts = range(0, len(chosen), batch_size)
-    digests = [content_digest(feed.samples(chosen[start : start + batch_size])) for start in starts]
+    # The last batch overlaps the one before it, because a `collate_fn` may rely on `drop_last`.
+    ends = (min(start + batch_size, len(chosen)) for start in range(0, len(chosen), batch_size))
+    digests = [_hash_batch(feed, chosen[max(0, end - batch_size) : end]) for end in ends]
     return SampleHash(content_digest(digests), len(chosen), len(chosen) == len(indices))
+
+
+def _hash_batch(feed: DataLoaderFeed, indices: Sequence[int]) -> str:
+    """Hash before and after `collate_fn`, which may crop the samples, or open the files that they name."""
+    samples = feed.samples(indices)
+    samples_digest = content_digest(samples)
+    return samples_digest + content_digest(feed.collate(samples))
 
 
 def _hash_first_pass(stream: SeekableStream, limit: int, batch_size: int) -> SampleHash:

@@ -111,9 +111,9 @@ class OpenSite:
     def check_unchanged(self, facts: SiteFacts) -> None:
         """Raise `SiteError` if the data is not that of which the site has told these facts."""
         if self.digest != facts.digest or (facts.sample_hash is not None and self.sample_hash != facts.sample_hash):
-            raise SiteError(
-                f"site {self.name}: its data has changed since the run began; a run continues only with the same"
-            )
+            other_cause = "" if facts.sample_hash is None else ", or your code draws it from an unseeded generator"
+            problem = f"its data has changed since the run began{other_cause}"
+            raise SiteError(f"site {self.name}: {problem}; a run continues only with the same data")
 
 
 def _as_reader(loaded: Any) -> SampleReader:
