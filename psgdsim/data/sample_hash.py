@@ -13,11 +13,11 @@ from psgdsim.data.streams import StreamedRows, row_chunks
 
 MAX_HASHED_SAMPLES: Final = 2**20
 MAX_HASHED_NBYTES: Final = 2**32
-"""The limits for each split that is read on demand; they keep a start within a minute or two."""
+"""The limits for each split that is read on demand; they bound the time that a start takes."""
 
 
 class SampleHash(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A hash, the number of samples that it covers, and whether these are all."""
+    """A hash, the number of samples that it covers, and whether these are known to be all."""
 
     digest: str
     num_samples: int

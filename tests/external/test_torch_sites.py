@@ -58,7 +58,7 @@ def test_a_real_process_opens_only_its_own_stream(own, tmp_path):
     assert (real["params_sha256"], real["sites"]) == (simulated["params_sha256"], simulated["sites"])
 
 
-@pytest.mark.parametrize("kind", ["loader", "collated", "weighted", "generator", "endless"])
+@pytest.mark.parametrize("kind", ["loader", "collated", "weighted", "own sampler", "generator", "endless"])
 def test_resume_notices_a_changed_sample_that_no_evaluation_reads(own, monkeypatch, kind):
     import torch
 
@@ -72,7 +72,8 @@ def test_resume_notices_a_changed_sample_that_no_evaluation_reads(own, monkeypat
     strategy = {"kind": "all_reduce"}
     run(own, data, out="run", strategy=strategy, evaluate={"max_rows": 4}, checkpoint={"every": "2 steps"})
     remarks = resumed(3).summary.get("remarks", ())
-    assert any("a change is noticed only in" in line for line in remarks) == (kind == "endless")
+    has_only_first_pass = kind in ("own sampler", "generator", "endless")
+    assert any("a change is noticed only in" in line for line in remarks) == has_only_first_pass
     inputs, labels = torch.load("1.pt")
     labels[-1] = 1 - labels[-1]
     torch.save((inputs, labels), "1.pt")

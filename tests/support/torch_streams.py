@@ -142,6 +142,7 @@ STORED_STREAMS = {
     "collated": opened_by_collate,
     "loader": lambda rank: DataLoader(stored(rank), BATCH, shuffle=True, drop_last=True),
     "weighted": lambda rank: DataLoader(stored(rank), BATCH, sampler=WeightedRandomSampler([1] * 41, 8)),
+    "own sampler": lambda rank: DataLoader(stored(rank), BATCH, sampler=range(20, 41)),
     "generator": lambda rank: (batch for batch in DataLoader(stored(rank), BATCH)),
     "endless": lambda rank: itertools.cycle(DataLoader(stored(rank), BATCH)),
 }

@@ -44,10 +44,11 @@ def _hash_batch(feed: DataLoaderFeed, indices: Sequence[int]) -> str:
 
 
 def _hash_first_pass(stream: SeekableStream, limit: int, batch_size: int) -> SampleHash:
+    """Return a hash that never counts as complete, because a later pass may draw other samples."""
     digests: list[str] = []
     num = 0
-    while (has_more := stream.is_in_first_pass(len(digests))) and num < limit:
+    while num < limit and stream.is_in_first_pass(len(digests)):
         position = len(digests)
         num += stream.feed.size(stream.entry(position).item, 0) or batch_size
         digests.append(content_digest(stream.batch(position, 0, is_evaluation=True)))
-    return SampleHash(content_digest(digests), num, is_complete=not has_more)
+    return SampleHash(content_digest(digests), num, is_complete=False)

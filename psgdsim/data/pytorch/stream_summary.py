@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -91,7 +91,7 @@ class StreamReader:
 
     Args:
         data: the site's stream as a data set for one worker.
-        streams: its training stream, and any test stream.
+        train_stream: the stream that the site trains on.
         test_length: the declared length of the test stream, if any.
         demand: how the scenario reads the data.
         has_example: whether the user gives a batch to build the model on.
@@ -100,13 +100,13 @@ class StreamReader:
     def __init__(
         self,
         data: StreamDataset,
-        streams: Sequence[SeekableStream],
+        train_stream: SeekableStream,
         test_length: StreamLength | None,
         demand: DataDemand,
         *,
         has_example: bool,
     ) -> None:
-        self._data, self._streams, self._demand = data, streams, demand
+        self._data, self._train_stream, self._demand = data, train_stream, demand
         self._has_example = has_example
         self._slots: list[Any] = [data.train_inputs, data.test_inputs]
         self.source = data.source or DataProvenance()
@@ -125,8 +125,8 @@ class StreamReader:
         return content_digest([self.sizes, *map(content_digest, batches)])
 
     def sample_hash(self) -> SampleHash:
-        """Return the hash of all samples, as far as the streams' lengths allow."""
-        return SampleHash.merge(hash_stream(stream, self._data.order.batch_size) for stream in self._streams)
+        """Return the hash of the training samples; `digest` covers all test samples that are ever read."""
+        return hash_stream(self._train_stream, self._data.order.batch_size)
 
     def word_counts(self) -> list[WordCounts]:
         """Return none, because the summary has no words."""

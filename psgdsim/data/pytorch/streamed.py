@@ -61,7 +61,8 @@ class StreamLoader:
         data = builder.build()
         if not demand.is_site:
             return data
-        return StreamReader(data, builder.streams, builder.test_length, demand, has_example=self.example is not None)
+        (train_stream,) = builder.train_streams
+        return StreamReader(data, train_stream, builder.test_length, demand, has_example=self.example is not None)
 
 
 class _StreamShare(NamedTuple):
@@ -86,7 +87,7 @@ class _StreamDatasetBuilder:
     """A builder of the `StreamDataset` for one scenario; for a site, of a data set with only the site's stream.
 
     Attributes:
-        streams: the training and the test streams, once the data set is built.
+        train_streams: each worker's training stream, once the data set is built.
         test_length: the declared length of the first test stream; likewise.
     """
 
@@ -99,7 +100,7 @@ class _StreamDatasetBuilder:
         self._max_eval_samples = demand.evaluated_rows or MAX_STREAMED_EVAL_ROWS
         self._has_collated = False
         self._ranks = range(demand.world_size) if demand.site is None else [demand.site]
-        self.streams: list[SeekableStream] = []
+        self.train_streams: list[SeekableStream] = []
         self.test_length: StreamLength | None = None
 
     def build(self) -> StreamDataset:
@@ -114,9 +115,9 @@ class _StreamDatasetBuilder:
         self._check_sizes(train, train_batches[0])
         self._check_first_batches(train, train_batches)
         self._record_notes(order, train, train_batches)
-        self.streams = [share.stream for share in (*train, *test)]
-        for stream in self.streams:
-            stream.close()
+        self.train_streams = [share.stream for share in train]
+        for share in (*train, *test):
+            share.stream.close()
         slots = self._make_slots(train_batches, 0), self._make_slots(test_batches, -FIRST_TRAIN_ID)
         owners = (
             np.repeat([batch.worker for batch in test_batches], self._batch_size) if len(test) == len(train) else None

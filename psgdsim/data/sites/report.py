@@ -53,14 +53,14 @@ def _describe_counts(site: SiteFacts) -> str:
 
 
 def _describe_comparison(sample_hash: SampleHash) -> str:
-    return f"a change is noticed only in {sample_hash.num_samples:,} samples, as the data is large or has no length"
+    return f"a change is noticed only in the {sample_hash.num_samples:,} samples that are read at the start"
 
 
 def partial_hash_warnings(agreement: SiteAgreement) -> Iterator[str]:
     """Yield the warnings of a resumed run about sites whose samples cannot all be compared with the earlier ones."""
     for site in agreement.sites:
         if site.sample_hash is not None and not site.sample_hash.is_complete:
-            yield f"data: site {site.name}: {_describe_comparison(site.sample_hash)}; the rest is taken to be the same"
+            yield f"data: site {site.name}: {_describe_comparison(site.sample_hash)}; others are assumed unchanged"
 
 
 def site_warnings(dataset: Dataset) -> Iterator[Diagnostic]:

@@ -105,13 +105,13 @@ class TableReader:
         if (classes := self._summarize_classes()) is None:
             return categories
         remedies = "set data.predict: number, " if classes.are_numbers else ""
-        advice = f"mend the cell, {remedies}list data.classes, or {_ALLOW_RARE}"
+        advice = f"correct the cell, {remedies}list data.classes, or {_ALLOW_RARE}"
         return [*classes.word_counts(_column_place(self._table.target), advice), *categories]
 
     def _count_words(self, column: ColumnEncoder) -> WordCounts:
         codes = self._table.values(column)
         counts = np.bincount(codes[np.isfinite(codes)].astype(int), minlength=len(column.codes))
-        advice = f"mend the cell, list the column's data.categories, or {_ALLOW_RARE}"
+        advice = f"correct the cell, list the column's data.categories, or {_ALLOW_RARE}"
         return WordCounts(_column_place(column), {word: int(counts[i]) for word, i in column.codes.items()}, advice)
 
     def _check_means(self, columns: Sequence[ColumnSummary]) -> None:

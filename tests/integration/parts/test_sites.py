@@ -326,7 +326,7 @@ def test_resume_says_if_it_compares_only_some_samples(monkeypatch):
     monkeypatch.setattr(sample_hash, "MAX_HASHED_SAMPLES", 10)
     psgdsim.run(scenario(data=own_dataset("many_rows_on_demand"), checkpoint={"every": "2 steps"}), out="run")
     remarks = psgdsim.resume("run", overrides=["max_steps=6"]).summary["remarks"]
-    assert any(line.startswith("data: site dream: a change is noticed only in 14 samples") for line in remarks)
+    assert any(line.startswith("data: site dream: a change is noticed only in the 14 samples") for line in remarks)
 
 
 @pytest.mark.parametrize(
