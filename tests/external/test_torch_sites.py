@@ -92,6 +92,18 @@ def test_a_run_says_that_one_stream_without_a_length_makes_all_weights_equal(own
     np.testing.assert_allclose(result.module().state_dict()["weight"], module.state_dict()["weight"], atol=1e-6)
 
 
+@pytest.mark.parametrize("num_drawn", [8, 41, 10**10])
+def test_a_run_warns_if_a_sampler_changes_the_size_of_a_site(own, capsys, num_drawn):
+    from torch.utils.data import DataLoader, RandomSampler
+
+    def make(rank):
+        samples = own.table(41, rank)
+        return DataLoader(samples, own.BATCH, sampler=RandomSampler(samples, replacement=True, num_samples=num_drawn))
+
+    run(own, from_torch(make, own.finite), strategy={"kind": "all_reduce"}, evaluate={"max_rows": 8})
+    assert (f"site south: the site counts as {num_drawn:,} samples" in capsys.readouterr().err) == (num_drawn != 41)
+
+
 def test_one_dataset_for_all_is_refused_with_what_to_give(own):
     with pytest.raises(PsgdsimError, match=r"expected from_torch\(train\) with a function of the rank"):
         run(own, from_torch(own.SHARDS[0], own.TEST))

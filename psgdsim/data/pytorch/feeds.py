@@ -93,6 +93,14 @@ class DataLoaderFeed(BatchFeed):
             return None
         return getattr(sampler, "indices", range(num))
 
+    def resampled_sizes(self) -> tuple[int, int] | None:
+        """Return the number of samples in a pass and in the `Dataset`, if a random sampler makes them differ."""
+        sampler = getattr(self._loader.batch_sampler, "sampler", None)
+        num_drawn, num_stored = getattr(sampler, "num_samples", None), _declared_length(self._loader.dataset)
+        if not hasattr(sampler, "replacement") or num_drawn is None or num_stored is None or num_drawn == num_stored:
+            return None
+        return num_drawn, num_stored
+
     def size(self, item: Any, share: int) -> int:  # noqa: ARG002
         """Return the number of indices."""
         return len(item)

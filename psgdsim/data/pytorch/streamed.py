@@ -296,8 +296,15 @@ class _StreamDatasetBuilder:
                 f"the streams have no length, so workers have equal weights; their first {len(evaluated):,} batches "
                 "give the training loss, and are an epoch for evaluate.every"
             )
-        if self._arguments.drop_last and not isinstance(train[0].stream.feed, RoundRobinFeed):
+        feed = train[0].stream.feed
+        if self._arguments.drop_last and not isinstance(feed, RoundRobinFeed):
             self._source.warn("no-effect", "drop_last has no effect on streams of batches; give it to the DataLoader")
+        if self._demand.is_site and isinstance(feed, DataLoaderFeed) and (sizes := feed.resampled_sizes()):
+            self._source.warn(
+                "unequal-weights",
+                f"the site counts as {sizes[0]:,} samples, which its sampler draws per pass, but its Dataset has "
+                f"{sizes[1]:,}; to weight sites by their data, set the sampler's num_samples to len(dataset)",
+            )
 
 
 _StreamSplit = tuple[Sequence[_StreamShare], Sequence[_EvaluationBatch]]
