@@ -52,9 +52,12 @@ def _serving() -> Iterator[str]:
         listener.listen()
         command = [sys.executable, __file__, str(listener.fileno())]
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-        with subprocess.Popen(command, stdin=subprocess.PIPE, pass_fds=[listener.fileno()], env=environment):
+        with subprocess.Popen(command, stdin=subprocess.PIPE, pass_fds=[listener.fileno()], env=environment) as server:
             listener.close()
-            yield address
+            try:
+                yield address
+            finally:
+                server.kill()  # a fork of this process, such as a DataLoader's worker, may hold the pipe open
 
 
 def _serve(listener: socket.socket) -> socket.socket:
