@@ -49,7 +49,7 @@ test-slow: $(VENV)/dev.stamp  ## run all other tests
 	$(PYTEST) -m slow
 
 faults: $(VENV)/dev.stamp  ## kill, freeze and cut off processes of real runs at each stage, and print what happens
-	$(BIN)/python tests/support/fault_table.py
+	$(BIN)/python tests/support/clusters/fault_table.py
 
 lint: $(VENV)/dev.stamp  ## check style, types and floors
 	$(BIN)/ruff check .

@@ -57,7 +57,7 @@ def _jax_module(library: str) -> None:
     rows = [f"{x},{label}\n" for x, label in zip(*TABLE.values(), strict=True)]
     Path("table.csv").write_text("x,label\n" + "".join(rows), encoding="utf-8")
     data = {"kind": "table", "path": "table.csv", "target": "label"}
-    _train(plugins=["library_models"], data=data, model={"kind": "library_for_test", "library": library})
+    _train(plugins=["own_parts.library_models"], data=data, model={"kind": "library_for_test", "library": library})
 
 
 def _notebook() -> None:

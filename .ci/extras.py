@@ -22,7 +22,7 @@ ROOT = Path(__file__).resolve().parents[1]
 ADVISE = "import sys; from psgdsim.base.libraries.extras import install_command; print(install_command(sys.argv[1]))"
 TIMEOUT = 1800
 
-isolated = runpy.run_path(str(SUPPORT / "isolation.py"))["isolated"]
+isolated = runpy.run_path(str(SUPPORT / "harness" / "isolation.py"))["isolated"]
 
 
 def run(*command: str | Path, folder: Path) -> str:

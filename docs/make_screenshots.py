@@ -18,7 +18,7 @@ import nbformat
 from make_pictures import DOCS, run, store
 from playwright.sync_api import sync_playwright
 
-LAB = runpy.run_path(str(DOCS.parent / "tests" / "support" / "jupyter_lab.py"))
+LAB = runpy.run_path(str(DOCS.parent / "tests" / "support" / "harness" / "jupyter_lab.py"))
 """The tests' way to serve a notebook on loopback."""
 
 CELLS = (

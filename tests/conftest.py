@@ -11,10 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import compiler_flags
-import forked_python
 import pytest
 from gate.durations import without_group
+from harness import compiler_flags, forked_python
 from hypothesis import HealthCheck, settings
 
 from psgdsim.base.output.wording import cli_wording

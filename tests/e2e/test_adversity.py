@@ -106,7 +106,7 @@ def test_full_disk_fails_the_run_but_keeps_the_other_result_files(too_large, tmp
 
 def test_a_strategy_that_ends_early_has_failed(tmp_path):
     experiment = [
-        "plugins=[node_laws]",
+        "plugins=[ground_truth.node_laws]",
         "strategy={kind: node_law, law: gather_returns_results_in_order}",
     ]
     result = psgdsim.run("scenarios/ring_8nodes.yaml", out=tmp_path / "run", overrides=[*experiment, "max_steps=2"])

@@ -16,7 +16,7 @@ from psgdsim.models import hub
 from psgdsim.real.launchers import namespaces
 
 FOLDER = Path(__file__).parents[2] / "benchmarks"
-INSTRUCTIONS = Path(__file__).parents[1] / "support" / "instructions.json"
+INSTRUCTIONS = Path(__file__).parents[1] / "support" / "snapshots" / "instructions.json"
 SCRIPTS = sorted(
     file.relative_to(FOLDER).as_posix()
     for file in FOLDER.rglob("*.py")

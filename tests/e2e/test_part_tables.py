@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from scenario_rows import SCENARIOS, rows
+from snapshots.scenario_rows import SCENARIOS, rows
 
 from psgdsim.codecs.base import codecs
 from psgdsim.scenario import load

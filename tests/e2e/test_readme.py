@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from compiler_flags import users_environment
+from harness.compiler_flags import users_environment
 
 from psgdsim import scenario
 

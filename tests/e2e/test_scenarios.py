@@ -8,10 +8,19 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from scenario_figures import FIGURES, MEASURES, RUNS, figures_in, numbers_in, see_lines, settings_in, summary_of
-from scenario_results import FILE as RESULTS
-from scenario_results import STEPS, results_of
-from scenario_rows import SCENARIOS, rows
+from snapshots.scenario_figures import (
+    FIGURES,
+    MEASURES,
+    RUNS,
+    figures_in,
+    numbers_in,
+    see_lines,
+    settings_in,
+    summary_of,
+)
+from snapshots.scenario_results import FILE as RESULTS
+from snapshots.scenario_results import STEPS, results_of
+from snapshots.scenario_rows import SCENARIOS, rows
 
 import psgdsim
 from psgdsim.runs.dry_run import dry_run

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from divided_steps import IN_PYTORCH, ROWS, chat_file, distance, on_chat, one_step
+from builders.divided_steps import IN_PYTORCH, ROWS, chat_file, distance, on_chat, one_step
 
 import psgdsim
 from psgdsim.errors import PsgdsimError

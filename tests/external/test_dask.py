@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 import pytest
-from isolation import isolated
+from harness.isolation import isolated
 
 import psgdsim
 from psgdsim.sweeps import load_sweep

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import machines
 import pytest
+from clusters import machines
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 

@@ -17,7 +17,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
-from churn import scenario
+from builders.churn import scenario
 
 import psgdsim
 from psgdsim.base.arrays import trees
@@ -187,7 +187,7 @@ def test_the_critical_path_leads_through_a_straggler(tmp_path, monkeypatch):
 def test_under_nccls_rules_overlapping_groups_take_turns(tmp_path, monkeypatch):
     monkeypatch.chdir(SUPPORT)
     changes = {"world_size": 3, "faults": [], "max_steps": 20, "evaluate": {"every": None}}
-    given = scenario({"kind": "overlapping_groups"}, plugins=["like_nccl"], real=GLOO, **changes)
+    given = scenario({"kind": "overlapping_groups"}, plugins=["rank_plugins.like_nccl"], real=GLOO, **changes)
     run = psgdsim.run(given, mode="real", out=tmp_path)
     assert (run.summary["status"], run.summary["steps"]) == ("completed", 20)
 
@@ -196,7 +196,7 @@ def test_under_nccls_rules_overlapping_groups_take_turns(tmp_path, monkeypatch):
 def test_under_nccls_rules_ranks_that_share_a_gpu_are_named(tmp_path, monkeypatch):
     monkeypatch.chdir(SUPPORT)
     strategy = {"kind": "all_reduce", "on_peer_loss": "drop"}
-    given = scenario(strategy, plugins=["like_nccl"], real=GLOO, world_size=4, faults=[])
+    given = scenario(strategy, plugins=["rank_plugins.like_nccl"], real=GLOO, world_size=4, faults=[])
     with pytest.raises(PsgdsimError, match="nccl needs a GPU for each rank, but ranks 0 and 3 share GPU 0; choose"):
         psgdsim.run(given, mode="real", out=tmp_path)
 

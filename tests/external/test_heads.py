@@ -182,7 +182,11 @@ def test_all_linear_is_that_of_peft_and_the_default_for_other_models(targets):
 
 def test_other_models_take_all_linear_but_no_dropout():
     def trained(model, **lora):
-        given = RUN | {"model": model | {"lora": {"rank": 1, **lora}}, "data": CHAT, "plugins": ["divided_steps"]}
+        given = RUN | {
+            "model": model | {"lora": {"rank": 1, **lora}},
+            "data": CHAT,
+            "plugins": ["builders.divided_steps"],
+        }
         return [*build(from_dict(given)).task.backward.shapes]
 
     assert trained({"kind": "bigrams"}, targets="all-linear") == ["1.weight.lora_a", "1.weight.lora_b"]

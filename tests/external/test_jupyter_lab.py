@@ -7,9 +7,9 @@ import re
 import subprocess
 import sys
 
-import jupyter_lab
 import pytest
-from isolation import isolated
+from harness import jupyter_lab
+from harness.isolation import isolated
 
 
 @pytest.mark.skipif(jupyter_lab.BROWSER is None, reason="no Chromium here")

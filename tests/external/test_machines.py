@@ -10,8 +10,8 @@ import signal
 import sys
 import time
 
-import machines
 import pytest
+from clusters import machines
 
 import psgdsim
 from psgdsim.real.net.certificates import make_certificates

@@ -8,8 +8,8 @@ import subprocess
 import sys
 
 import pytest
-from isolation import isolated
-from patience import PATIENT
+from builders.patience import PATIENT
+from harness.isolation import isolated
 
 SCENARIO = {
     "name": "under-mpirun",

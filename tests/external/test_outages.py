@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import machines
 import pytest
-from small_scenario import SMALL
+from builders.small_scenario import SMALL
+from clusters import machines
 
 import psgdsim
 

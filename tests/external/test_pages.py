@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from isolation import isolated
+from harness.isolation import isolated
 
 import psgdsim
 from psgdsim.report.compare.groups import SeedGroup

@@ -5,7 +5,7 @@ from __future__ import annotations
 import jax
 import numpy as np
 import pytest
-from host_codecs import Learned
+from own_parts.host_codecs import Learned
 
 from psgdsim.codecs import on_host, stateless
 from psgdsim.errors import CodecError

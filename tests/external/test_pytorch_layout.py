@@ -169,7 +169,7 @@ def test_equinox_has_its_outputs_first_also_in_adapters(tiny):
 @pytest.fixture
 def old(tmp_path):
     """Runs of 0.3.0 with `muon` and `power_sgd` after two steps, and the results of extending them to four."""
-    archive = Path(__file__).parents[1] / "support" / "pytorch_runs_of_0_3_0.tar.xz"
+    archive = Path(__file__).parents[1] / "support" / "earlier_releases" / "pytorch_runs_of_0_3_0.tar.xz"
     shutil.unpack_archive(archive, tmp_path, filter="data")
     return tmp_path
 

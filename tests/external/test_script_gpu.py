@@ -7,7 +7,7 @@ import json
 import runpy
 
 import pytest
-from script_records import SCRIPTS, printed, script_scenario
+from builders.script_records import SCRIPTS, printed, script_scenario
 
 import psgdsim
 from psgdsim.errors import ScenarioError

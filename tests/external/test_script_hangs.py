@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
-from script_records import script_scenario
+from builders.script_records import script_scenario
 
 import psgdsim
 from psgdsim.base.errors import Deadlock

@@ -8,9 +8,8 @@ import sys
 import time
 from pathlib import Path
 
-import machines
 import pytest
-import slurm_cluster
+from clusters import machines, slurm_cluster
 
 import psgdsim
 

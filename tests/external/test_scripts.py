@@ -12,9 +12,9 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from isolation import isolated
-from script_records import SCRIPTS, printed
-from script_records import script_scenario as scenario
+from builders.script_records import SCRIPTS, printed
+from builders.script_records import script_scenario as scenario
+from harness.isolation import isolated
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError

@@ -19,7 +19,7 @@ from psgdsim.scenario.building import model as model_building
 from psgdsim.strategies.federated.fedopt import ServerModel
 
 torch = pytest.importorskip("torch")
-own = pytest.importorskip("own_server_rule")
+own = pytest.importorskip("own_parts.own_server_rule")
 nn = torch.nn
 parameters_to_vector, vector_to_parameters = nn.utils.parameters_to_vector, nn.utils.vector_to_parameters
 

@@ -6,11 +6,11 @@ import json
 import shlex
 import sys
 
-import machines
 import numpy as np
 import pytest
-from patience import HEARTBEAT_TIMEOUT
-from site_files import MARKER, SITES, PlainFedAvg, scenario, set_cell, write_sites
+from builders.patience import HEARTBEAT_TIMEOUT
+from builders.site_files import MARKER, SITES, PlainFedAvg, scenario, set_cell, write_sites
+from clusters import machines
 
 import psgdsim
 from psgdsim.real.net.certificates import make_certificates

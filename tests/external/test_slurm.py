@@ -6,8 +6,8 @@ import json
 import sys
 
 import pytest
-import slurm_cluster
-from patience import PATIENT
+from builders.patience import PATIENT
+from clusters import slurm_cluster
 
 import psgdsim
 from psgdsim.sweeps import load_sweep

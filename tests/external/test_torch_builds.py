@@ -8,7 +8,7 @@ import weakref
 from importlib.metadata import version
 
 import pytest
-from script_records import SCRIPTS
+from builders.script_records import SCRIPTS
 
 import psgdsim
 from psgdsim.errors import ScenarioError
@@ -63,7 +63,7 @@ def output_of(code, folder, world_size, mode="sim", **script):
     ("build", "mode", "device"), [("cuda", "sim", "cuda"), ("cuda", "real", "cpu"), ("mps", "sim", "mps")]
 )
 def test_a_script_that_names_no_back_end_gets_gloo(build, mode, device, tmp_path, monkeypatch):
-    shutil.copy(SCRIPTS.parent / "other_torch_build.py", tmp_path / "sitecustomize.py")
+    shutil.copy(SCRIPTS.parent / "harness" / "other_torch_build.py", tmp_path / "sitecustomize.py")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setenv("OTHER_BUILD", build)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")

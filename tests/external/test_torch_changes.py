@@ -19,7 +19,7 @@ from psgdsim.models.pytorch import building
 from psgdsim.sim.values import fork_pool, fork_worker
 
 torch = pytest.importorskip("torch")
-own = pytest.importorskip("own_training")
+own = pytest.importorskip("own_parts.own_training")
 nn, checkpoint = torch.nn, pytest.importorskip("torch.utils.checkpoint").checkpoint
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}

@@ -11,7 +11,7 @@ import itertools
 from pathlib import Path
 
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
 import psgdsim
 from psgdsim.base.randomness.global_rng import seeded

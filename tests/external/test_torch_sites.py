@@ -7,8 +7,8 @@ from functools import partial
 
 import numpy as np
 import pytest
-from patience import PATIENT
-from site_files import scenario
+from builders.patience import PATIENT
+from builders.site_files import scenario
 
 import psgdsim
 from psgdsim.data import from_torch
@@ -21,7 +21,7 @@ NAMES = ["north", "south", "west"]
 @pytest.fixture
 def own(tmp_path, monkeypatch):
     pytest.importorskip("torch")
-    import torch_streams
+    from own_parts import torch_streams
 
     monkeypatch.chdir(tmp_path)
     return torch_streams

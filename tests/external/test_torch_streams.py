@@ -10,7 +10,7 @@ from functools import partial
 
 import numpy as np
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
 import psgdsim
 from psgdsim.data import from_torch
@@ -36,7 +36,7 @@ def torch():
 
 @pytest.fixture
 def own(torch):
-    import torch_streams
+    from own_parts import torch_streams
 
     return torch_streams
 

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 import numpy as np
 import pytest
-from keeping_containers import assert_continues, containers_after
-from patience import PATIENT
+from builders.patience import PATIENT
+from own_parts.keeping_containers import assert_continues, containers_after
 
 import psgdsim
 from psgdsim import data, models
@@ -30,7 +30,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.values import fork_pool
 
 torch = pytest.importorskip("torch")
-own = pytest.importorskip("own_training")
+own = pytest.importorskip("own_parts.own_training")
 nn, Subset = torch.nn, torch.utils.data.Subset
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}
@@ -539,14 +539,14 @@ def test_an_optimizer_makes_the_steps_of_the_scenarios_own(strategy, run):
 
 
 def test_check_refuses_to_count_operations_as_a_run_does(tiny):
-    tiny |= {"plugins": ["drawn_own_code"], "model": {"kind": "own_code", "brings": "optimizer"}}
+    tiny |= {"plugins": ["draws.drawn_own_code"], "model": {"kind": "own_code", "brings": "optimizer"}}
     with pytest.raises(ScenarioError, match="cannot count the operations of a PyTorch model"):
         dry_run(from_dict(tiny | {"compute": {"kind": "flops", "rate": "1 GFLOP/s"}}))
 
 
 @pytest.mark.parametrize(("brings", "baseline"), [("train", "one-step local SGD"), ("optimizer", "all-reduce")])
 def test_a_plan_has_the_methods_that_the_code_allows(brings, baseline, tiny):
-    settings = tiny | {"plugins": ["drawn_own_code"], "model": {"kind": "own_code", "brings": brings}}
+    settings = tiny | {"plugins": ["draws.drawn_own_code"], "model": {"kind": "own_code", "brings": brings}}
     settings |= {"strategy": {"kind": "diloco", "period": 2}}
     base = from_dict(settings)
     found = PlanVariants(settings, {}, base, build(base, is_timed=False), PlanAxis())
@@ -655,7 +655,9 @@ def test_real_mode_has_the_same_bits_and_states_after_a_resume(name, run):
 
 @pytest.mark.real
 def test_a_translated_optimizer_and_its_scheduler_have_the_same_bits_in_real_mode(tiny, tmp_path):
-    settings = tiny | {"plugins": ["drawn_own_code"], "model": {"kind": "own_code", "brings": "optimizer"}} | PATIENT
+    settings = (
+        tiny | {"plugins": ["draws.drawn_own_code"], "model": {"kind": "own_code", "brings": "optimizer"}} | PATIENT
+    )
     settings |= {"strategy": {"kind": "all_reduce"}, "world_size": 2, "max_steps": 5, "execution": "exact"}
     simulated, real = (psgdsim.run(settings, mode=mode, out=tmp_path / mode) for mode in ("sim", "real"))
     assert real.summary["params_sha256"] == simulated.summary["params_sha256"]

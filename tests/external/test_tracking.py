@@ -14,8 +14,8 @@ from typing import Any
 
 import numpy as np
 import pytest
-from finished_run import write_run
-from isolation import isolated
+from builders.finished_run import write_run
+from harness.isolation import isolated
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError

@@ -140,7 +140,7 @@ def test_an_unknown_flag_and_its_effects_are_named(library):
 
 @pytest.mark.parametrize("library", ["linen", "nnx", "equinox", "haiku"])
 def test_a_module_that_trains_gets_no_warning(library):
-    import library_models
+    from own_parts import library_models
 
     assert plain(getattr(library_models, library)("auto"), (3,), 3).warnings == ()
 

@@ -7,7 +7,7 @@ import itertools
 import jax
 import numpy as np
 import pytest
-from by_hand import CLASSES, RATE, SCENARIO, STEPS, agree, batch, gradients, start, task, trained, vector
+from ground_truth.by_hand import CLASSES, RATE, SCENARIO, STEPS, agree, batch, gradients, start, task, trained, vector
 
 import psgdsim
 from psgdsim.strategies.common import aggregation as rules

@@ -5,7 +5,7 @@ from __future__ import annotations
 import jax
 import numpy as np
 import pytest
-from by_hand import RATE, STEPS, agree, gradients, start, trained
+from ground_truth.by_hand import RATE, STEPS, agree, gradients, start, trained
 
 from psgdsim.strategies.base import strategies
 from psgdsim.strategies.common.aggregation import krum, median, trimmed_mean

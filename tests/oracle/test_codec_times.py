@@ -9,7 +9,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
-from run_folders import retimed
+from instruments.run_folders import retimed
 
 import psgdsim
 from psgdsim.base.xla.passes import count_passes

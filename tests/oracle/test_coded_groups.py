@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
 import psgdsim
 from psgdsim.scenario import from_dict

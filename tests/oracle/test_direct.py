@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-import by_hand
 import jax
 import numpy as np
 import pytest
-from by_hand import RATE, SCENARIO, STEPS, N, gradient, gradients, start, vector
+from ground_truth import by_hand
+from ground_truth.by_hand import RATE, SCENARIO, STEPS, N, gradient, gradients, start, vector
 
 import psgdsim
 from psgdsim.core import wire

@@ -7,7 +7,7 @@ import itertools
 import jax
 import numpy as np
 import pytest
-from churn import scenario, spec
+from builders.churn import scenario, spec
 
 from psgdsim.base.lazy import flatten_util
 from psgdsim.codecs import count_sketch

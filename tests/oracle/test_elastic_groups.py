@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from churn import PAIRS, scenario, views
-from drawn_jobs import by_group_clock, by_messages
+from builders.churn import PAIRS, scenario, views
+from draws.drawn_jobs import by_group_clock, by_messages
 
 from psgdsim.base.lazy import flatten_util
 from psgdsim.scenario import from_dict

@@ -6,8 +6,8 @@ import itertools
 
 import numpy as np
 import pytest
-from bounds import at_least
-from by_hand import RATE, STEPS, N, agree, batch, gradient, run, shard, start, task, trained, vector
+from ground_truth.bounds import at_least
+from ground_truth.by_hand import RATE, STEPS, N, agree, batch, gradient, run, shard, start, task, trained, vector
 
 from psgdsim.base import rng
 from psgdsim.cli.verify.checks import at_most, compare

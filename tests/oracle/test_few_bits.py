@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from by_hand import (
+from ground_truth.by_hand import (
     RATE,
     SCENARIO,
     STEPS,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from fault_cases import BASE
-from mixing import second_eigenvalue
+from builders.fault_cases import BASE
+from ground_truth.closed_forms import second_eigenvalue
 
 import psgdsim
 from psgdsim.scenario import from_dict

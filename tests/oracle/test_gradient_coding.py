@@ -6,7 +6,7 @@ import itertools
 
 import numpy as np
 import pytest
-from fault_cases import BASE
+from builders.fault_cases import BASE
 
 import psgdsim
 from psgdsim.base import rng

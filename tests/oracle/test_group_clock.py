@@ -7,7 +7,7 @@ from dataclasses import replace
 import jax
 import numpy as np
 import pytest
-from drawn_jobs import STRATEGIES, by_group_clock, by_messages, job
+from draws.drawn_jobs import STRATEGIES, by_group_clock, by_messages, job
 
 from psgdsim import collectives
 from psgdsim.base.arrays.per_rank import EngineNotApplicable

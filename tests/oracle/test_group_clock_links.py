@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from drawn_jobs import by_group_clock, by_messages, job
+from draws.drawn_jobs import by_group_clock, by_messages, job
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import ScenarioError

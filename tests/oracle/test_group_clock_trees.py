@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from drawn_jobs import by_group_clock, by_messages, job
+from draws.drawn_jobs import by_group_clock, by_messages, job
 
 from psgdsim import collectives
 from psgdsim.base.arrays.per_rank import EngineNotApplicable

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from fault_cases import BASE
+from builders.fault_cases import BASE
 
 from psgdsim.testing.training import run_scenario
 

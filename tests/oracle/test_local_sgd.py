@@ -6,7 +6,7 @@ import jax
 import numpy as np
 import optax
 import pytest
-from fault_cases import BASE
+from builders.fault_cases import BASE
 
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict

@@ -6,7 +6,7 @@ from collections import Counter
 
 import numpy as np
 import pytest
-from by_hand import CLASSES, RATE, SCENARIO, STEPS, N, agree, gradient, run, shard, start, trained, vector
+from ground_truth.by_hand import CLASSES, RATE, SCENARIO, STEPS, N, agree, gradient, run, shard, start, trained, vector
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.strategies import Candidates, ClientSelection

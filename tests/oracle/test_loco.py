@@ -6,7 +6,7 @@ import itertools
 
 import numpy as np
 import pytest
-from loco_runs import RATE, ROWS, STEPS, WORKERS, agreement, gradient, local_steps, matrices, start, trained
+from builders.loco_runs import RATE, ROWS, STEPS, WORKERS, agreement, gradient, local_steps, matrices, start, trained
 from scipy.fft import dctn, idctn
 
 from psgdsim.strategies.local.no_loco import random_groups

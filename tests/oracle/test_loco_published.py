@@ -7,8 +7,8 @@ from pathlib import Path
 
 import jax
 import pytest
-from loco_runs import run
-from scenario_rows import rows
+from builders.loco_runs import run
+from snapshots.scenario_rows import rows
 
 from psgdsim.cli.verify.checks import compare
 from psgdsim.scenario import load

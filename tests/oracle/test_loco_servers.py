@@ -8,7 +8,7 @@ import math
 import numpy as np
 import pytest
 import simpy
-from loco_runs import ROWS, STEPS, WORKERS, agreement, local_steps, run, start, vector
+from builders.loco_runs import ROWS, STEPS, WORKERS, agreement, local_steps, run, start, vector
 
 SPEEDS, LATENCY = [1.0, 0.613, 0.791, 0.283], 0.37
 SECONDS = ROWS / ROWS.mean() / SPEEDS

@@ -7,7 +7,7 @@ import functools
 import jax
 import numpy as np
 import pytest
-from coding import Ends, normals
+from instruments.coding import Ends, normals
 
 import psgdsim
 from psgdsim.codecs import count_sketch, error_feedback, fetch_sgd, leafwise, power_sgd

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import numpy as np
 import pytest
-from fair_rates import maxmin
+from instruments.fair_rates import maxmin
 from scipy.optimize import linprog
 
 from psgdsim.sim.network.max_min import fair_levels_scalar

@@ -5,9 +5,9 @@ from __future__ import annotations
 import warnings
 
 import jax
-import library_models  # noqa: F401 - registers the model
 import numpy as np
 import pytest
+from own_parts import library_models  # noqa: F401 - registers the model
 
 import psgdsim
 from psgdsim import models

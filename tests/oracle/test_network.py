@@ -8,7 +8,7 @@ import random
 import numpy as np
 import pytest
 import simpy
-from queueing import mean_value_analysis
+from ground_truth.closed_forms import mean_value_analysis
 
 from psgdsim.cli.verify.checks import compare
 from psgdsim.core.network_model import NetworkModel

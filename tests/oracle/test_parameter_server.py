@@ -5,8 +5,8 @@ from __future__ import annotations
 import jax
 import numpy as np
 import pytest
-from fault_cases import BASE
-from queueing import mean_value_analysis
+from builders.fault_cases import BASE
+from ground_truth.closed_forms import mean_value_analysis
 
 import psgdsim
 from psgdsim.scenario import from_dict

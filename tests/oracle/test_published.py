@@ -6,7 +6,7 @@ import functools
 import os
 
 import pytest
-from bounds import at_least
+from ground_truth.bounds import at_least
 
 import psgdsim
 from psgdsim.cli.verify.checks import at_most

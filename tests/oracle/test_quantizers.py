@@ -7,8 +7,8 @@ import math
 import jax
 import numpy as np
 import pytest
-from codec_table import QUANTIZERS, z_score
-from coding import coded, decoded, vector_of
+from ground_truth.codec_table import QUANTIZERS, z_score
+from instruments.coding import coded, decoded, vector_of
 
 from psgdsim import codecs
 from psgdsim.base.errors import CodecError

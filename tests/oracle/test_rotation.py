@@ -6,7 +6,7 @@ import math
 
 import numpy as np
 import pytest
-from coding import coded
+from instruments.coding import coded
 from scipy import linalg, stats
 
 from psgdsim import codecs

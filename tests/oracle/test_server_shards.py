@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from fault_cases import BASE
+from builders.fault_cases import BASE
 
 import psgdsim
 

@@ -6,7 +6,7 @@ import jax
 import ml_dtypes
 import numpy as np
 import pytest
-from coding import coded, decoded, vector_of
+from instruments.coding import coded, decoded, vector_of
 
 from psgdsim import codecs
 from psgdsim.cli.verify.codecs import decode_many, gaussian

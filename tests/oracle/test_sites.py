@@ -6,8 +6,8 @@ import json
 
 import numpy as np
 import pytest
+from builders.site_files import DATA, SITES, PlainFedAvg, probabilities, read_rows, scenario, write_rows, write_sites
 from PIL import Image
-from site_files import DATA, SITES, PlainFedAvg, probabilities, read_rows, scenario, write_rows, write_sites
 
 import psgdsim
 from psgdsim.cli.verify.checks import at_most

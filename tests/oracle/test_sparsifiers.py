@@ -6,7 +6,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
-from coding import Ends, normals
+from instruments.coding import Ends, normals
 
 from psgdsim.codecs import random_k, selection, threshold, top_k
 from psgdsim.codecs.indices import IndexCoding

@@ -7,7 +7,7 @@ from typing import Any
 import jax
 import numpy as np
 import pytest
-from by_hand import vector
+from ground_truth.by_hand import vector
 
 from psgdsim.cli.verify.checks import at_most
 from psgdsim.scenario import from_dict

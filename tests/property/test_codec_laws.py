@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
-from codec_table import ROWS, CodecRow, check_row
+from ground_truth.codec_table import ROWS, CodecRow, check_row
 
 from psgdsim import codecs
 

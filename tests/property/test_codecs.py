@@ -7,7 +7,7 @@ import itertools
 import jax
 import numpy as np
 import pytest
-from codec_table import QUANTIZERS, ROWS
+from ground_truth.codec_table import QUANTIZERS, ROWS
 
 from psgdsim.codecs import Codec, cast, codecs, error_feedback, identity, stateless, top_k
 from psgdsim.testing import check_codec

@@ -19,14 +19,14 @@ from typing import Any
 
 import numpy as np
 import pytest
-from combinations import Draw, draw, is_accepted, plain_scenario
-from divided_steps import IN_JAX, IN_PYTORCH, on_chat
-from drawn_jobs import by_group_clock, by_messages
-from early_storage import store_early
-from ignored_keys import OF_SCENARIO, ignored_keys
-from run_folders import assert_same_results, retimed
-from script_records import alike, call, run_record, work
-from survival import may_fail
+from builders.divided_steps import IN_JAX, IN_PYTORCH, on_chat
+from builders.script_records import alike, call, run_record, work
+from draws.combinations import Draw, draw, is_accepted, plain_scenario
+from draws.drawn_jobs import by_group_clock, by_messages
+from draws.ignored_keys import OF_SCENARIO, ignored_keys
+from draws.survival import may_fail
+from instruments.early_storage import store_early
+from instruments.run_folders import assert_same_results, retimed
 
 import psgdsim
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
@@ -461,7 +461,7 @@ def test_parts_with_python_state_keep_every_law(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     strategy = {"kind": "fedavg", "local_steps": 1, "selection": "a_turn", "client_weights": "equal"}
     parts = {
-        "plugins": ["stateful_parts"],
+        "plugins": ["own_parts.stateful_parts"],
         "faults": [{"kind": "byzantine", "ranks": [0], "attack": "a_growing_noise"}],
     }
     _check_laws(Case(plain_scenario(3) | {"seed": 0, "strategy": strategy} | parts, tmp_path), monkeypatch, capsys)
@@ -469,7 +469,7 @@ def test_parts_with_python_state_keep_every_law(tmp_path, monkeypatch, capsys):
 
 @pytest.mark.extra
 def test_a_server_rule_in_pytorch_keeps_every_law(tmp_path, monkeypatch, capsys):
-    own = pytest.importorskip("own_server_rule")
+    own = pytest.importorskip("own_parts.own_server_rule")
     monkeypatch.chdir(tmp_path)
     parts = {"plugins": [own.__name__], "model": {"kind": f"{own.__name__}.on_digits"}, "data": {"kind": "digits"}}
     strategy = {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 2}
@@ -519,5 +519,5 @@ def test_a_key_has_an_effect_or_a_warning(strategy, key):
 
 def test_the_search_finds_a_key_that_is_ignored_without_a_warning(monkeypatch):
     monkeypatch.setattr("psgdsim.scenario.warnings.rules.idle_key_warnings", lambda _: ())
-    monkeypatch.setattr("ignored_keys.SITUATIONS", [{}])
+    monkeypatch.setattr("draws.ignored_keys.SITUATIONS", [{}])
     assert ignored_keys({"strategy": {"kind": "pa"}}, ["server_rate", "strategy.period"]) == ["server_rate"]

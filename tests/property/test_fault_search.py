@@ -9,7 +9,7 @@ import os
 from dataclasses import replace
 
 import pytest
-from churn import STRATEGIES, spec
+from builders.churn import STRATEGIES, spec
 
 import psgdsim
 from psgdsim.cli import main

@@ -1,7 +1,7 @@
 """What a program hands over is all that it needs to go on; `check_strategy` finds out where it is not."""
 
-import handing_over  # noqa: F401 - registers it
 import pytest
+from rank_plugins import handing_over  # noqa: F401 - registers it
 
 from psgdsim.core import run_checkpoints
 from psgdsim.testing import check_strategy

@@ -13,10 +13,10 @@ from unittest import mock
 import numpy as np
 import pytest
 import simpy
-from fair_rates import maxmin
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from link_usage import link_usage
+from instruments.fair_rates import maxmin
+from instruments.link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim import simulate_flows

@@ -5,9 +5,9 @@ from __future__ import annotations
 import jax
 import numpy as np
 import pytest
-from coding import normals
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from instruments.coding import normals
 
 from psgdsim import codecs
 from psgdsim.base.errors import CodecError

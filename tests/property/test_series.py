@@ -10,7 +10,7 @@ import pytest
 import simpy
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from link_usage import link_usage
+from instruments.link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.link_stats import LinkSeries

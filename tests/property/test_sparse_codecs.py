@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from codec_table import QUANTIZERS, ROWS
+from ground_truth.codec_table import QUANTIZERS, ROWS
 
 from psgdsim.testing import check_codec
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from variants import built_in_variants
+from builders.variants import built_in_variants
 
 from psgdsim.base.errors import Interrupted
 from psgdsim.strategies.base import Strategy, register_strategy

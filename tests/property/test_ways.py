@@ -13,8 +13,8 @@ from typing import Any
 
 import numpy as np
 import pytest
-from drawn_jobs import by_group_clock
-from run_folders import assert_same_results, retimed
+from draws.drawn_jobs import by_group_clock
+from instruments.run_folders import assert_same_results, retimed
 
 import psgdsim
 from psgdsim.runs.results.summary import summarize

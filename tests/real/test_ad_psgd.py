@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from fault_cases import BASE
-from patience import PATIENT
+from builders.fault_cases import BASE
+from builders.patience import PATIENT
 
 import psgdsim
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.real
 # Noise sets the ranks apart in the first step; after it, the learning rate is so small that they only average.
 APART = {
     **BASE,
-    "plugins": ["watched_gossip"],
+    "plugins": ["rank_plugins.watched_gossip"],
     "strategy": {"kind": "watched_ad_psgd"},
     "model": {"kind": "quadratic", "dim": 1, "noise": 50.0},
     "optimizer": {

@@ -11,11 +11,11 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-import low_limits
 import numpy as np
 import pytest
-from combinations import Draw, is_accepted
-from patience import HEARTBEAT_TIMEOUT
+from builders.patience import HEARTBEAT_TIMEOUT
+from draws.combinations import Draw, is_accepted
+from rank_plugins import low_limits
 
 import psgdsim
 from psgdsim.core import run_checkpoints
@@ -45,7 +45,7 @@ def is_for_an_engine(scenario: dict[str, Any]) -> bool:
 def twins(tmp_path, monkeypatch):
     """Return a function that runs a scenario in both modes; the real run resumes from a checkpoint halfway."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("PYTHONPATH", str(Path(low_limits.__file__).parent), prepend=os.pathsep)
+    monkeypatch.setenv("PYTHONPATH", str(Path(low_limits.__file__).parents[1]), prepend=os.pathsep)
 
     def run(drawn: dict[str, Any], collectives: str) -> tuple[psgdsim.RunResult, psgdsim.RunResult]:
         scenario = drawn | {

@@ -8,7 +8,7 @@ import sys
 from types import SimpleNamespace
 
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
 import psgdsim
 from psgdsim.real.worker import compile_turns
@@ -26,7 +26,7 @@ input()
 def test_each_program_of_a_first_run_is_compiled_once(tiny, tmp_path, monkeypatch):
     monkeypatch.setenv("PSGDSIM_CACHE_DIR", str(tmp_path / "cache"))
     monkeypatch.setenv("COMPILATIONS", str(tmp_path / "compilations"))
-    psgdsim.run({**tiny, **PATIENT, "plugins": ["count_compilations"]}, mode="real", out=tmp_path / "run")
+    psgdsim.run({**tiny, **PATIENT, "plugins": ["rank_plugins.count_compilations"]}, mode="real", out=tmp_path / "run")
     programs = list(tmp_path.glob("cache/*/*-cache"))
     assert len((tmp_path / "compilations").read_text().split()) == len(programs) > 1
 

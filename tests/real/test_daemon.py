@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
 import psgdsim
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from fault_cases import BASE
-from patience import PATIENT
+from builders.fault_cases import BASE
+from builders.patience import PATIENT
 
 import psgdsim
 

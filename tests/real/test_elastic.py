@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from churn import PAIRS, scenario, spec, views
+from builders.churn import PAIRS, scenario, spec, views
 
 import psgdsim
 from psgdsim.real.launchers import namespaces

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 from typer.testing import CliRunner
 
 import psgdsim

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from fault_table import Cell, try_out
+from clusters.fault_table import Cell, try_out
 
 
 @pytest.mark.real

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from by_hand import SCENARIO, TOP_K
-from patience import PATIENT
+from builders.patience import PATIENT
+from ground_truth.by_hand import SCENARIO, TOP_K
 
 import psgdsim
 

@@ -14,7 +14,7 @@ SPARSE = {"kind": "numpy_sparse"}
 @pytest.fixture
 def base(tiny, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    return tiny | {"world_size": 2, "execution": "exact", "plugins": ["host_codecs"]}
+    return tiny | {"world_size": 2, "execution": "exact", "plugins": ["own_parts.host_codecs"]}
 
 
 def outcome(run):

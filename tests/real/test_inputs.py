@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from churn import scenario
+from builders.churn import scenario
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kill_points import listing
-from patience import PATIENT
+from builders.patience import PATIENT
+from instruments.kill_points import listing
 
 import psgdsim
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from loco_runs import SCENARIO
-from patience import PATIENT
+from builders.loco_runs import SCENARIO
+from builders.patience import PATIENT
 
 import psgdsim
 

@@ -1,8 +1,8 @@
 """Machines that round differently train together."""
 
 import pytest
-from patience import PATIENT
-from rounding_otherwise import ERROR
+from builders.patience import PATIENT
+from rank_plugins.rounding_otherwise import ERROR
 
 import psgdsim
 
@@ -10,7 +10,11 @@ import psgdsim
 @pytest.mark.real
 def test_replicas_drift_for_one_period_only_and_send_the_bytes_of_a_simulation(tiny, tmp_path):
     tiny |= {"world_size": 4, "max_steps": 7, "model": {"kind": "quadratic", "dim": 8}, "data": {"kind": "none"}}
-    tiny |= {"batch_size": 1, "plugins": ["rounding_otherwise"], "real": {"adopt_every": 2, **PATIENT["real"]}}
+    tiny |= {
+        "batch_size": 1,
+        "plugins": ["rank_plugins.rounding_otherwise"],
+        "real": {"adopt_every": 2, **PATIENT["real"]},
+    }
     tiny["topology"]["multicast"] = "unicast"
     real = psgdsim.run(tiny, mode="real", out=tmp_path / "real")
     rows = zip(*(real.steps[name].tolist() for name in ("rank", "step", "drift")), strict=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from naive_methods import curve, scenario
+from own_parts.naive_methods import curve, scenario
 
 import psgdsim
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from node_laws import LAWS, LOSS_LAWS
-from patience import PATIENT
+from builders.patience import PATIENT
+from ground_truth.node_laws import LAWS, LOSS_LAWS
 
 import psgdsim
 
@@ -13,7 +13,7 @@ def scenario(law, multicast="unicast", **changes):
     return {
         "name": f"law-{law}"[:60],
         "world_size": 3,
-        "plugins": ["node_laws"],
+        "plugins": ["ground_truth.node_laws"],
         "model": {"kind": "quadratic", "dim": 2},
         "data": {"kind": "none"},
         "batch_size": 1,
@@ -68,7 +68,7 @@ def test_the_simulator_multicasts(multicast, tmp_path):
 @pytest.mark.parametrize("law", LOSS_LAWS)
 def test_the_simulator_obeys_the_laws_of_losses(law, tmp_path):
     faults = [{"kind": "crash", "rank": 1, "at": "1 s"}]
-    crashing = loss_scenario(law, "node_laws", faults=faults)
+    crashing = loss_scenario(law, "ground_truth.node_laws", faults=faults)
     result = psgdsim.run(crashing, mode="sim", out=tmp_path / "run")
     assert list(result.steps["rank"][result.steps["step"] == 3]) == [0, 2]
 
@@ -76,6 +76,6 @@ def test_the_simulator_obeys_the_laws_of_losses(law, tmp_path):
 @pytest.mark.real
 @pytest.mark.parametrize("law", LOSS_LAWS)
 def test_real_mode_obeys_the_laws_of_losses(law, tmp_path):
-    result = psgdsim.run(loss_scenario(law, "lost_rank"), mode="real", out=tmp_path / "run")
+    result = psgdsim.run(loss_scenario(law, "rank_plugins.lost_rank"), mode="real", out=tmp_path / "run")
     assert list(result.steps["rank"][result.steps["step"] == 3]) == [0, 2]
     assert "rank 1 is lost: " in (result.folder / "log.txt").read_text()

@@ -6,7 +6,7 @@ import importlib
 import subprocess
 
 import pytest
-from own_code import CODEC, HALVED, SCENARIO, bits, workspace, write
+from harness.own_code import CODEC, HALVED, SCENARIO, bits, workspace, write
 
 import psgdsim
 from psgdsim.runs.results.identity import read_identity

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from patience import HEARTBEAT_TIMEOUT
-from small_scenario import SMALL
+from builders.patience import HEARTBEAT_TIMEOUT
+from builders.small_scenario import SMALL
 
 import psgdsim
 from psgdsim.real.coordinator import rendezvous

@@ -4,7 +4,7 @@ import json
 import shutil
 
 import pytest
-from small_scenario import SMALL
+from builders.small_scenario import SMALL
 from typer.testing import CliRunner
 
 import psgdsim
@@ -15,7 +15,7 @@ from psgdsim.runs.replay import Divergence
 
 pytestmark = pytest.mark.real
 
-BASE = {**SMALL, "world_size": 2, "plugins": ["unruly"]}
+BASE = {**SMALL, "world_size": 2, "plugins": ["rank_plugins.unruly"]}
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
 import psgdsim
 from psgdsim.base.errors import RankFailed
@@ -150,7 +150,11 @@ def test_a_checkpoint_of_ranks_that_run_freely_has_the_evaluations_before_it(tmp
 def test_checkpointing_a_strategy_that_provides_no_state_fails(tmp_path: Path) -> None:
     strategy = {"kind": "handing_over", "flaw": "hands over nothing"}
     with pytest.raises(RankFailed, match="the strategy cannot be saved: its program hands no state to"):
-        psgdsim.run({**SCENARIO, "strategy": strategy, "plugins": ["handing_over"]}, mode="real", out=tmp_path / "run")
+        psgdsim.run(
+            {**SCENARIO, "strategy": strategy, "plugins": ["rank_plugins.handing_over"]},
+            mode="real",
+            out=tmp_path / "run",
+        )
 
 
 def test_shares_that_were_under_way_are_sent_again(tmp_path: Path) -> None:

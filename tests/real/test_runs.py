@@ -15,7 +15,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from addresses import needs_ipv6
+from harness.marks import needs_ipv6
 
 from psgdsim.base.errors import Deadlock, Interrupted, RankFailed, ScenarioError, StrategyError
 from psgdsim.base.output.log import messages_to

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from patience import HEARTBEAT_TIMEOUT
-from small_scenario import SMALL
+from builders.patience import HEARTBEAT_TIMEOUT
+from builders.small_scenario import SMALL
 
 import psgdsim
 from psgdsim.base.errors import RankFailed
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.real
 
 def run(tmp_path, sync="bsp", on_peer_loss="fail", kind="parameter_server", check=True, parameters=None, **changes):
     strategy = {"kind": kind, "sync": sync, "on_peer_loss": on_peer_loss, **(parameters or {})}
-    scenario = {**SMALL, "strategy": strategy, "plugins": ["dying_server"], **changes}
+    scenario = {**SMALL, "strategy": strategy, "plugins": ["rank_plugins.dying_server"], **changes}
     return psgdsim.run(scenario, mode="real", out=tmp_path / "run", check=check)
 
 
@@ -229,7 +229,7 @@ def test_the_next_worker_that_joins_by_hand_takes_the_rank_that_was_lost(tmp_pat
     strategy = {"kind": "returning_quickly"}
     real = {"processes": "manual", "heartbeat_timeout": HEARTBEAT_TIMEOUT}
     result = psgdsim.run(
-        {**SMALL, "strategy": strategy, "plugins": ["dying_server"], "real": real},
+        {**SMALL, "strategy": strategy, "plugins": ["rank_plugins.dying_server"], "real": real},
         mode="real",
         out=tmp_path / "run",
         announce=join,

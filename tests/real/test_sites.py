@@ -5,9 +5,9 @@ from __future__ import annotations
 import signal
 
 import pytest
-from patience import PATIENT
-from site_deployment import TIMEOUT, Deployment
-from site_files import DATA, FEDAVG, MARKER, SEXES, SITES, SPECIES, edit_site, scenario, set_cell, write_sites
+from builders.patience import PATIENT
+from builders.site_files import DATA, FEDAVG, MARKER, SEXES, SITES, SPECIES, edit_site, scenario, set_cell, write_sites
+from clusters.site_deployment import TIMEOUT, Deployment
 
 import psgdsim
 

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from churn import scenario, spec, views
-from patience import HEARTBEAT_TIMEOUT
+from builders.churn import scenario, spec, views
+from builders.patience import HEARTBEAT_TIMEOUT
 
 import psgdsim
 from psgdsim.core import run_checkpoints
@@ -134,7 +134,7 @@ def test_a_spare_takes_a_lost_rank_and_the_others_rejoin_a_run_that_needs_all(cl
 @pytest.fixture
 def run_bad(tmp_path: Path) -> Callable[..., psgdsim.RunResult]:
     def run(**settings: Any) -> psgdsim.RunResult:
-        more = {"world_size": 3, "max_steps": 6, "plugins": ["bad_machine"], "real": PATIENT}
+        more = {"world_size": 3, "max_steps": 6, "plugins": ["rank_plugins.bad_machine"], "real": PATIENT}
         return psgdsim.run(
             scenario({"kind": "bad_machine", **settings}, **QUICK, **more), mode="real", out=tmp_path, check=False
         )

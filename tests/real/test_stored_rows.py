@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
 import psgdsim
 from psgdsim.core import run_checkpoints
@@ -37,7 +37,11 @@ def lines(folder):
 
 
 def test_a_checkpoint_of_format_2_resumes_with_its_rows_and_the_next_has_only_a_link(tmp_path):
-    shutil.unpack_archive(Path(__file__).parents[1] / "support" / "real_run_of_0_18_0.tar.xz", tmp_path, filter="data")
+    shutil.unpack_archive(
+        Path(__file__).parents[1] / "support" / "earlier_releases" / "real_run_of_0_18_0.tar.xz",
+        tmp_path,
+        filter="data",
+    )
     before = lines(tmp_path)
     summary = psgdsim.load_run(tmp_path).summary | {"machines": [f"10.0.0.{n} (node{n}, process 7)" for n in (1, 2)]}
     (tmp_path / "summary.json").write_text(json.dumps(summary))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
 import psgdsim
 from psgdsim.report.explain import explain

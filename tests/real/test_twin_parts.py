@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from small_scenario import SMALL
+from builders.small_scenario import SMALL
 
 import psgdsim
 
@@ -16,14 +16,14 @@ TWINS = {
     },
     "a state past an outer optimizer": {
         "strategy": {"kind": "diloco", "period": 2, "outer_optimizer": {"kind": "adam", "learning_rate": 0.01}},
-        "plugins": ["library_models"],
+        "plugins": ["own_parts.library_models"],
         "model": {"kind": "centred_for_test"},
         "data": {"kind": "table"},
     },
     "schedule-free, a state, streamed rows": {
         "optimizer": {"kind": "schedule_free"},
         "strategy": {"kind": "all_reduce"},
-        "plugins": ["library_models"],
+        "plugins": ["own_parts.library_models"],
         "model": {"kind": "centred_for_test", "state": "recomputed"},
         "data": {"kind": "table", "stream": True},
     },

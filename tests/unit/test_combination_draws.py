@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from combinations import NOT_DRAWN, Draw, draw, is_valid, plain_scenario
-from drawn_parts import built_in, schema_of
-from survival import may_fail
+from draws.combinations import NOT_DRAWN, Draw, draw, is_valid, plain_scenario
+from draws.drawn_parts import built_in, schema_of
+from draws.survival import may_fail
 
 from psgdsim.base.errors import Deadlock, PeerLost
 from psgdsim.scenario.json_schema import json_schema

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
-from documented import names_in
+from snapshots.documented import names_in
 
 ROOT = Path(__file__).parents[2]
 REEXPORTING = [
@@ -47,7 +47,7 @@ def _unresolved(names: Iterable[str]) -> list[str]:
 
 
 def test_names_that_a_release_has_documented_resolve() -> None:
-    names = (ROOT / "tests/support/released_names.txt").read_text(encoding="utf-8").split()
+    names = (ROOT / "tests/support/snapshots/released_names.txt").read_text(encoding="utf-8").split()
     assert "psgdsim.real.launch.kept_template" in names
     assert _unresolved(names) == []
 
@@ -80,7 +80,7 @@ def test_public_modules_are_attributes_of_the_package_and_do_not_import_jax() ->
 
 
 def test_the_public_interface_equals_its_snapshot() -> None:
-    script = ROOT / "tests/support/public_interface.py"
+    script = ROOT / "tests/support/snapshots/public_interface.py"
     # A new process, because other tests register parts of their own.
     current = subprocess.check_output([sys.executable, script], cwd=ROOT, text=True)
     snapshot = script.with_suffix(".txt").read_text(encoding="utf-8")

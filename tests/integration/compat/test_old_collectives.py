@@ -1,6 +1,6 @@
 """Simulations of 0.10.0 resume, although other collectives are computed without their messages now.
 
-`support/simulations_of_0_10_0.tar.xz` has three runs of two steps, without their `link_series.csv`: a plain ring, one
+`simulations_of_0_10_0.tar.xz` has three runs of two steps, without their `link_series.csv`: a plain ring, one
 of 17 ranks with `double_buffer`, and an elastic one with a crash.
 """
 
@@ -15,7 +15,7 @@ import pytest
 
 import psgdsim
 
-ARCHIVE = Path(__file__).parents[2] / "support" / "simulations_of_0_10_0.tar.xz"
+ARCHIVE = Path(__file__).parents[2] / "support" / "earlier_releases" / "simulations_of_0_10_0.tar.xz"
 
 
 @pytest.mark.parametrize(("name", "is_from_start"), [("ring", False), ("double", False), ("drop", True)])

@@ -1,6 +1,6 @@
 """Run folders and checkpoints that earlier versions have written open whole.
 
-`support/written_by_0_1_0.tar.xz` holds what the first release, ca439c6, has written: runs in both modes, of several
+`written_by_0_1_0.tar.xz` holds what the first release, ca439c6, has written: runs in both modes, of several
 models, and one that failed; and a checkpoint of format 1.
 """
 
@@ -18,7 +18,7 @@ import psgdsim
 from psgdsim.base.arrays import trees
 from psgdsim.base.io import checkpoint
 
-ARCHIVE = Path(__file__).parents[2] / "support" / "written_by_0_1_0.tar.xz"
+ARCHIVE = Path(__file__).parents[2] / "support" / "earlier_releases" / "written_by_0_1_0.tar.xz"
 FIRST = (
     "rank",
     "step",

@@ -1,10 +1,10 @@
 """Real runs of earlier releases resume, whatever the strategies' attributes are called now.
 
-`support/real_checkpoints.tar.xz` holds, by release, a real run of each component that saves state: its scenario and its
+`real_checkpoints.tar.xz` holds, by release, a real run of each component that saves state: its scenario and its
 checkpoints after steps 4 and 8. `elastic/` has whole folders of 0.2.0, in which rank 0 is down at the checkpoint and
 returns right after it; those named `resumed` were extended to 10 steps by that release, and recorded.
 
-`support/elastic_record_of_0_5_0.tar.xz` is a recorded run of `sgp` with error feedback, in which rank 0 leaves and
+`elastic_record_of_0_5_0.tar.xz` is a recorded run of `sgp` with error feedback, in which rank 0 leaves and
 returns.
 """
 
@@ -15,7 +15,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from churn import views
+from builders.churn import views
 
 import psgdsim
 from psgdsim import scenario
@@ -35,7 +35,9 @@ ELASTIC = ["diloco", "streaming_diloco"]
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
     folder = tmp_path_factory.mktemp("old")
-    shutil.unpack_archive(Path(__file__).parents[2] / "support" / "real_checkpoints.tar.xz", folder, filter="data")
+    shutil.unpack_archive(
+        Path(__file__).parents[2] / "support" / "earlier_releases" / "real_checkpoints.tar.xz", folder, filter="data"
+    )
     return folder
 
 
@@ -96,7 +98,7 @@ def test_the_copy_for_a_new_member_is_the_same_frame(name, old):
 
 def test_a_replay_resets_error_feedback_and_loses_push_weight_as_the_release_did(tmp_path):
     """Its factors are powers of two, so the compiler's flags do not change its bits."""
-    archive = Path(__file__).parents[2] / "support" / "elastic_record_of_0_5_0.tar.xz"
+    archive = Path(__file__).parents[2] / "support" / "earlier_releases" / "elastic_record_of_0_5_0.tar.xz"
     shutil.unpack_archive(archive, tmp_path, filter="data")
     assert psgdsim.replay(tmp_path).params_sha256 == psgdsim.load_run(tmp_path).summary["params_sha256"]
 

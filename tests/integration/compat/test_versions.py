@@ -209,7 +209,7 @@ def test_only_an_outdated_run_says_that_it_continues_under_the_corrected_rules()
 
 
 def test_the_releases_that_share_a_version_are_told_apart(old):
-    archive = Path(__file__).parents[2] / "support" / "sweeps_and_checkpoints_of_0_1_0.tar.xz"
+    archive = Path(__file__).parents[2] / "support" / "earlier_releases" / "sweeps_and_checkpoints_of_0_1_0.tar.xz"
     shutil.unpack_archive(archive, "early", filter="data")
     assert psgdsim.compare("early/sweep").remarks == ()
     assert "0.1.0 (1 run), 0.1.0 before 7c463f5 (2 runs)" in psgdsim.compare("early/sweep", old).remarks[0]

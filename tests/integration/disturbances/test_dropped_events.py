@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from fault_cases import BASE
+from builders.fault_cases import BASE
 
 import psgdsim
 from psgdsim.scenario.experiment import Experiment

@@ -7,7 +7,7 @@ import signal
 
 import numpy as np
 import pytest
-from churn import STRATEGIES, scenario, spec, views
+from builders.churn import STRATEGIES, scenario, spec, views
 
 import psgdsim
 from psgdsim.base.errors import RankFailed, ScenarioError

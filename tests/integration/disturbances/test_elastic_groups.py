@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from churn import PAIRS, scenario, spec, views
-from drawn_jobs import by_group_clock, by_messages
+from builders.churn import PAIRS, scenario, spec, views
+from draws.drawn_jobs import by_group_clock, by_messages
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError

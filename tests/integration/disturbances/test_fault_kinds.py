@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import pytest
-from fault_cases import BASE, faults_of, simulate
+from builders.fault_cases import BASE, faults_of, simulate
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 
 import pytest
-from churn import PAIRS, scenario, spec
-from drawn_jobs import by_group_clock, by_messages
+from builders.churn import PAIRS, scenario, spec
+from draws.drawn_jobs import by_group_clock, by_messages
 
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build

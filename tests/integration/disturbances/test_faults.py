@@ -9,7 +9,7 @@ import subprocess
 import sys
 
 import pytest
-from fault_cases import BASE
+from builders.fault_cases import BASE
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from fault_cases import BASE, BIG, faults_of, only, simulate, simulation
+from builders.fault_cases import BASE, BIG, faults_of, only, simulate, simulation
 
 import psgdsim
 from psgdsim.base.errors import PeerLost

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import simpy
-from fault_cases import BASE, BIG, WORK, faults_of, only, simulate
+from builders.fault_cases import BASE, BIG, WORK, faults_of, only, simulate
 
 from psgdsim.base.errors import Deadlock, PeerLost
 from psgdsim.sim.disturbances.partitions import PartitionTracker

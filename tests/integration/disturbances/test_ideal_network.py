@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 import simpy
-from fault_cases import simulate
-from link_usage import link_usage
+from builders.fault_cases import simulate
+from instruments.link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.network import SimNetwork

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from fault_cases import only, simulate
+from builders.fault_cases import only, simulate
 
 from psgdsim.base.errors import PeerLost
 from psgdsim.core.mailbox import Mailbox, PeerLoss, PendingReceive

@@ -6,7 +6,7 @@ import json
 import math
 
 import pytest
-from churn import scenario, spec
+from builders.churn import scenario, spec
 
 import psgdsim
 from psgdsim.core.views.downtimes import DowntimeLog, WorkerDowntime

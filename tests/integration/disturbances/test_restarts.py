@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 
 import pytest
-from churn import scenario, spec, views
+from builders.churn import scenario, spec, views
 from matplotlib.figure import Figure
 
 import psgdsim

@@ -46,7 +46,7 @@ def frozen_noise() -> Codec:
 @pytest.fixture
 def base(tiny, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    return tiny | {"plugins": ["host_codecs"], "strategy": {"kind": "all_reduce"}, "codec": SPARSE}
+    return tiny | {"plugins": ["own_parts.host_codecs"], "strategy": {"kind": "all_reduce"}, "codec": SPARSE}
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
-from own_code import CODEC, HALVED, SCENARIO, bits, cell, workspace
+from harness.own_code import CODEC, HALVED, SCENARIO, bits, cell, workspace
 
 import psgdsim
 from psgdsim import scenario

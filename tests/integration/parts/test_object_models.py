@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import jax.numpy as jnp
 import numpy as np
-import plugin_models
 import pytest
+from own_parts import plugin_models
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError
@@ -47,7 +47,7 @@ def test_module_parameters_give_the_same_bits_and_bytes_in_real_mode(tiny, tmp_p
     changes = {
         "model": {"kind": "module_for_test"},
         "strategy": {"kind": "parameter_server"},
-        "plugins": ["plugin_models"],
+        "plugins": ["own_parts.plugin_models"],
         "execution": "exact",
     }
     simulated = psgdsim.run({**tiny, **changes}, out=tmp_path / "sim")

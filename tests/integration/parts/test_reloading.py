@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from own_code import CODEC, HALVED, SCENARIO, bits, cell, workspace, write
+from harness.own_code import CODEC, HALVED, SCENARIO, bits, cell, workspace, write
 
 import psgdsim
 from psgdsim import scenario

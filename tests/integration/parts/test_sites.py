@@ -9,8 +9,19 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from builders.site_files import (
+    DATA,
+    FEDAVG,
+    MARKER,
+    SITES,
+    SPECIES,
+    edit_site,
+    scenario,
+    set_cell,
+    write_rows,
+    write_sites,
+)
 from PIL import Image
-from site_files import DATA, FEDAVG, MARKER, SITES, SPECIES, edit_site, scenario, set_cell, write_rows, write_sites
 
 import psgdsim
 from psgdsim.cli import main

@@ -261,7 +261,9 @@ def test_an_aggregation_keeps_its_momentum(aggregation, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     rule = {"kind": "a_momentum", "is_in_place": aggregation == "in place"}
     rule = {"kind": "bucketing", "then": rule} if aggregation == "inside bucketing" else rule
-    scenario = BASE | _fedavg(aggregation=rule) | {"checkpoint": {"every": "1 step"}, "plugins": ["stateful_parts"]}
+    scenario = (
+        BASE | _fedavg(aggregation=rule) | {"checkpoint": {"every": "1 step"}, "plugins": ["own_parts.stateful_parts"]}
+    )
     half = psgdsim.run(scenario, overrides={"max_steps": 2}, quiet=True)
     run = psgdsim.resume(half.folder, overrides={"max_steps": 5}, quiet=True)
     for array in run.params.values():
@@ -290,7 +292,7 @@ def test_a_selection_with_state_in_its_factory_runs_until_a_checkpoint_would_los
 def test_the_states_of_a_selection_and_an_attack_are_resumed(mode, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     faults = [{"kind": "byzantine", "ranks": [0], "attack": "a_growing_noise"}]
-    scenario = BASE | {"checkpoint": {"every": "1 step"}, "plugins": ["stateful_parts"], "faults": faults}
+    scenario = BASE | {"checkpoint": {"every": "1 step"}, "plugins": ["own_parts.stateful_parts"], "faults": faults}
     whole = psgdsim.run(scenario | _fedavg(selection="round_robin", client_fraction=0.67), quiet=True)
     half = psgdsim.run(scenario | _fedavg(selection="a_turn"), mode=mode, overrides={"max_steps": 2}, quiet=True)
     resumed = psgdsim.resume(half.folder, overrides={"max_steps": 4}, quiet=True)

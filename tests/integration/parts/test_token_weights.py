@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from divided_steps import IN_JAX, chat_file, on_chat, one_step
+from builders.divided_steps import IN_JAX, chat_file, on_chat, one_step
 
 
 @pytest.mark.parametrize(

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import jax
 import numpy as np
-import plugin_models  # noqa: F401 - registers the models
 import pytest
-from codec_table import ROWS
-from variants import VARIANTS
+from builders.variants import VARIANTS
+from ground_truth.codec_table import ROWS
+from own_parts import plugin_models  # noqa: F401 - registers the models
 
 import psgdsim
 
@@ -58,7 +58,7 @@ def test_every_codec_returns_the_types_it_was_given(row):
 
 @pytest.mark.real
 def test_mixed_dtypes_give_the_same_bits_and_bytes_in_real_mode(tiny, tmp_path):
-    scenario = {**tiny, "model": {"kind": "typed_for_test", "bias": "float32"}, "plugins": ["plugin_models"]}
+    scenario = {**tiny, "model": {"kind": "typed_for_test", "bias": "float32"}, "plugins": ["own_parts.plugin_models"]}
     simulated = psgdsim.run({**scenario, "execution": "exact"}, out=tmp_path / "sim").summary
     real = psgdsim.run(scenario, out=tmp_path / "real", mode="real").summary
     assert real["params_sha256"] == simulated["params_sha256"]

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-SCRIPT = Path(__file__).parents[2] / "support" / "run_in_a_fork.py"
+SCRIPT = Path(__file__).parents[2] / "support" / "instruments" / "run_in_a_fork.py"
 
 
 def test_a_simulation_in_a_fork_is_the_same_as_anywhere_else(tmp_path):

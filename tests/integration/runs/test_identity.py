@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from finished_run import SCENARIO, write_run
+from builders.finished_run import SCENARIO, write_run
 
 import psgdsim
 from psgdsim import scenario
@@ -197,7 +197,7 @@ def test_what_if_starts_from_the_scenario_as_it_was_written(tiny, tmp_path, chan
 @pytest.fixture
 def old(tmp_path, monkeypatch):
     """Runs with checkpoints and a record, and a sweep, as commit bba5c55 wrote them; with their data and scenario."""
-    archive = Path(__file__).parents[2] / "support" / "sweeps_and_checkpoints_of_0_1_0.tar.xz"
+    archive = Path(__file__).parents[2] / "support" / "earlier_releases" / "sweeps_and_checkpoints_of_0_1_0.tar.xz"
     shutil.unpack_archive(archive, tmp_path, filter="data")
     monkeypatch.chdir(tmp_path)
     return tmp_path

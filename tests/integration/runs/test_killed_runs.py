@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kill_points import kill_points, listing
+from instruments.kill_points import kill_points, listing
 
 import psgdsim
 from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError

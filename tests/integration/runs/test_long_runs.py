@@ -2,10 +2,10 @@
 
 import shutil
 
-import churn
 import numpy as np
 import pytest
-from early_storage import store_early
+from builders import churn
+from instruments.early_storage import store_early
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import matplotlib.pyplot as plt
 import pytest
-from finished_run import write_run
+from builders.finished_run import write_run
 
 import psgdsim
 from psgdsim.report import plot_timeline, rows_per_second

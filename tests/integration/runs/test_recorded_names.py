@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
 import psgdsim
 from psgdsim.core import columns

@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from types import SimpleNamespace
 
 import pytest
-from keeping_containers import assert_continues, containers_after
+from own_parts.keeping_containers import assert_continues, containers_after
 
 import psgdsim
 from psgdsim.base.state.snapshots import ObjectSnapshotter

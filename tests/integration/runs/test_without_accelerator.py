@@ -8,9 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
-PROGRAM = Path(__file__).parents[2] / "support" / "with_an_accelerator.py"
+PROGRAM = Path(__file__).parents[2] / "support" / "instruments" / "with_an_accelerator.py"
 
 
 @pytest.mark.real

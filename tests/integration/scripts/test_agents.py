@@ -10,7 +10,7 @@ from queue import SimpleQueue
 
 import psutil
 import pytest
-from systems import needs_unix
+from harness.marks import needs_unix
 
 import psgdsim
 from psgdsim import scenario

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from systems import needs_unix
+from harness.marks import needs_unix
 
 import psgdsim
 from psgdsim import scenario

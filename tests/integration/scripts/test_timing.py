@@ -6,8 +6,8 @@ import itertools
 import math
 
 import pytest
+from builders.script_records import MB, alike, call, rank_record, record_of, run_record, work
 from msgspec import structs
-from script_records import MB, alike, call, rank_record, record_of, run_record, work
 
 from psgdsim.report.explain import what_if
 from psgdsim.scripts.record import (

@@ -7,7 +7,7 @@ import math
 
 import numpy as np
 import pytest
-from script_records import MB, alike, call, run_record, scenario_of, work
+from builders.script_records import MB, alike, call, run_record, scenario_of, work
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError, ScenarioError

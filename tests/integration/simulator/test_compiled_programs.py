@@ -6,7 +6,7 @@ from typing import Any
 
 import jax
 import pytest
-from variants import Variant, built_in_variants
+from builders.variants import Variant, built_in_variants
 
 from psgdsim.base.xla.jit import compile_clock
 from psgdsim.cli.verify.execution import small_scenario

@@ -7,7 +7,7 @@ from functools import partial
 import jax
 import numpy as np
 import pytest
-from early_storage import store_early
+from instruments.early_storage import store_early
 
 import psgdsim
 from psgdsim.scenario.experiment import build

@@ -10,9 +10,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import device_runs
 import numpy as np
 import pytest
+from instruments import device_runs
 
 NUM_DEVICES = 4
 TOLERANCE = 1e-5

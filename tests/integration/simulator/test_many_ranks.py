@@ -6,7 +6,7 @@ import signal
 from typing import get_args
 
 import pytest
-from drawn_jobs import by_messages
+from draws.drawn_jobs import by_messages
 
 import psgdsim
 from psgdsim import collectives

@@ -7,7 +7,7 @@ import json
 import weakref
 
 import pytest
-from run_folders import assert_same_results, retimed
+from instruments.run_folders import assert_same_results, retimed
 
 import psgdsim
 from psgdsim.runs import strategy_workload

@@ -11,7 +11,7 @@ import sys
 
 import numpy as np
 import pytest
-from systems import needs_unix
+from harness.marks import needs_unix
 
 import psgdsim
 from psgdsim.base.errors import Deadlock, ProgramError, PsgdsimError, StrategyError
@@ -267,7 +267,7 @@ def test_a_multicast_to_nobody_costs_no_bytes():
 @pytest.mark.parametrize("multicast", ["native", "relay"])
 def test_the_laws_of_nodes_hold_however_the_network_multicasts(multicast):
     changes = {
-        "plugins": ["node_laws"],
+        "plugins": ["ground_truth.node_laws"],
         "strategy": {"kind": "node_law", "law": "all"},
         "topology": {**QUADRATIC["topology"], "bandwidth": "1 Gbit/s", "multicast": multicast},
         "max_steps": 1,

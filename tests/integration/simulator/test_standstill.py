@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 
 import pytest
-from fault_cases import BASE, simulate
+from builders.fault_cases import BASE, simulate
 
 from psgdsim.base.errors import Interrupted, Standstill
 from psgdsim.core.node import Kernel

@@ -6,7 +6,7 @@ import itertools
 
 import numpy as np
 import pytest
-from fault_cases import BASE, only, simulate
+from builders.fault_cases import BASE, only, simulate
 
 import psgdsim
 from psgdsim.base.units import TIME, horizon

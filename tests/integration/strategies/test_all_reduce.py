@@ -82,7 +82,7 @@ def test_more_micro_batches_than_rows_are_one_clear_error(tiny, tmp_path):
 
 @pytest.mark.parametrize("settings", [{"bucket_size": "1 B"}, {"double_buffer": True}])
 def test_an_update_that_is_not_finite_is_named_by_step_and_leaf(settings, tiny, tmp_path):
-    tiny |= {"world_size": 2, "batch_size": 1, "epochs": 1, "max_steps": None, "plugins": ["overflowing"]}
+    tiny |= {"world_size": 2, "batch_size": 1, "epochs": 1, "max_steps": None, "plugins": ["own_parts.overflowing"]}
     tiny |= {"data": {"kind": "none", "num_samples": 32}, "model": {"kind": "overflowing_of_a_test"}}
     with pytest.raises(CodecError, match=r"rank [01], step (\d|1[0-6]): the update of wild has NaN or infinity in it"):
         run(tiny | {"codec": {"kind": "cast", "dtype": "bfloat16"}}, tmp_path / "run", **settings)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
-from fault_cases import BASE
+from builders.fault_cases import BASE
 
 import psgdsim
 from psgdsim.base.errors import CodecError, ScenarioError

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from by_hand import SCENARIO, TOP_K
-from fault_cases import BASE
+from builders.fault_cases import BASE
+from ground_truth.by_hand import SCENARIO, TOP_K
 
 import psgdsim
 from psgdsim.base.errors import PeerLost, ScenarioError

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from paired_code import STEP_SECONDS, with_straggler
+from own_parts.paired_code import STEP_SECONDS, with_straggler
 
 import psgdsim
 from psgdsim.report import series

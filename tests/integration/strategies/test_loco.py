@@ -7,7 +7,7 @@ import math
 import jax
 import numpy as np
 import pytest
-from loco_runs import NBYTES, SCENARIO, WORKERS, run
+from builders.loco_runs import NBYTES, SCENARIO, WORKERS, run
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.scenario import from_dict

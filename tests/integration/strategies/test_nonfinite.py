@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from patience import PATIENT
+from builders.patience import PATIENT
 
 import psgdsim
 from psgdsim.base.errors import CodecError, PsgdsimError
@@ -22,7 +22,7 @@ def run(tmp_path, mode="sim", **changes):
         "strategy": {"kind": "parameter_server"},
         "codec": {"kind": "cast", "dtype": "bfloat16"},
         "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
-        "plugins": ["overflowing"],
+        "plugins": ["own_parts.overflowing"],
         "epochs": 1,
         "evaluate": {"every": None},
         **changes,

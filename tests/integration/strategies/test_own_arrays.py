@@ -7,7 +7,7 @@ import json
 import jax
 import numpy as np
 import pytest
-from naive_methods import READS, curve, gradient, initial, scenario
+from own_parts.naive_methods import READS, curve, gradient, initial, scenario
 
 import psgdsim
 from psgdsim import collectives

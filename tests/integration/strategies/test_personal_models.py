@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from by_hand import CLASSES, SCENARIO
-from run_folders import retimed
+from ground_truth.by_hand import CLASSES, SCENARIO
+from instruments.run_folders import retimed
 from safetensors.numpy import load_file
 
 import psgdsim

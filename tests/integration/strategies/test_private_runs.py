@@ -6,7 +6,7 @@ import csv
 import sys
 
 import pytest
-from by_hand import SCENARIO
+from ground_truth.by_hand import SCENARIO
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError, ScenarioError

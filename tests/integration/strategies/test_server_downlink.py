@@ -5,7 +5,7 @@ from __future__ import annotations
 import jax
 import numpy as np
 import pytest
-from fault_cases import BASE, simulate
+from builders.fault_cases import BASE, simulate
 
 import psgdsim
 from psgdsim import codecs

@@ -7,7 +7,7 @@ import json
 import matplotlib as mpl
 import numpy as np
 import pytest
-from fault_cases import BASE
+from builders.fault_cases import BASE
 
 import psgdsim
 from psgdsim import report

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from variants import VARIANTS
+from builders.variants import VARIANTS
 
 import psgdsim
 from psgdsim.codecs import Codec, register_codec

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from churn import PAIRS, scenario, spec
+from builders.churn import PAIRS, scenario, spec
 
 import psgdsim
 from psgdsim.report.html import answers

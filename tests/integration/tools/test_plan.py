@@ -126,7 +126,9 @@ def test_a_plan_says_where_runs_fail_and_where_faults_come_too_late(tiny, tmp_pa
 @pytest.mark.real
 def test_a_plan_of_an_earlier_release_opens_and_continues(tmp_path, monkeypatch):
     """The archive has a scenario, and its plan over two latencies as 7c463f5 wrote it, without the plots."""
-    shutil.unpack_archive(Path(__file__).parents[2] / "support" / "plan_of_7c463f5.tar.xz", tmp_path, filter="data")
+    shutil.unpack_archive(
+        Path(__file__).parents[2] / "support" / "earlier_releases" / "plan_of_7c463f5.tar.xz", tmp_path, filter="data"
+    )
     monkeypatch.chdir(tmp_path)
     assert any("plan.csv has its answer" in remark for remark in psgdsim.compare("plan").remarks)
     with Path("plan/plan.csv").open(newline="") as file:

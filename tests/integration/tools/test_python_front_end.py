@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from finished_run import write_run
-from sized_scenario import SIZED
+from builders.finished_run import write_run
+from builders.sized_scenario import SIZED
 
 import psgdsim
 from psgdsim.cli import main

@@ -6,8 +6,8 @@ import math
 from dataclasses import replace
 
 import pytest
-from finished_run import SCENARIO, write_run
-from sized_scenario import SIZED
+from builders.finished_run import SCENARIO, write_run
+from builders.sized_scenario import SIZED
 
 import psgdsim
 from psgdsim.errors import PsgdsimError

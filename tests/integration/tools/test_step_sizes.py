@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from small_scenario import SMALL
+from builders.small_scenario import SMALL
 
 import psgdsim
 from psgdsim.report.compare.step_sizes import updates_per_step

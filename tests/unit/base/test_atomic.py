@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from systems import needs_linux, needs_unix
+from harness.marks import needs_linux, needs_unix
 
 from psgdsim.base.io.atomic import write_atomically
 

@@ -9,7 +9,7 @@ from collections import Counter
 from unittest.mock import Mock
 
 import pytest
-from systems import needs_linux
+from harness.marks import needs_linux
 
 from psgdsim import scenario
 from psgdsim.base.output.log import messages_to

@@ -8,7 +8,7 @@ import sys
 import zlib
 from itertools import cycle
 
-from systems import needs_unix
+from harness.marks import needs_unix
 
 from psgdsim.base.xla.compile_cache import evict_oldest, remove_damaged
 

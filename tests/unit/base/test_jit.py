@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import pytest
-from systems import needs_unix
+from harness.marks import needs_unix
 
 from psgdsim.base.xla.jit import compile_cache_root
 

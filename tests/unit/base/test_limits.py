@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from systems import needs_linux
+from harness.marks import needs_linux
 
 from psgdsim.base.system import affinity, control_groups, limits
 

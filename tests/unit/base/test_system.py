@@ -14,7 +14,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from systems import needs_linux
+from harness.marks import needs_linux
 
 import psgdsim
 from psgdsim.base.system import children, event_loop, locks, memory, pid, processes, signals

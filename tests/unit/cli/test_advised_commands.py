@@ -4,7 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from finished_run import write_run
+from builders.finished_run import write_run
 
 import psgdsim
 from psgdsim.base.errors import Interrupted

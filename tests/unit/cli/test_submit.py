@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from systems import needs_unix
+from harness.marks import needs_unix
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import jax
 import numpy as np
 import pytest
-from host_codecs import Sparse
+from own_parts.host_codecs import Sparse
 
 from psgdsim import codecs
 from psgdsim.cli.codecs.bench import measure_all

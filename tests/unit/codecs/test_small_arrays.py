@@ -5,7 +5,7 @@ from __future__ import annotations
 import jax
 import numpy as np
 import pytest
-from codec_table import ROWS
+from ground_truth.codec_table import ROWS
 
 from psgdsim import codecs
 from psgdsim.base.arrays import trees

@@ -8,7 +8,7 @@ import tracemalloc
 from pathlib import Path
 
 import pytest
-from systems import needs_unix
+from harness.marks import needs_unix
 
 from psgdsim.base.errors import DatasetError
 from psgdsim.data.reading.files import DataFile, load_file, read_bounded, search_folders

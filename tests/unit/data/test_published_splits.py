@@ -11,9 +11,9 @@ import numpy as np
 import openpyxl
 import pyarrow
 import pytest
+from harness.marks import needs_unix
 from PIL import Image
 from pyarrow import parquet
-from systems import needs_unix
 
 from psgdsim import data
 from psgdsim.base.errors import DatasetError

@@ -7,7 +7,7 @@ import math
 import jax
 import numpy as np
 import pytest
-from by_hand import SCENARIO, trained
+from ground_truth.by_hand import SCENARIO, trained
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ScenarioError

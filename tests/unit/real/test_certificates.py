@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 from cryptography import x509
+from harness.marks import needs_unix
 from msgspec.structs import replace
-from systems import needs_unix
 
 from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.system.platforms import IS_WINDOWS

@@ -6,8 +6,8 @@ import asyncio
 import socket
 from types import SimpleNamespace
 
-import no_waiting
 import pytest
+from harness import no_waiting
 
 from psgdsim.real.control import messages
 from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel_tasks

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import subprocess
 import sys
@@ -68,7 +69,8 @@ def test_an_interrupt_is_an_event_at_any_time():
     assert run._membership.events.empty()
 
 
-def test_what_a_coordinator_builds_starts_no_backend_of_jax():
-    script = Path(__file__).parents[2] / "support" / "backends.py"
+def test_what_a_coordinator_builds_starts_no_backend_of_jax(monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2] / "support"), prepend=os.pathsep)
+    script = Path(__file__).parents[2] / "support" / "instruments" / "backends.py"
     ended = subprocess.run([sys.executable, script], capture_output=True, text=True, check=False)
     assert (ended.returncode, ended.stderr) == (0, "")

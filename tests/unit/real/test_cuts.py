@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 
-import quiet_group
+from clusters import quiet_group
 
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control import messages

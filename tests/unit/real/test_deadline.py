@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from functools import partial
 from types import SimpleNamespace
 
-from quiet_group import group
+from clusters.quiet_group import group
 
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control import messages

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from quiet_group import group
+from clusters.quiet_group import group
 
 from psgdsim.real.coordinator import health
 

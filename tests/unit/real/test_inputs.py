@@ -7,8 +7,8 @@ import logging
 import sys
 from types import ModuleType
 
-import quiet_group
-from churn import scenario
+from builders.churn import scenario
+from clusters import quiet_group
 
 from psgdsim.base.output.log import messages_to
 from psgdsim.real import inputs

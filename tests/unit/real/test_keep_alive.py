@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 
-import no_waiting
 import pytest
+from harness import no_waiting
 
 from psgdsim.core import wire
 from psgdsim.real.net.connection import Connection

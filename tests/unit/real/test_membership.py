@@ -6,10 +6,10 @@ import asyncio
 import logging
 from types import SimpleNamespace
 
-import no_waiting
 import pytest
-import quiet_group
-from quiet_group import member
+from clusters import quiet_group
+from clusters.quiet_group import member
+from harness import no_waiting
 
 from psgdsim.base.errors import PsgdsimError, RankFailed
 from psgdsim.base.output.log import messages_to

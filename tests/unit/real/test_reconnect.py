@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 import math
 
-import no_waiting
 import pytest
-import quiet_group
+from clusters import quiet_group
+from harness import no_waiting
 
 from psgdsim import __version__
 from psgdsim.base.errors import ProtocolError

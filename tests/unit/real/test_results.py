@@ -7,9 +7,9 @@ import signal
 from types import SimpleNamespace
 
 import msgspec
-import no_waiting
 import pytest
-import quiet_group
+from clusters import quiet_group
+from harness import no_waiting
 
 from psgdsim.base.errors import RankFailed
 from psgdsim.core.trace import RankLog

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
-from addresses import needs_ipv6
+from harness.marks import needs_ipv6
 
 from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.output.log import messages_to

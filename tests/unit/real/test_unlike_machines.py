@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-import quiet_group
+from clusters import quiet_group
 
 from psgdsim.base.errors import StrategyError
 from psgdsim.core.stop_rules import Schedule

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from quiet_group import group
+from clusters.quiet_group import group
 
 from psgdsim.base.errors import RankFailed
 from psgdsim.core.views.groups import RankGroups

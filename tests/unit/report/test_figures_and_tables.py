@@ -10,7 +10,7 @@ from pathlib import Path
 
 import matplotlib.pyplot as plt
 import pytest
-from finished_run import SCENARIO, write_run
+from builders.finished_run import SCENARIO, write_run
 
 import psgdsim
 from psgdsim.base.io.csv_files import rows_to_csv

@@ -9,7 +9,7 @@ import re
 from pathlib import Path
 
 import pytest
-from finished_run import SCENARIO, write_run
+from builders.finished_run import SCENARIO, write_run
 
 import psgdsim
 from psgdsim.base.io.csv_files import rows_to_csv

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from finished_run import write_run
+from builders.finished_run import write_run
 from pyarrow import parquet
 
 import psgdsim

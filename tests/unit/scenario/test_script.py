@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import pytest
-from script_records import script_scenario
+from builders.script_records import script_scenario
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError

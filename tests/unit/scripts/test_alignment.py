@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from script_records import MB, call, rank_record, record_of, run_record, work
+from builders.script_records import MB, call, rank_record, record_of, run_record, work
 
 from psgdsim.scripts import rounds, servers
 from psgdsim.scripts.record import LoggedMetrics, RecordedStep, Wait

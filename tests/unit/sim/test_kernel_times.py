@@ -6,7 +6,7 @@ import itertools
 from dataclasses import replace
 
 import numpy as np
-from fault_cases import BASE, only, simulate
+from builders.fault_cases import BASE, only, simulate
 
 from psgdsim.core.node import Kernel
 from psgdsim.scenario import from_dict

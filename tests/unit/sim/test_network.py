@@ -6,7 +6,7 @@ import math
 
 import pytest
 import simpy
-from link_usage import LinkUsage, link_usage
+from instruments.link_usage import LinkUsage, link_usage
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.network_model import NetworkModel

@@ -7,7 +7,7 @@ import math
 import numpy as np
 import pytest
 import simpy
-from link_usage import link_usage
+from instruments.link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.flow_table import Flow

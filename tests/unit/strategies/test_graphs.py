@@ -6,7 +6,7 @@ import math
 
 import numpy as np
 import pytest
-from mixing import second_eigenvalue
+from ground_truth.closed_forms import second_eigenvalue
 
 from psgdsim.strategies.gossip.graphs import (
     MixingGraph,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import networkx as nx
 import pytest
-from network_files import HOSTS, IN_YAML, LINKS, as_graphml, edge_list, graphml, write
+from builders.network_files import HOSTS, IN_YAML, LINKS, as_graphml, edge_list, graphml, write
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import dump, from_dict, load, loads

@@ -6,7 +6,7 @@ import tracemalloc
 from itertools import pairwise
 
 import pytest
-from network_files import LINKS, edge_list, graphml, write
+from builders.network_files import LINKS, edge_list, graphml, write
 
 from psgdsim.topologies import custom
 from psgdsim.topologies.network_file import MAX_NBYTES

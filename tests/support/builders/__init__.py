@@ -1,0 +1,1 @@
+"""Builders of test inputs: scenarios, run folders, script records and data files."""

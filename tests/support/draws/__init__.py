@@ -1,0 +1,1 @@
+"""Scenarios and jobs drawn from a seed, for the combinations test and the group clock."""

@@ -1,0 +1,1 @@
+"""The environment of tests: marks, compiler flags, forked commands, isolation and a virtual clock."""

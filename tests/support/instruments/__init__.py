@@ -1,0 +1,1 @@
+"""Tools that drive or observe one piece of psgdsim, some of them in a new process."""

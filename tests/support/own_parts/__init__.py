@@ -1,0 +1,1 @@
+"""Models, codecs, strategies and training steps, written as users write their own."""

@@ -1,0 +1,1 @@
+"""Recorded names, figures and results, with the code that measures them again."""
