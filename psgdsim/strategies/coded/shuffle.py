@@ -35,9 +35,12 @@ def coded_shuffle(
     for any K and r, and is the only code here that needs no equal bits between machines.
 
     With `ccdc`, ranks sum the gradients of their blocks, cut the sums into K shards and exchange the missing shards as
-    XORs of raw float bits. This code trains J = C(K, r+1) models at once, or one if r = K-1. docs/coded_shuffle.md
-    compares the codes. All gain most where the network copies multicasts (`topology.multicast: native` or `relay`).
-    None takes a codec; `gradient_coding` with `pieces` does.
+    XORs of raw float bits. This code trains J = C(K, r+1) models at once, or one if r = K-1. Each subset of r+1 ranks
+    has a model, whose batch is cut into r+1 blocks. Each block is on all of these ranks but one. Rank q sums shard q of
+    each model, and multicasts its sums.
+
+    All codes gain most where the network copies multicasts (`topology.multicast: native` or `relay`). None takes a
+    codec; `gradient_coding` with `pieces` does. docs/gradient_coding.md says when a code pays.
 
     Wire size: with `linear`, 1/r of a gradient per rank. With `ccdc`, (1 - r/K)(r + 1)/r times the values wanted; each
     packet also contains a 4-byte checksum for each of its r terms, which detects damaged packets and ranks whose
