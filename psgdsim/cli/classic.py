@@ -40,11 +40,12 @@ ServerCodec = Annotated[
     typer.Option(
         "--server-codec",
         "--server_codec",
-        help="Use a parameter server with these replies: simple, grad, dc, or a codec such as sgq.",
+        help="Use a parameter server that replies with parameters (simple), their differences (grad), or differences "
+        "in a codec such as sgq; dc is dc-asgd.",
     ),
 ]
 LearnRate = Annotated[float, typer.Option("--learn-rate", "--learn_rate", help="The learning rate of SGD.")]
-EpochsOption = Annotated[int, typer.Option("--epochs", min=1, help="Passes over the training data.")]
+EpochsOption = Annotated[int, typer.Option("--epochs", min=1, help="Passes over the training data; rounds in fed-avg.")]
 PortOption = Annotated[
     int, typer.Option("--working-ports", "--working_ports", min=1, max=65535, help="The port to listen on.")
 ]
@@ -92,8 +93,8 @@ def server(
 ) -> None:
     """Wait for clients and train with them, or simulate that.
 
-    The flags describe the experiment. Start the clients with `psgdsim client`, here or on other machines.
-    A parameter server runs on this machine, and needs no client.
+    The flags describe the experiment, whose model is an MLP with two hidden layers of 128 units. Start the clients with
+    `psgdsim client`, here or on other machines. A parameter server runs on this machine, and needs no client.
     """
     from psgdsim.scenario.parallel_sgd import MethodOptions
 

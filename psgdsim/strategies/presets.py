@@ -1,4 +1,4 @@
-"""Strategy names from the Parallel-SGD platform (2019 to 2021). docs/details/parallel_sgd.md has the full list."""
+"""Strategy names from the Parallel-SGD platform (2019 to 2021). docs/parallel_sgd.md has the full list."""
 
 from __future__ import annotations
 
