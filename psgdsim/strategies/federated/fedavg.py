@@ -103,7 +103,8 @@ def fedavg(
     and `evals.csv` has the `epsilon` spent.
 
     A step of the server is a round. In `steps.csv` the server's rows have the number of `clients` whose updates were
-    used and the number of updates `dropped` so far; a client has one row for each update that it sent.
+    used and the number of updates `dropped` so far; a client has one row for each update that it sent. With
+    `evaluate.per_worker`, that row's `own_test_accuracy` is the client's score before the server averages.
 
     Bytes per step: 2 C K m per round, and the same again for control variates, which are not encoded.
 

@@ -79,7 +79,8 @@ def decoupled_diloco(
     Note:
         In the paper, the quorum counts reports, and fragments are fetched afterwards. Here the quorum counts fragments,
         so a slow link delays no other worker. In the paper, a merge may take two steps and overlap with the next; here
-        merges are sequential. The paper merges embeddings by their mean; here `merge` applies to all arrays.
+        merges are sequential. The paper merges embeddings by their mean; here `merge` applies to all arrays. A merge
+        overwrites a worker's progress on the fragment in flight, so choose rounds much longer than a round trip.
 
     Args:
         period: local steps between two merges of a fragment, H; more if the network is too slow for that.

@@ -70,7 +70,7 @@ def streaming_diloco(
 
     Note:
         The paper assigns whole transformer blocks round-robin; here arrays are assigned by size, largest first. The
-        paper sends 4 bits per value; here the scenario's `codec` decides, and quantisers need `algorithm: broadcast`.
+        paper sends 4 bits per value; here the scenario's `codec` decides.
         In the paper's example no fragment is sent before step H; here the first is sent at step H / P.
 
     Args:

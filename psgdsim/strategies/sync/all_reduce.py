@@ -63,8 +63,8 @@ def all_reduce(
 ) -> Strategy:
     """Average the gradients of all ranks in every step: synchronous SGD without a server.
 
-    `w <- w - eta sum_b (samples_b / samples) g_b(w)` over all blocks b of samples. docs/details/methods.md lists the
-    time and the bytes of each algorithm.
+    `w <- w - eta sum_b (samples_b / samples) g_b(w)` over all blocks b of samples. docs/strategies.md lists the time
+    of each algorithm.
 
     With `bucket_size`, communication overlaps with the backward pass. A third of the compute time goes to the forward
     pass; the rest is divided among the model's stages by their number of multiplications, from the last stage to the
@@ -77,7 +77,7 @@ def all_reduce(
     is 0 at first and 1 from the third step on.
 
     Bytes per step: 2 (N-1) m for N ranks and m bytes of gradient with `ring` and most others; N (N-1) m with
-    `broadcast` over unicast.
+    `broadcast` over unicast; N m lg N with `recursive_doubling`.
 
     Source: Thakur, Rabenseifner and Gropp, IJHPCA 19(1), 2005; Patarasuk and Yuan, JPDC 69(2), 2009 (ring); Li et al.,
     VLDB 2020, arXiv 2006.15704 (buckets); Li et al., NeurIPS 2018, arXiv 1811.03619 (double buffer: Pipe-SGD, K = 2).
