@@ -62,6 +62,7 @@ def sized(
     Nothing is computed: the results contain no losses, accuracy or parameters, and the model takes no memory. The model
     runs only in simulations, where `compute` sets the time of a gradient. There is no support for codecs whose message
     size depends on the values, such as `qsgd` with `coding: elias`, or strategies that read values, such as `lag`.
+    Without an `optimizer`, the memory and the checkpoints are those of AdamW.
 
     Args:
         parameters: number of parameters.

@@ -39,7 +39,7 @@ def custom(
     placed on the hosts in the listed order. The multicast relay is in the switch nearest to all
     hosts, or in the nearest host if there is no switch.
 
-    A file has at most 8 MiB and is one of these:
+    A file has at most 8 MiB, 100,000 nodes and 100,000 links, and is one of these:
 
     - GraphML (`.graphml`): nodes are hosts, or switches if their attribute `role` is `switch`. Edges may have the
       attributes `bandwidth` and `latency`, texts with units, and `duplex`. Other attributes are ignored, misspelt ones

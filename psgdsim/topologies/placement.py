@@ -17,7 +17,10 @@ from psgdsim.topologies.host_kinds import HostCount, HostKind, HostLayout, apply
 
 
 class Loopback(Section):
-    """The connection between the ranks of one host: one shared link, or a link in and out for each rank."""
+    """The connection between the ranks of one host: one shared link, or a link in and out for each rank.
+
+    With `per_rank`, the CPU time of `message_overhead` and the TCP limit of `loss` also apply per rank, not per host.
+    """
 
     bandwidth: Annotated[Bandwidth, Field(gt=0)] | None = Field(
         default=None,

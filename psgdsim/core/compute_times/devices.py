@@ -59,7 +59,20 @@ DATA_SHEETS: Final[dict[DeviceName, DataSheet]] = {
     "tpu_v4": DataSheet(275e12, 1200e9, 32e9, 270e9, 0.46),
     "tpu_v5e": DataSheet(197e12, 819e9, 16e9, 180e9, 0.6),
 }
-"""docs/details/time.md has the sources."""
+"""The makers' figures, for SXM modules where there is a choice; none was measured.
+
+They come from NVIDIA's data sheets and white papers, AMD's data sheet and Google's Cloud TPU documentation, and for the
+H20 from third parties. They were checked against github.com/stas00/ml-engineering. The peaks assume no sparsity; those
+of the T4 and the V100 are for float16, and those of GeForce cards for sums in float32.
+
+The sources of `utilisation`:
+
+- a100, h100 and their variants with the same peak: llm-foundry's jobs on one machine.
+- v100: Megatron-LM, arXiv 1909.08053. tpu_v4: PaLM, arXiv 2204.02311. tpu_v5e: MaxText's README.
+- h100_pcie, b200, mi300x: the H100's, scaled by the fastest matrix products. h20: the A100's, scaled likewise.
+- rtx4090, l40s: the H100's, scaled by the speeds of github.com/IST-DASLab/llmq for Qwen2.5-1.5B.
+- All others are assumed.
+"""
 
 FLOPS_PER_BYTE: Final = 100
 """The assumed ratio of a bare `rate` to the memory bandwidth; about the median of the data sheets at 40 % of peak."""

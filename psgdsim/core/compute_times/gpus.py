@@ -87,7 +87,12 @@ GPU_SHEETS: Final[Mapping[str, GpuSheet]] = {
         _peaks(float64=163.4, float32=163.4, tf32=653.7, bfloat16=1307, float8=2610), 0.51, 64e9,
     ),
 }  # fmt: skip
-"""By the name in `DATA_SHEETS`; docs/details/time.md has the sources."""
+"""By the name in `DATA_SHEETS`, and from the same data sheets.
+
+They were read in github.com/stas00/ml-engineering, llmq, Lightning's `throughput.py` and printouts of the driver.
+ml-engineering measured the fastest products; those of the A6000, the H100 PCIe and the H20 are from
+github.com/zzc0721/torch-performance-test-data.
+"""
 
 DEFAULT_GPU: Final = "a100"
 """The GPU that a script sees if the scenario names none."""

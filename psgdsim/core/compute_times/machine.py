@@ -52,7 +52,8 @@ def flops(
 
     Args:
         rate: speed that the machine reaches for this kind of work, not its peak; instead of `device`.
-        device: an accelerator, with its peak speed for 16-bit arithmetic; instead of `rate`.
+        device: an accelerator, with its peak speed for 16-bit arithmetic; instead of `rate`. `v100` has 32 GB, and
+            `a10` is not the slower A10G of AWS.
         utilisation: the fraction of the device's peak speed that training reaches; if null, the device's usual one,
             such as 0.4 for `h100` and 0.52 for `a100`.
         tokens: tokens in one worker's batch. If null, a large model has those of the scenario's own batch: `context`

@@ -1,6 +1,6 @@
 """The peak memory of a GPU that trains a transformer: the model's state, the method's, and the activations.
 
-Nothing is fitted; docs/details/time.md derives each term.
+Nothing is fitted. Activations are the 16-bit inputs and outputs of all matrices, as with flash attention.
 """
 
 from __future__ import annotations

@@ -70,7 +70,11 @@ class EstimateMethod(NamedTuple):
 
 
 def _mixed_precision_keys(keys: Mapping[str, Any]) -> dict[str, Any]:
-    """Return PyTorch's usual types: trained parameters are stored in float32, and frozen and gathered in 16 bits."""
+    """Return PyTorch's usual types: trained parameters are stored in float32, and frozen and gathered in 16 bits.
+
+    Source: DDP and `MixedPrecisionPolicy(param_dtype=torch.bfloat16)` of PyTorch 2.13, Accelerate 1.16, and
+    `local_sgd.py` of torchft at 73dafea4.
+    """
     model, strategy = dict(keys["model"]), dict(keys["strategy"])
     if model.get("lora") or model.get("trainable"):
         model.setdefault("frozen_dtype", "bfloat16")

@@ -1,4 +1,8 @@
-"""Link statistics from the loads of collectives; each load, or part of one, is spread evenly over its span."""
+"""Link statistics from the loads of collectives; each load, or part of one, is spread evenly over its span.
+
+Outages, slowdowns and freezes move a collective's bytes to the rest of its span, and bytes that overfill a bin move to
+the neighbouring bins.
+"""
 
 from __future__ import annotations
 
