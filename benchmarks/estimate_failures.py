@@ -1,5 +1,8 @@
 """An estimate of three unequal sites with stragglers or failures, against long runs of its rows' scenarios.
 
+Either 1 % of each GPU's steps take three times as long, or each GPU fails once in 10 days. Young's interval and Daly's
+efficiency are printed beside the estimate.
+
 python benchmarks/estimate_failures.py [--days N] [--method NAME ...]
 """
 

@@ -11,6 +11,7 @@ PyTorch; `--jax` takes psgdsim's own instead. The rows are:
 - `saved_4`: that with four ranks.
 
 Each is the median over `--turns`, in which the programs take turns. `ratio` is DDP's seconds over psgdsim's.
+psgdsim evaluates only 8 samples, at the end, and its heartbeat timeout is 60 s instead of 10 s.
 
     python benchmarks/real/two_hosts.py [--millions 100] [--turns 3] [--rows sums,plain,saved,saved_4]
                                         [--programs ddp,tcp,gloo] [--jax]
