@@ -2,6 +2,7 @@
 
 Each file (see `psgdsim.checkpoint`) stores each distinct array once. The metadata holds the tree structure.
 The rows of steps and evaluations grow with a run, so checkpoints share the rows through links into one `RowFile`.
+A checkpoint holds the rows that are not in that file yet, and counts as damaged if the linked rows are.
 """
 
 from __future__ import annotations

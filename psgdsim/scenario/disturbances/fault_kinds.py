@@ -193,8 +193,9 @@ def cut(
 ) -> Fault:
     """Cut links, or some ranks from all others; messages wait, as with TCP, and arrive after the cut.
 
-    Ranks that are separated for longer than `real.heartbeat_timeout` lose each other for good (`PeerLost`), as in real
-    mode.
+    Ranks that are separated for longer than `real.heartbeat_timeout` lose each other (`PeerLost`), as in real mode.
+    That is permanent unless the strategy drops or awaits workers. A rank that cannot reach the relay of multicasts
+    loses all its peers.
 
     Args:
         links: the links, by name or pattern.
@@ -341,7 +342,8 @@ def availability(
 
     The file has counts of machines over time, or the events or outages of single machines. With counts, the highest
     ranks leave first. The last state holds after the file's end.
-    The run prints how the file was read.
+    The run prints how the file was read. With `columns`, a table or a JSON list of objects has one of three sets of
+    columns: `node`, `start` and `end`; `time`, `node` and `state`; or `time` and `count`.
 
     Args:
         path: a table with the columns `t,worker,up`, `time,event,node`, `node,start,end` or `time,count`; or a trace
@@ -354,7 +356,8 @@ def availability(
             InfiniteHBD's, and `s` otherwise.
         replace_after: with named machines, the time until a worker that lost its machine may take a free one; `never`
             keeps each worker on one machine. Null for 1 min with `add` and `remove`, and `never` otherwise.
-        workers_per_machine: how many consecutive ranks share a machine of the trace.
+        workers_per_machine: how many consecutive ranks share a machine of the trace, and so fail together. It does not
+            change the topology.
         columns: the file's own titles for `time`, `count`, `node`, `state`, `start` or `end`, such as
             `{start: failed at}`. A list of columns for `count` is summed. Other columns are ignored.
         where: only read the rows with these values in these columns, such as `{System: 20}`.
@@ -463,7 +466,8 @@ def byzantine(
     An `attack` replaces this. `label_flip` changes the workers' training data. `alie`, `ipm` and `mimic` see the honest
     updates of the same step, at no cost in messages: the faulty workers compute and send as usual, and the server
     replaces the faulty workers' decoded updates before aggregating. In a step without honest updates, nothing is
-    replaced.
+    replaced. The attackers' samples are then never used; to divide all samples among n honest workers, make these the
+    first ranks, and set `data.partition: {kind: repeated, distinct: n}`.
 
     Args:
         ranks: the faulty workers.

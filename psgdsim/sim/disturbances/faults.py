@@ -48,7 +48,7 @@ class _ScheduledAction(NamedTuple):
 class SimFaultInjector:
     """The injector of a run's faults. Overlapping faults all apply: a rank is back when the last has ended.
 
-    `num_events` grows when a fault begins or ends.
+    No fault stops a rank once the final model exists. `num_events` grows when a fault begins or ends.
     """
 
     def __init__(self, cluster: SimCluster, programs: _ProgramControl) -> None:
