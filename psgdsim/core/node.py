@@ -37,6 +37,8 @@ MAX_CHAINED: Final = 64
 class Kernel:
     """A deterministic function of values and plain numbers that a program passes to `Node.compute`.
 
+    Create a kernel once, outside the program, as in `Kernel("outer_step", jax.jit(outer_step))`.
+
     Args:
         name: the name in traces and errors.
         function: the function to run; use `jax.jit` for a compiled kernel.
@@ -328,6 +330,8 @@ class Node(FastPaths, ABC):
     async def restore(self, state: PyTree) -> Any:
         """Return the initial state: `state` in a new run, or the state passed to `checkpoint` in a resumed run.
 
+        The result has numpy arrays or PyTorch tensors where `state` has them.
+
         Args:
             state: the initial state of a new run.
         """
@@ -366,7 +370,8 @@ class Node(FastPaths, ABC):
             models: the parameters of each model that is trained, usually one.
             state: everything else that the next step depends on, so that the run can be saved and resumed: a pytree
                 like a payload, which may also contain named tuples, sets, `deque`, `Counter`, `defaultdict` and
-                `OrderedDict`. A program retrieves the state with `restore` before the first step.
+                `OrderedDict`. A program retrieves the state with `restore` before the first step. The position in the
+                data follows from the seed and the step, as do the random numbers of the task's kernels.
 
         Returns:
             True to continue, False to end; in lock step, all ranks get the same answer.

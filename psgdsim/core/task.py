@@ -159,6 +159,8 @@ class Task:
     def blocks(self, num_blocks: int) -> SampleOrder:
         """Partition the training samples into blocks; `ids(step, block)` gives a block's samples in one step.
 
+        `shard(block)` gives the ids of all samples of a block.
+
         Args:
             num_blocks: the number of blocks per step, which together have `global_rows` samples.
 

@@ -394,6 +394,9 @@ class Setup:
 class Model:
     """A model; every function is pure and can be jitted.
 
+    The parameters may be any pytree, including an equinox module. Codecs, strategies and `params.npz` see such an
+    object as a dict of its arrays, and anything else in it is constant. Arrays keep their dtypes in messages.
+
     The flat keywords of earlier releases, such as `is_language=True`, still work.
 
     Args:

@@ -236,13 +236,15 @@ class Recovery:
     """A strategy's response to the loss of a worker.
 
     Args:
-        survives_loss: whether the programs continue without the lost worker.
+        survives_loss: whether the programs continue without the lost worker, by catching `PeerLost`. A rank that comes
+            back starts its program again from the first line.
         awaits_lost: whether the programs wait for the worker instead; the run fails if the worker does not return.
         needs_all: the reason to show when losing a rank ends the run.
         elasticity: set by `elastic`, whose programs consult a coordinator about the members.
         invariant: `(states)` -> a description of the flaw, or None. The function gets the states that all members
             passed to `Node.checkpoint` after one step, by `node.rank` and with numpy arrays. Only the search for faults
-            calls it, for strategies in lock step without servers.
+            calls it, for strategies in lock step without servers. In `sgp`, for example, the push weights must add up
+            to the number of members.
         group: the number of neighbouring ranks that can only train together, if that exceeds the group of
             `Models.shard`. With `elastic`, the ranks of a group leave and join together, and may exchange messages in
             local steps.
@@ -292,8 +294,10 @@ class Engines:
 
     Args:
         vectorized: whether all workers run the same operations on their own data. Control flow and peers must not
-            depend on the rank, which may only be passed to `SampleOrder.ids`, `pick` or a kernel. A simulation may then
-            run the program once for all workers (see `per_rank`). The simulation detects a violation, but must then
+            depend on the rank, which may only be passed to `SampleOrder.ids`, `psgdsim.per_rank.pick` or a kernel.
+            Workers send only to servers or join a collective, and do one thing at a time. A server receives from
+            `range(node.world_size)` with `recv_each`, and replies with `send_each`. No program reads a number or the
+            time. A simulation may then run the program once for all workers. It detects a violation, but must then
             restart.
         arrivals_first: set only if the programs do exactly what `AsyncUpdates` describes. A simulation may then compute
             the result without running the programs.
