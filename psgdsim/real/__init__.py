@@ -4,5 +4,5 @@ The `coordinator` starts one `worker` process per rank through `launchers`, and 
 channel. Workers exchange payloads with each other through `net`, or through torch.distributed (`engine`). They report
 step rows, checkpoints and final models to the coordinator. `doctor` checks machines before a run.
 
-Read `coordinator.run` first, then `worker.main`.
+Read `coordinator.run` first, then `worker.main`; README.md has the protocols that span modules.
 """

@@ -4,7 +4,7 @@
 event-driven engine, `simulation` connects one `node` per rank to the `clock`, the `network` and the `disturbances`,
 which decide when things happen, and to a backend in `values`, which computes the numbers. `group_clock` is a faster
 clock for workers in lock step, and `composition` joins either clock with the values of `vectorized`. `arrivals_first`
-serves asynchronous servers. Read `simulation` first.
+serves asynchronous servers. Read `simulation` first; README.md has the decisions that span modules.
 """
 
 from psgdsim.sim.network.flows import simulate_flows
