@@ -21,6 +21,7 @@ def certs(
     """Make certificates that encrypt real runs.
 
     Only machines with a certificate from the same DIR can join. Repeat the command to add machines.
+    Certificates cannot be revoked; to exclude a machine, use a new DIR.
     """
     from psgdsim.real.net.certificates import make_certificates
     from psgdsim.real.net.tls import CERTS_VARIABLE

@@ -46,6 +46,7 @@ def doctor(
     """Find out what is wrong with machines before a run.
 
     The check takes about ten seconds, or a minute with --gpu, and suggests a fix for each problem.
+    The exit code is 1 if a run would fail or send through the coordinator, or if a GPU's results differ.
     """
     require_unix("doctor")
     if gpu and (file or hosts or overrides):

@@ -19,7 +19,7 @@ def submit(
         Path | None, typer.Option(metavar="DIR", help="The run folder (default: runs/NAME-real-TIME).")
     ] = None,
     overrides: OverridesOption = None,
-    nodes: Annotated[int | None, typer.Option(min=1, help="Number of machines.")] = None,
+    nodes: Annotated[int | None, typer.Option(min=1, help="Number of machines (default: Slurm chooses).")] = None,
     time: Annotated[str | None, typer.Option(metavar="H:MM:SS", help="The job's time limit.")] = None,
     partition: Annotated[str | None, typer.Option(metavar="NAME", help="The partition of the cluster.")] = None,
     sbatch: Annotated[
@@ -31,6 +31,7 @@ def submit(
     """Submit a real run to Slurm.
 
     Writes a batch file with one task per rank next to the run folder, and prints the job id.
+    The job's output goes to DIR.log. A `hosts.ranks_per_host` above 1 sets the tasks per node.
     """
     from psgdsim import scenario
     from psgdsim.real.launchers.slurm import BatchJob

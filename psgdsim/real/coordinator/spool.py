@@ -1,4 +1,7 @@
-"""Spool the arrays of the ranks' states for a checkpoint: each array is fetched once, straight to disk."""
+"""Spool the arrays of the ranks' states for a checkpoint: each array is fetched once, straight to disk.
+
+The coordinator thus needs little memory, but disk space for one more checkpoint.
+"""
 
 from __future__ import annotations
 

@@ -30,6 +30,7 @@ LARGEST_NBYTES: Final = 2**24
 _NUMBER_NBYTES = 4
 
 ConnectProblem = Literal["", "refused", "filtered", "wrong host", "untrusted", "failed"]
+"""`filtered`: no reply. `wrong host`: another machine or program answers. `untrusted`: a certificate is rejected."""
 
 
 class ConnectResult(msgspec.Struct):

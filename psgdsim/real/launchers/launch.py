@@ -193,6 +193,8 @@ def check_system(num_ranks: int = 1) -> None:
 def kept_template() -> AbstractContextManager[None]:
     """Share one fork server, and thus its imports, among all runs in the block.
 
+    Environment variables that libraries read at import are then fixed for all of these runs.
+
     Example:
         >>> from psgdsim.real import launch
         >>> with launch.kept_template():

@@ -68,12 +68,18 @@ class Replay:
 def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Replay:
     """Replay a recorded real run in this process, in the same order and bit for bit.
 
+    A failed, stopped or killed run is replayed to the end of its record. The record of a resumed run starts at its
+    checkpoint. In a replay, `node.moment()` returns None.
+
     Args:
         folder: the run folder of a run with `real.record`; the folder is only read.
         until: stop when the first counting rank has finished this step; by default at the end of the record.
 
     Returns:
-        The state of the run at that point.
+        The state of the run at that point: `step`, `time` [s], `models`, `params_sha256`, `metrics`, the number of
+        calls of all `kernels`, each rank's `unread` messages, and `processes`. A process has a `rank`, `incarnation`,
+        `status`, `step`, the `state` of its last `node.checkpoint`, and `waits`: the `call`, `place` and local
+        `variables` of each coroutine.
 
     Raises:
         PsgdsimError: the record is missing, is damaged or has no such step, or the replay differs from the record.
