@@ -119,6 +119,7 @@ def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: St
 
     The module is mapped over the axis `batch`. Each call receives one sample, then the state, if any, and `key` if
     `__call__` takes that argument. `inference_mode` is applied, and other training flags are set as in `from_nnx`.
+    `BatchNorm` needs `axis_name="batch"`.
 
     Args:
         make: `(input_shape, num_outputs, key) -> module`.

@@ -44,7 +44,11 @@ class Lora(Settings):
         description="patterns of the matrices to adapt, or `all-linear` for those of all linear layers; null for all "
         "matrices, or for peft's choice in `hugging_face`.",
     )
-    freeze_a: bool = Field(default=False, description="whether A keeps its random start, so that only B is sent.")
+    freeze_a: bool = Field(
+        default=False,
+        description="whether A keeps its random start, so that only B is sent (FFA-LoRA). Averaging B then averages "
+        "A B exactly.",
+    )
     dropout: float = Field(
         default=0.0, ge=0, lt=1, description="the share of A's inputs that training drops, in `hugging_face`."
     )

@@ -82,7 +82,8 @@ def save_model(
 
     The model is built again, so the run's data, plugins and initial weights must be where the scenario says. A folder
     for `transformers` or `peft` also gets the tokenizer or the image processor, and the class names. The export is
-    reloaded with that library, and kept only if the outputs match the trained model's.
+    reloaded with that library, and kept only if the outputs match the trained model's. With `scale_target`, the
+    folder's last layer is changed to give the target itself; where that is not possible, a warning has the formula.
 
     Args:
         folder: the run folder.

@@ -13,7 +13,8 @@ def log(**values: Any) -> None:
     """Report metrics from a script that psgdsim runs; under plain `torchrun`, do nothing.
 
     Each name becomes a column of `evals.csv`, in the row of the last step that has ended, and can be a `target`.
-    If several ranks report a name, the row has the mean over the reporting ranks.
+    If several ranks report a name, the row has the mean over the reporting ranks. The summary's `final` has
+    the last value of each name.
 
     Args:
         values: numbers or tensors with one element. The tools know `train_loss`, `test_loss` and `test_accuracy`

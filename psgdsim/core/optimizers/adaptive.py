@@ -45,6 +45,8 @@ def adam(
 ) -> Optimizer:
     """Scale each coordinate of the step by its running gradient magnitude: Adam.
 
+    It equals `torch.optim.Adam`, also with `weight_decay`.
+
     Source: Kingma and Ba, "Adam: A Method for Stochastic Optimization", ICLR 2015, arXiv 1412.6980.
 
     Args:
@@ -84,7 +86,7 @@ def adamw(
         b1: decay rate of the running mean of gradients.
         b2: decay rate of the running mean of squared gradients.
         eps: added to the denominator for numerical stability.
-        weight_decay: share of the parameters that a step at learning rate 1 removes.
+        weight_decay: share of the parameters that a step at learning rate 1 removes. PyTorch's default is 0.01.
         no_decay: arrays without weight decay: `vectors` for biases and normalisation scales, as GPT-2 is trained, or
             patterns of names as in `trainable`, such as `bias`.
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.

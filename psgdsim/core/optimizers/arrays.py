@@ -32,7 +32,9 @@ class Group(Settings):
     params: Annotated[Patterns, Strict(strict=False), BeforeValidator(_as_list)] = Field(
         description="patterns of names, as in `trainable`; `vectors` stands for all arrays with fewer than two axes."
     )
-    learning_rate: NonNegative | None = Field(None, description="their learning rate, before the schedule.")
+    learning_rate: NonNegative | None = Field(
+        None, description="their learning rate, before the schedule; it is absolute, not a factor."
+    )
     weight_decay: NonNegative | None = Field(None, description="their weight decay.")
 
     def has(self, name: str, leaf: Array) -> bool:

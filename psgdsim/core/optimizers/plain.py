@@ -55,6 +55,8 @@ def momentum(
 ) -> Optimizer:
     """Step along a decaying sum of gradients: m <- momentum * m + g; w <- w - learning_rate * m.
 
+    This is PyTorch's SGD with momentum.
+
     Source: Polyak 1964 (heavy ball); Sutskever et al., ICML 2013, for Nesterov's form.
 
     Args:

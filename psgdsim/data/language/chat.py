@@ -43,7 +43,8 @@ def chat(
     The targets are the tokens of the assistant's turns, including the chat template's end-of-turn text; all other
     targets, and the padding, are -1. Losses and accuracies are means over these tokens. Messages have `role` and
     `content`, or ShareGPT's `from` and `value`; a message with `train: false`, `loss: false` or `weight: 0` is not
-    learnt, nor is a message in a `prompt` column. Columns named `system`, `history` and `tools` are used, too.
+    learnt, nor is a message in a `prompt` column. Columns named `system`, `history` and `tools` are used, too. The
+    answers in `history` are learnt, and a tool's output is not. Samples without an answer within `length` are dropped.
 
     Args:
         path: the file, or a folder of them; those named `test`, or else `validation`, are for testing.

@@ -1,4 +1,8 @@
-"""Render a conversation with a tokenizer's chat template, and locate the answers in the text."""
+"""Render a conversation with a tokenizer's chat template, and locate the answers in the text.
+
+An answer includes the token that ends its turn, whatever the template's `generation` marks say. If turns have no such
+token, as in GLM, it includes the token that opens the next turn.
+"""
 
 from __future__ import annotations
 

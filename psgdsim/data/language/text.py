@@ -66,7 +66,7 @@ def text(
     Tokens are the 256 byte values of the UTF-8 text, or the output of a tokenizer. Row i has the tokens i c to i c + c
     - 1 with c = `context`; the targets are the same tokens shifted by one. Files and folders named `test`, or else
     `validation`, are the test split; without any, the last rows are. Partitions treat the files as classes, or ten
-    segments of a single text.
+    segments of a single text. Each file is tokenized as one text, without special tokens.
 
     Args:
         path: a text file, or a folder whose files are read in the order of their names; null for a synthetic text of

@@ -37,10 +37,15 @@ def from_torch(
     that a plain loop over the worker's stream gets, with separate global generators per worker. A stream is opened
     again for evaluations, in other processes and on resuming, and so must give the same batches each time.
 
+    While a function of the rank is called, the seed is the same for all ranks, so a `random_split` in it splits alike
+    everywhere. A federated client continues its stream in each round. Evaluations read the first pass of each split,
+    up to 16,384 samples or `evaluate.max_rows`.
+
     Args:
         train: a `Dataset`, or a list with one per worker, or a function that returns either when the data is loaded.
             Or streams: a function of the rank that returns an iterable of batches, a list with a `DataLoader` or an
-            `IterableDataset` per worker, or one `IterableDataset`, whose samples are dealt to the workers in turn.
+            `IterableDataset` per worker, or one `IterableDataset`, whose samples are dealt to the workers in turn. At
+            the end of its pass, the samples that do not suffice for all workers are left out.
         test: likewise; None to hold out `test_share` of a map-style `train`. Beside streams, also one `DataLoader`, or
             a function that returns an iterator of batches.
         test_share: share of the samples, a fixed random subset, that is for testing if there is no `test`.

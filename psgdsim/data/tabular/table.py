@@ -59,7 +59,8 @@ def table(
         predict: `class` or `number`; null for classes if the target has texts, or at most 100 different whole numbers.
         leave_out: columns that the model does not see, such as names.
         test_share: share of the rows that is for testing, unless the data has a test split.
-        in_order: test with the last rows, as for measurements over time, instead of rows chosen at random.
+        in_order: test with the last rows, as for measurements over time, instead of rows chosen at random. If the
+            newest row comes first, by a column of dates or one named `time` or `year`, the rows are reversed.
         window: for a time series: the number of preceding rows that the model sees, with their targets, in the shape
             `(window, inputs)`. Implies `in_order`.
         group: a column with each row's group; partitions use it, and the model does not see it. Each group is a
@@ -68,7 +69,8 @@ def table(
         scale_target: also scale a number to predict to mean 0 and variance 1.
         stream: whether to read rows only when a step needs them; null if they would take more than 1 GiB.
         test_path: the file or folder to test with; null for a split in `path`, or else `test_share`.
-        header: whether the first row holds the titles of the columns; null to guess.
+        header: whether the first row holds the titles of the columns; null to guess. Without titles, the columns are
+            named `1`, `2` and so on.
         standardize: scale numbers to mean 0 and variance 1; `false` leaves them as they are.
         text: a column of sentences or documents; its tokens are the only input, for `hugging_face` or `transformer`.
         tokenizer: with `text`: a model's name on the Hugging Face hub, its folder, or its `tokenizer.json`; null for

@@ -117,6 +117,9 @@ def images(
     (`data_batch_1.bin`), arrays such as `x_train.npy`, or a data set saved by Hugging Face's `datasets`. In LEAF's JSON
     files, such as FEMNIST's, the users are the groups.
 
+    Transparent pixels become white, and image files with 16 bits or floats are converted to 8 bits. Arrays are scaled
+    only if they are `uint8`. Labels may be one-hot.
+
     Args:
         path: the folder or file; relative to the working directory.
         size: height and width to which images are resized, with Pillow's bicubic filter; null if all are alike.

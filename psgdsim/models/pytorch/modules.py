@@ -45,7 +45,8 @@ def from_torch(
     """Wrap a `torch.nn.Module` as a model; PyTorch computes the loss and gradient, or a worker's whole round.
 
     Parameters with `requires_grad=False` are frozen. Buffers and frozen parameters that change in training are the
-    model state. Initial weights and dropout follow the scenario's seed.
+    model state. Initial weights and dropout follow the scenario's seed. Tied parameters are sent once. An
+    initialisation from data, as in ActNorm, happens in one call before the training.
 
     Args:
         make: creates the module: `() -> module`, `(num_outputs) -> module`, or `(input_shape, num_outputs) -> module`,
@@ -58,15 +59,21 @@ def from_torch(
             parameters that change too rarely for psgdsim to detect.
         loss: `(module, batch) -> loss`, any PyTorch code. The batch is as from a `DataLoader`, on the module's
             device. The function may return a dict with `loss` and further numbers; an evaluation reports the mean of
-            each over the batches, as `train_NAME` and `test_NAME`.
+            each over the batches, as `train_NAME` and `test_NAME`. It runs in eval mode, on up to 16,384 samples of
+            each split, or `evaluate.max_rows`. A loss that is a sum trains as in your own loop, but is reported as a
+            sum too.
         train: `(module, batches, worker)`, a worker's whole round in any PyTorch code, for strategies with local steps.
             The function trains the module in place, and may return a dict of numbers for `steps.csv`. Time is charged
-            for each batch consumed. See `Batches` and `Worker`.
+            for each batch consumed. See `Batches` and `Worker`. With a `period`, the numbers are in the row of the
+            round's last step but one.
         aggregate: `(module, replies, server)`, a server's step in any PyTorch code, in place of the mean of `fedavg` or
             `fedbuff`. The function changes the module in place, and may return a dict of numbers for `steps.csv`.
-            `train` may then also return tensors, which go to the server. See `Reply` and `Server`.
+            `train` may then also return tensors, which go to the server. See `Reply` and `Server`. The replies are in
+            rank order in `fedavg`; in `fedbuff` they are in the order of arrival, and a client may appear twice. A
+            `server_optimizer` takes the module's change for the mean update.
         evaluate: `(module, batches) -> dict`, the scores of a whole split, in place of the means of `loss`. With a
-            third argument, an `EvaluatedWorker`, it scores each federated client on that client's test samples.
+            third argument, an `EvaluatedWorker`, it scores each federated client on that client's test samples. There
+            are then no `train_` scores.
         optimizer: `(module) -> optimizer`, or a tuple of optimizers and schedulers, in place of the scenario's
             `optimizer`. A second argument without a default gets the scenario's learning rate. The scenario's
             `clip_norm` applies.

@@ -28,6 +28,8 @@ class ClientUpdate(dict[str, Tensor]):
 class Reply:
     """What the server has received from one client.
 
+    `state_dict()` returns the client's model itself: the one that it received, plus `update`.
+
     Attributes:
         rank: the client.
         samples: the size of the client's data, by which FedAvg weights it.
@@ -68,7 +70,8 @@ class Server:
         total_samples: the size of all clients' data.
         learning_rate: the clients' learning rate in this round, as in `Worker`.
         state: a dict that is kept between rounds, and saved with the run. It takes what `Worker.state` takes.
-        broadcast: a dict of the same kind, which goes to each client with the model, and becomes `worker.broadcast`.
+        broadcast: a dict of the same kind, which goes to each client with the model, and becomes `worker.broadcast`. It
+            lasts until you change it.
     """
 
     __slots__ = ("broadcast", "learning_rate", "round", "state", "total_samples", "world_size")

@@ -38,7 +38,8 @@ class LengthOnlyDataset:
 class Batches:
     """The batches of a round or of a split; supports `len` and repeated iteration, like a `DataLoader`.
 
-    Each pass has the same samples in the same order, with newly drawn random transforms.
+    Each pass has the same samples in the same order, with newly drawn random transforms. Each pass takes simulated
+    time, but passes over a list of the batches do not. A round takes the time of at least one batch.
 
     Attributes:
         dataset: has the length of the worker's data or of the split, for code that asks for `len(loader.dataset)`.
@@ -65,6 +66,8 @@ class Batches:
 class Worker:
     """The worker that a `train` function runs on.
 
+    The global random generators of PyTorch, numpy and Python follow the seed, the rank and the round.
+
     Attributes:
         rank: the worker's rank, from 0.
         world_size: the number of workers, including lost workers.
@@ -73,8 +76,9 @@ class Worker:
         num_samples: the size of the worker's data; None for a stream without a length.
         total_samples: the size of all workers' data, or None.
         state: a dict that is kept between this worker's rounds, and saved with the run. Values may be tensors, numpy
-            arrays, numbers and texts, also in dicts, lists and tuples; for a module or an optimizer, store the
-            `state_dict()`.
+            arrays, numbers and texts, also in dicts, lists, tuples, sets, `deque`, `Counter` and `defaultdict`. Code is
+            not saved, so store the `state_dict()` of a module or an optimizer. A tensor cannot be a key.
+        start: a frozen copy of the model that the round began with, in eval mode.
         broadcast: a copy of `server.broadcast`, which came with the model; empty until `aggregate` has filled it.
     """
 

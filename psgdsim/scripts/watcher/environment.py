@@ -1,4 +1,7 @@
-"""The script's environment: the rendezvous that `torchrun` would host, and seeds."""
+"""The script's environment: the rendezvous that `torchrun` would host, and seeds.
+
+The scenario's `seed` seeds PyTorch, numpy and `random`, differently on each rank, unless the script sets its own seed.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Manual updates: made without an optimizer or after an optimizer step, such as local SGD's averaging."""
+"""Manual updates: made without an optimizer or after an optimizer step, such as local SGD's averaging.
+
+A send, reduce or all-reduce between such an update and the next forward pass belongs to the same step. Other calls
+count for the next step.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The losses and metrics that the watcher reads from a script."""
+"""The losses and metrics that the watcher reads from a script.
+
+A step's loss is without `GradScaler`'s factor. For PyTorch's pipelines it is the mean over the micro-batches.
+"""
 
 from __future__ import annotations
 

@@ -38,7 +38,11 @@ def hugging_face(
 
     The data decides the task: data `text` trains a causal language model, a table's `text` column a text classifier,
     and images an image classifier. A classifier gets a new head unless the checkpoint has a head of the right size.
-    Only safetensors are read, and no code of the checkpoint is run.
+    Only safetensors are read, and no code of the checkpoint is run. Hugging Face's cache and variables apply, such as
+    `HF_TOKEN` and `HF_HUB_OFFLINE`.
+
+    Data `chat` trains on the answers, also with T5 or BART, and a numeric target gives a regression. An adapter as
+    `weights` brings peft's settings, such as `use_dora`, `use_rslora` and `modules_to_save`; they are exported again.
 
     Args:
         name: a folder that `save_pretrained` wrote, or a name on the hub, such as `distilbert/distilgpt2`.
