@@ -92,7 +92,7 @@ def _warnings_page() -> str:
     lines = [
         "# Codes of warnings and notes",
         "",
-        "`PSGDSIM_SILENCE` takes these codes; see [warnings and notes](../details/messages.md#warnings-and-notes).",
+        "`PSGDSIM_SILENCE` takes these codes; see [warnings and notes](../troubleshooting.md#warnings-and-notes).",
     ]
     for title, codes in {"Warnings": WARNING_CODES, "Notes": NOTE_CODES}.items():
         lines += ["", f"## {title}", "", "| code | usual key | meaning |", "|---|---|---|"]

@@ -2,7 +2,7 @@
 # See: after 5 epochs, the learning rate 0.5 leads with a test accuracy of 0.95. With 0.001 the model has hardly
 # learned, and with 1.0 it diverges. summary.json has the results of each model. With a redundancy of 6, coded SGD
 # (CCDC) trains one model for each subset of 7 workers, which makes 8 models. Its load, the bytes multicast per byte
-# that the workers need, is exactly 7/24. docs/coded_shuffle.md explains the method.
+# that the workers need, is exactly 7/24. docs/gradient_coding.md explains the method.
 name: ccdc-8-nodes-sweep
 seed: 1
 world_size: 8

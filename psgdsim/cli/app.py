@@ -114,7 +114,10 @@ def worker(
     ] = False,
     rank: Annotated[int | None, typer.Option(min=0, help="The rank to ask for (default: the first free one).")] = None,
     site: Annotated[
-        str | None, typer.Option(metavar="NAME", help="The site whose data is on this machine, one of data.sites.")
+        str | None,
+        typer.Option(
+            metavar="NAME", help="The site whose data is on this machine, one of data.sites; default: PSGDSIM_SITE."
+        ),
     ] = None,
 ) -> None:
     """Join a real run as a worker."""

@@ -36,7 +36,12 @@ def on_host(make: Callable[[], Any], *, arrays: Literal["numpy", "torch"] = "num
     """Create a codec from a class in numpy or PyTorch, which runs uncompiled and may keep state in its attributes.
 
     Each sender has its own object, and each receiver has one for each sender. The methods may change their arguments.
-    The global generators of numpy, PyTorch (CPU) and Python are seeded anew for each message.
+    The global generators of numpy, PyTorch (CPU) and Python are seeded anew for each message. All receivers of a
+    message draw the same numbers in `decode`, and all objects draw the same in `__init__`.
+
+    Attributes may hold numbers, text, arrays, tensors, seeded generators, and containers of these. Create other
+    objects, such as a module and its optimizer, in `__init__`. A call takes about a millisecond and copies the
+    attributes, so keep large constants in a global variable.
 
     Wire size: that of the payload, which may differ from message to message.
 

@@ -613,7 +613,7 @@ def with_tuning(
     Args:
         model: the product of a factory.
         weights: the initial weights: a run folder, an `.npz`, safetensors or PyTorch file, `hf://OWNER/MODEL`, or
-            `zeros`; null for the model's own.
+            `zeros`; null for the model's own. A folder of safetensors files works too.
         trainable: patterns of the parameters to train, such as `[layers.2, "*.bias"]`; all others are frozen.
         lora: low-rank adapters to train, such as `{rank: 8, alpha: 16, targets: [attention]}`; all parameters that
             `trainable` does not name are then frozen.

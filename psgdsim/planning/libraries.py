@@ -1,4 +1,4 @@
-"""The training library that ships a scenario's strategy and codec. docs/details/methods.md has the settings."""
+"""The training library that ships a scenario's strategy and codec. docs/deploying.md has the settings."""
 
 from __future__ import annotations
 

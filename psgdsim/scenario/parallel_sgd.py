@@ -1,7 +1,7 @@
 """The meaning of Parallel-SGD's names, for the flags of `psgdsim server` and for the advice on scenarios.
 
 Five Parallel-SGD options choose the method together. Parallel-SGD's codecs also decide the communication pattern, so
-some codecs are strategies here. docs/details/parallel_sgd.md compares the two platforms.
+some codecs are strategies here. docs/parallel_sgd.md compares the two platforms.
 """
 
 from __future__ import annotations

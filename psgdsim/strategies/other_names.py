@@ -51,7 +51,7 @@ _KIND_ALIASES: Final[dict[str, PartPreset | RejectedAlias]] = {
     ),
     "fednova feddyn fedma fedmd moon ditto pfedme qfedavg fedpaq": RejectedAlias(
         "psgdsim lacks this method; a client's round and the server's step can be your own PyTorch functions "
-        "(docs/training_step.md, docs/server_step.md)"
+        "(docs/training_step.md)"
     ),
     "pipeline pipeline_parallel gpipe pipedream tensor_parallel model_parallel megatron split_learning": RejectedAlias(
         "psgdsim simulates data parallelism only; to divide a model's memory among workers,", "{kind: fsdp}"

@@ -41,7 +41,7 @@ class ComputeTime:
 
     Args:
         start: `(rank, generator)` -> the function that draws that rank's times in sequence and holds any state between
-            draws.
+            draws. That function is `(now, load)` -> the duration [s] of `load` batches that begin at `now` [s].
         mean: the expected time of one batch [s]; infinite if the mean does not exist, NaN if not known in
             advance.
         resolve: for a model that depends on the task or the machine: returns the constant time of one batch [s], which

@@ -17,6 +17,9 @@ from psgdsim.strategies.common.averaging import can_sum_payloads
 def postprocessed(strategy: Strategy, postprocessor: Postprocessor, ranks: Collection[int] | None = None) -> Strategy:
     """Return a strategy whose workers change each update before the scenario's codec encodes it.
 
+    An update is whatever a worker passes to `Task.encode`: a gradient, a model's change, or in gossip the parameters.
+    The postprocessor takes no simulated time, but simulations then use the event-driven engine.
+
     The innermost of nested calls is applied first. The model is the `Postprocessor` of pfl-research (Granqvist et al.,
     arXiv 2404.06430).
 

@@ -3,6 +3,8 @@
 A unit is a part of the model, as a block is in FSDP. A unit's parameters are gathered while the previous unit is
 computed: in the forward pass, and with stage 3 again in the backward pass. The unit's gradient is then reduce-scattered
 within the group, and each shard is averaged across the groups. A group performs one collective at a time.
+With `double_buffer`, only the average across groups is late. A single group has no such average, so it delays its
+last reduce-scatters instead.
 
 Source: Rajbhandari et al., "ZeRO", SC 2020, arXiv 1910.02054, section 7; Zhao et al., "PyTorch FSDP", VLDB 2023, arXiv
 2304.11277, sections 3.2 and 3.3.

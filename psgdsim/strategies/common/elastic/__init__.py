@@ -42,6 +42,8 @@ def elastic(
 ) -> Strategy:
     """Return a strategy whose workers may leave and join.
 
+    `RESET` below is `psgdsim.strategies.RESET`.
+
     Args:
         strategy: a strategy in lock step without servers. The program must work with any number of workers up to
             `world_size`, use one block of samples per worker, and support `Node.restore`. With `Recovery.group`, the
@@ -55,7 +57,8 @@ def elastic(
             `RESET` parts start afresh when the members change, and are not copied. The function must accept its own
             result.
         keeps_feedback: whether workers that stay keep their error feedback in the `RESET` parts, and whatever else a
-            codec declares with `carry_over`. The residuals of a codec's `Reduction` survive a join, but no loss.
+            codec declares with `carry_over`. The residuals of a codec's `Reduction` survive a join, but no loss; a
+            program that sums with one must declare `Updates(is_summed=True)`.
         private: `(initial, own)` -> the initial state with further values that a remaining worker keeps in the `RESET`
             parts, given the worker's state before the change.
 
