@@ -13,6 +13,7 @@ import typing as _typing
 
 from psgdsim import errors as errors
 from psgdsim._version import __version__ as __version__
+from psgdsim.base.errors import name_hint as _name_hint
 from psgdsim.base.system import pools as _pools
 from psgdsim.base.system import search_path as _search_path
 from psgdsim.base.xla import internals as _internals
@@ -158,7 +159,8 @@ else:
         if name in _MODULES:
             return _importlib.import_module(f"{__name__}.{name}")
         if name not in _HOMES:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+            public = [known for known in __all__ if known.startswith("register") == name.startswith("register")]
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}; {_name_hint(name, public)}")
         value = globals()[name] = getattr(_importlib.import_module(f"{__name__}.{_HOMES[name]}"), name)
         return value
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, StrategyError
+from psgdsim.base.errors import PsgdsimError, ScenarioError, StrategyError, format_count
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.system import shell
 from psgdsim.cli import output
@@ -44,17 +44,29 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print the result as JSON o
 
 def init(
     name: Annotated[
-        str, typer.Argument(metavar="[NAME]", help="The scenario to copy; `psgdsim list scenarios` shows all.")
-    ] = "ring_8nodes",
+        str | None,
+        typer.Argument(
+            metavar="[NAME]",
+            help="The scenario to copy, or `notebooks`; `psgdsim list scenarios` shows all. By default, "
+            "ring_8nodes and the notebooks.",
+        ),
+    ] = None,
     preset: Annotated[
         Literal["linux", "nccl", "gloo"] | None, typer.Option(help="Add what real connections do with this library.")
     ] = None,
 ) -> None:
-    """Copy a built-in scenario to this folder."""
-    from psgdsim.scenario.examples import copy_example, needed_files
+    """Copy a built-in scenario and the notebooks here."""
+    from psgdsim.scenario.examples import NOTEBOOKS, copy_example, copy_notebooks, needed_files
 
-    file, needed = copy_example(name, preset), needed_files(name)
-    output.show(f"wrote {' and '.join(map(str, [file, *needed]))}; `psgdsim run {shell.quote(file)}` runs it")
+    if name != NOTEBOOKS.name:
+        example = name or "ring_8nodes"
+        file, needed = copy_example(example, preset), needed_files(example)
+        output.show(f"wrote {' and '.join(map(str, [file, *needed]))}; `psgdsim run {shell.quote(file)}` runs it")
+    elif preset is not None:
+        raise typer.BadParameter("expected the name of a scenario with it; got notebooks", param_hint="'--preset'")
+    if name in (None, NOTEBOOKS.name):
+        count = format_count(len(copy_notebooks()), "new notebook")
+        output.show(f"wrote {count} to {NOTEBOOKS}; `jupyter lab {NOTEBOOKS}` opens them")
 
 
 def check(

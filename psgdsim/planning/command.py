@@ -37,11 +37,13 @@ from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
 from psgdsim.runs.sweeps.run import sweep_session
 from psgdsim.runs.sweeps.session import ReusePolicy
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.fields import file_stem
+from psgdsim.scenario.keywords import explains_keywords
 from psgdsim.scenario.load import read_with_data
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.keys import value_at
-from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, wrap_objects
+from psgdsim.scenario.reading.objects import DataOrSamples, SourceWithObjects
 from psgdsim.scenario.reading.overrides import Overrides, to_assignments
 from psgdsim.scenario.reading.spelling import standard_setting
 from psgdsim.scenario.sweep import read_assignments
@@ -57,13 +59,14 @@ TARGET_STEP_SHARE: Final = 0.85
 """With `timed_as`, the default target is the tuned baseline's result after this share of the run."""
 
 
+@explains_keywords
 @pins_digests
 def plan(
     source: ScenarioSource,
     over: Mapping[str, str | Sequence[Any]] | None = None,
     *,
     model: Model | None = None,
-    data: Data | None = None,
+    data: DataOrSamples | None = None,
     target_loss: float | None = None,
     target: float | None = None,
     metric: str | None = None,
@@ -124,7 +127,7 @@ def plan(
     arguments.check_arguments(target_loss, target, metric, minimise, seeds)
     overrides = to_assignments(overrides)
     with console(quiet=quiet, announce=announce, progress=False):  # reading may reload a plugin, and says so
-        source = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
+        source = SourceWithObjects.of_call(source, model, data)
         base, notes = scenario.read(source, overrides), list[str](source.notes)
         source.log_interpretations()
     metric, target = (
@@ -135,7 +138,7 @@ def plan(
     candidates, steps = PlanVariants(source, common, base, experiment, axis), int(experiment.task.schedule.last_step)
     arguments.check_axis(source, merge_settings(common, candidates.variants[0].setting), axis)
     second = read_wider(source, base, common, wider)
-    folder = Path("runs") / f"{base.name}-plan" if out is None else Path(out)
+    folder = Path("runs") / f"{file_stem(base.name)}-plan" if out is None else Path(out)
     meter = PlanProgress(deadline=started + limit)
     with (
         console(quiet=quiet, announce=announce, progress=progress) as output,

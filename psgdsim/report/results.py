@@ -10,17 +10,19 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import fields
 from functools import cached_property, wraps
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
 
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, as_lines
 from psgdsim.base.output.terminal import TextLayout
 from psgdsim.report import views
+from psgdsim.report.attributes import missing_attribute
 from psgdsim.report.compare import formats, table
 from psgdsim.report.explain import Explanation, explain
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.runs import results, sweeps
 from psgdsim.runs.resume import resume as resume_run
 from psgdsim.runs.run import run as run_scenario
+from psgdsim.scenario.keywords import explains_keywords
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -52,6 +54,14 @@ class RunResult(results.StoredRun, DisplayableResult):
 
     def _display_blocks(self) -> Iterable[DisplayBlock]:
         return views.run_blocks(self)
+
+    if not TYPE_CHECKING:  # a type checker would accept every attribute
+
+        def __getattr__(self, name: str) -> NoReturn:
+            summary = vars(self).get("summary", {})
+            values = {key: f".summary[{key!r}]" for key in summary}
+            finals = {key: f".summary['final'][{key!r}]" for key in summary.get("final") or ()}
+            raise missing_attribute(self, name, finals | values)
 
 
 class SweepResult(sweeps.StoredSweep, DisplayableResult):
@@ -85,6 +95,12 @@ class SweepResult(sweeps.StoredSweep, DisplayableResult):
     def _display_blocks(self) -> Iterable[DisplayBlock]:
         return views.sweep_blocks(self)
 
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> NoReturn:
+            columns = () if name.startswith("_") else self.table
+            raise missing_attribute(self, name, {column: f".table[{column!r}]" for column in columns})
+
 
 class Comparison(table.RankedTable, DisplayableResult):
     """A ranking, best row first: prints like `psgdsim compare`, and is accepted as the compared folders.
@@ -116,6 +132,13 @@ class Comparison(table.RankedTable, DisplayableResult):
     def _display_blocks(self) -> Iterable[DisplayBlock]:
         return formats.as_blocks(self)
 
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> NoReturn:
+            measures = () if name.startswith("_") else self.rows[0].measures
+            columns = {measure: f".to_pandas()[{measure!r}]" for measure in measures}
+            raise missing_attribute(self, name, {"best": ".rows[0]", "to_csv": ".to_pandas().to_csv()", **columns})
+
 
 def _to_public_result(result_class: type[_Result], plain: _PlainResult) -> _Result:
     """Return a plain result as an instance of its public subclass."""
@@ -138,7 +161,7 @@ def _with_public_result(
     public.__module__ = __name__  # a process pool finds a function by its module and name
     public.__annotations__ = function.__annotations__ | {"return": result_class}
     vars(public)["__signature__"] = inspect.signature(function).replace(return_annotation=result_class.__name__)
-    return public
+    return explains_keywords(public)
 
 
 run = _with_public_result(RunResult, run_scenario)

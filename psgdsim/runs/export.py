@@ -26,6 +26,7 @@ from psgdsim.runs.sweeps.table import TABLE_FILE
 from psgdsim.runs.tracking.follow import follow
 from psgdsim.runs.tracking.trackers import check
 from psgdsim.scenario.building.initial_metadata import run_metadata, task_metadata
+from psgdsim.scenario.keywords import explains_keywords
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import Data
 
@@ -66,6 +67,7 @@ def export(
                 raise PsgdsimError(f"{run.folder}: {name}: {error}") from error
 
 
+@explains_keywords
 @pins_digests
 def save_model(
     folder: str | os.PathLike[str],

@@ -20,6 +20,7 @@ from psgdsim.scenario.building.privacy import ends_at_epsilon
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.experiment import Experiment, limit_key
+from psgdsim.scenario.fields import file_stem
 from psgdsim.scenario.stored import resume_obstacle
 
 
@@ -89,7 +90,7 @@ def refuse_if_ended(folder: Path, experiment: Experiment) -> None:
 def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> Path:
     """Return the folder for a run; raise `PsgdsimError` if the folder is not empty."""
     stamp = datetime.now().astimezone().strftime("%Y%m%d-%H%M%S-%f")[:-3]
-    folder = Path("runs") / f"{name}-{mode}-{stamp}" if out is None else Path(out)
+    folder = Path("runs") / f"{file_stem(name)}-{mode}-{stamp}" if out is None else Path(out)
     with explain_os_error(f"cannot write to {folder}"):
         is_taken = folder.exists() and not is_unused(folder)
     if is_taken:

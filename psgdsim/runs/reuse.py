@@ -1,4 +1,4 @@
-"""Answer a repeated call of `run` with the finished simulation in the output folder."""
+"""Repeat a call of `run`: answer it with the finished simulation in its folder, or make room for a new attempt."""
 
 from __future__ import annotations
 
@@ -7,17 +7,21 @@ from collections.abc import Callable
 from pathlib import Path
 
 from psgdsim._version import LAST_CORRECTION
-from psgdsim.base.errors import PsgdsimError, format_list
+from psgdsim.base.errors import PsgdsimError, explain_os_error, format_list
 from psgdsim.base.output.log import logger, warn
 from psgdsim.base.user_code.outside_inputs import OpenedFiles, file_digests
+from psgdsim.core import run_checkpoints
 from psgdsim.runs import fork_guard
 from psgdsim.runs.probe import CodeProbe, has_user_code, probed_scenario, run_probe, store_probe, user_constants
 from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity, with_former_hashes
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
+from psgdsim.runs.results.recovery import load_partial_run
 from psgdsim.runs.results.remarks import read_remarks
+from psgdsim.runs.sweeps.plan import reserve_name
 from psgdsim.runs.sweeps.reuse import matches_local_device
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.stored import resume_obstacle
 
 
 def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
@@ -52,6 +56,30 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     for warning in read_remarks(run.summary):
         logger.info(warning)
     return run
+
+
+def unfinished_run(folder: Path) -> StoredRun | None:
+    """Return the run in a folder if it was stopped, was killed or has failed."""
+    if resume_obstacle(folder):
+        return None
+    try:
+        run = load_partial_run(folder)
+    except PsgdsimError:
+        return None
+    has_results = (folder / backup.BACKUP_FOLDER).exists()  # of a completed run that was being extended
+    return run if run.summary["status"] in ("stopped", "killed", "failed") and not has_results else None
+
+
+def move_attempt_aside(run: StoredRun) -> None:
+    """Rename the folder of an unfinished run, so that another attempt can take its name."""
+    folder = run.folder.absolute()
+    taken = {path.name.lower() for path in folder.parent.iterdir()}
+    target = run.folder.with_name(reserve_name(f"{folder.name}-unfinished", taken))
+    with explain_os_error(f"{run.folder}: cannot move its unfinished run to {target}"):
+        run.folder.rename(target)
+    has_progress = bool(run_checkpoints.saved_steps(target))
+    advice = f"; psgdsim.resume({str(target)!r}) would continue it from its checkpoint" if has_progress else ""
+    logger.info(f"{run.folder}: starting again; its {run.summary['status']} run is now in {target}{advice}")
 
 
 def run_with_probe(resolved: Scenario, simulate: Callable[[], StoredRun]) -> StoredRun:

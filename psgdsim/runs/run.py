@@ -20,14 +20,14 @@ from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import RunStart
 from psgdsim.runs.importing import require_importable, require_unchanged_modules
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.reuse import finished_run, run_with_probe
+from psgdsim.runs.reuse import finished_run, move_attempt_aside, run_with_probe, unfinished_run
 from psgdsim.runs.tracking.background import track_in_background
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.parts.local_code import pins_digests
-from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, scenario_objects, wrap_objects
+from psgdsim.scenario.reading.objects import DataOrSamples, SourceWithObjects, scenario_objects
 from psgdsim.scenario.reading.overrides import Overrides, to_assignments
 
 
@@ -36,7 +36,7 @@ def run(
     source: Scenario | Mapping[str, Any] | str | os.PathLike[str],
     *,
     model: Model | None = None,
-    data: Data | None = None,
+    data: DataOrSamples | None = None,
     mode: Mode = "sim",
     out: str | os.PathLike[str] | None = None,
     overrides: Overrides = (),
@@ -57,14 +57,16 @@ def run(
         model: takes the place of the scenario's model, whose `weights`, `trainable` and `lora` stay. Real mode needs
             a model that other processes can import: a top-level name of a module, or of a script with a `__main__`
             guard.
-        data: likewise for the scenario's data, whose `partition` stays.
+        data: likewise for the scenario's data, whose `partition` stays. It may also be arrays `(X, y)`, a pandas data
+            frame with its target as `(frame, "column")` or `(frame, y)`, or two such pairs, to train and to test.
+            These are saved in `runs/data`, and read as a `table`, or as `images` if `X` has more than two axes.
         mode: `sim`, simulated; `real`, as processes connected by TCP.
         out: the run folder; by default a new folder, `runs/NAME-MODE-TIMESTAMP`. No file is ever overwritten.
         overrides: changes of settings, such as `{"strategy.redundancy": 3}` or `["strategy.redundancy=3"]`.
         seed: replaces the scenario's seed.
         quiet: whether to show nothing; by default messages and warnings go to standard error.
-        progress: whether to show a line of progress, by default on a terminal and in a notebook; or a function that is
-            called after every step of the first counting rank.
+        progress: whether to show a line of progress, by default on a terminal and in a notebook; or a function
+            `progress(time, step, last_step, loss, nbytes)`, called after every step of the first counting rank.
         announce: a function that gets the messages instead of standard error, and the run folder if `out` is not given.
         stage: called with the name of each stage, such as `compiling`.
         track: experiment trackers to feed during the run: `tensorboard`, `mlflow`, `wandb`, or a list of such names.
@@ -72,6 +74,7 @@ def run(
         check: whether to raise an error if the run fails; the run folder is written either way.
         reuse: whether to return the completed simulation in `out`, if the fingerprints match. With the user's code, the
             first updates and a small evaluation are repeated after the run, and must come out the same at a reuse.
+            With `reuse`, an interrupted or failed run in `out` moves to `OUT-unfinished`, and the run starts again.
 
     Returns:
         The run, read from its folder.
@@ -94,7 +97,7 @@ def run(
         raise PsgdsimError(f"mode: expected 'sim' or 'real'; got {mode!r}")
     changes = [*to_assignments(overrides), *([] if seed is None else [f"seed={seed}"])]
     with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as callbacks:
-        full_source = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
+        full_source = SourceWithObjects.of_call(source, model, data)
         resolved, written = scenario.read_as_written(full_source, changes)
         full_source.log_interpretations()
         may_reuse = reuse and mode == "sim" and hosts is None
@@ -102,6 +105,9 @@ def run(
             if track:
                 logger.info("a reused run is not sent to trackers; with another out=, it runs again and is tracked")
             return raise_if_failed(replace(finished, _objects=scenario_objects(resolved)), check=check)
+        if reuse and out is not None and (attempt := unfinished_run(Path(out))):
+            preflight.check(resolved, mode, None, hosts)  # a call that is refused must move nothing
+            move_attempt_aside(attempt)
         folder, machines = preflight.check(resolved, mode, out, hosts)
         trackers = check_trackers(track)
         _prepare_for_children(resolved, mode)

@@ -1,4 +1,4 @@
-"""The example scenarios bundled with psgdsim."""
+"""The example scenarios and notebooks bundled with psgdsim."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.errors import ScenarioError, format_value, name_hint
+from psgdsim.base.errors import ScenarioError, explain_os_error, format_value, name_hint
+
+NOTEBOOKS: Final = Path("notebooks")
 
 _FOLDER: Final = "scenarios"
 _CHUNKS: Final = {"nccl": "channels: 2, chunk: 1 MiB", "gloo": "chunk: 1 MiB"}
@@ -22,9 +24,7 @@ _RING: Final = "\nstrategy: {kind: all_reduce, algorithm: ring"
 @cache
 def examples() -> dict[str, Path]:
     """Return the files of the bundled scenarios, by name without `.yaml`."""
-    checkout = Path(__file__).parents[2] / _FOLDER
-    files = sorted(checkout.glob("*.yaml")) if (checkout.parent / "pyproject.toml").exists() else _installed_files()
-    return {file.stem: file for file in files}
+    return {file.stem: file for file in _bundled_files(f"{_FOLDER}/*.yaml")}
 
 
 def papers_folder() -> Path:
@@ -64,13 +64,16 @@ def use_bundled_files(data: dict[str, Any]) -> None:
             section["path"] = str(file)
 
 
-def _installed_files() -> list[Path]:
-    """Return the scenario files installed with the package; the installer chooses the location."""
+def _bundled_files(pattern: str) -> list[Path]:
+    """Return files of the clone, or else their installed copies, whose location the installer has chosen."""
+    root = Path(__file__).parents[2]
+    if (root / "pyproject.toml").exists():
+        return sorted(root.glob(pattern))
     try:
         files = metadata.files("psgdsim") or []
     except metadata.PackageNotFoundError:
         return []
-    return sorted(Path(file.locate()).resolve() for file in files if file.match(f"{_FOLDER}/*.yaml"))
+    return sorted(Path(file.locate()).resolve() for file in files if file.match(pattern))
 
 
 def read_question(file: Path) -> str:
@@ -129,6 +132,20 @@ def copy_example(name: str, preset: str | None = None) -> Path:
     for file, content in contents.items():
         _write_new(file, content)
     return Path(source.name)
+
+
+def copy_notebooks() -> list[Path]:
+    """Copy the example notebooks into `NOTEBOOKS` in the working directory; return the new copies.
+
+    A notebook that is there already stays as it is, because its reader may have edited it.
+    """
+    sources = {NOTEBOOKS / file.name: file for file in _bundled_files(f"{NOTEBOOKS}/*.ipynb")}
+    missing = {copy: source for copy, source in sources.items() if not os.path.lexists(copy)}
+    with explain_os_error(f"{NOTEBOOKS}: cannot be written"):
+        NOTEBOOKS.mkdir(exist_ok=True)
+    for copy, source in missing.items():
+        _write_new(copy, source.read_bytes())
+    return list(missing)
 
 
 def _has_content(file: Path, content: bytes) -> bool:

@@ -33,7 +33,7 @@ from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, custom
 from psgdsim.scenario.sweep_section import Sweep
 from psgdsim.topologies.placement import Hosts
 
-NAME_PATTERN = r"(?!\.)[A-Za-z0-9._-]{1,80}"
+NAME_PATTERN = r"(?![. ])[A-Za-z0-9._ -]{1,80}"
 MAX_WORLD_SIZE = 100_000
 MAX_SEED = 2**63 - 1
 MAX_EVENTS = 10_000
@@ -86,10 +86,16 @@ def _require_positive_span(span: Interval | float) -> Interval | float:
     return span
 
 
+def file_stem(name: str) -> str:
+    """Return a scenario's name as the beginning of a file's or folder's name, which a shell needs no quotes for."""
+    return "-".join(name.split())
+
+
 def _read_name(value: object) -> object:
     if not isinstance(value, str) or re.fullmatch(NAME_PATTERN, value) is None:
         raise custom_error(
-            "expected", "expected 1 to 80 of the characters A-Z a-z 0-9 . _ - and no dot at the beginning"
+            "expected",
+            "expected 1 to 80 of the characters A-Z a-z 0-9 . _ - and blanks, and no dot or blank at the beginning",
         )
     return value
 
@@ -261,7 +267,7 @@ class RealMode(Section):
     )
     host: Annotated[str, Field(min_length=1, max_length=253)] = Field(
         default="127.0.0.1",
-        description="the address that the coordinator listens on (0.0.0.0 for all), or an interface such as eth0",
+        description="the address that the coordinator listens on (0.0.0.0 or :: for all), or an interface such as eth0",
     )
     port: Annotated[int | str, PlainValidator(_read_ports), _PORTS_SCHEMA] = Field(
         default=0, description="the coordinator's port, or a range for all processes (55555..55570); 0 for any free one"
@@ -277,11 +283,14 @@ class RealMode(Section):
         default="tcp", description="what carries sums, gathers and broadcasts: psgdsim's TCP, or torch.distributed"
     )
     max_message: Annotated[Size, Field(gt=0)] | None = Field(
-        default=None, description="the largest message that a rank accepts; null for 2 GiB plus 16 times the model"
+        default=None,
+        description="the largest message that a rank accepts, so that a faulty peer cannot exhaust its memory; "
+        "null for 2 GiB plus 16 times the model",
     )
     may_differ: Annotated[tuple[str, ...], Strict(strict=False)] = Field(
         default=(),
-        description="paths and plugins meant to differ between machines; such training data acts like data.sites",
+        description="paths, plugins, objects and scripts (with their modules) that are meant to differ between "
+        "machines; such training data acts like data.sites",
     )
     heartbeat_timeout: Annotated[Duration, Field(gt=0)] = Field(
         default="10 s", description="a rank that is silent for this time is lost; also in a simulation"
@@ -355,7 +364,8 @@ class Script(Section):
         default=True, description="false runs it on fake tensors: any size and number of ranks, but no loss"
     )
     nproc_per_node: Count | None = Field(
-        default=None, description="the ranks per machine that the script is told of; null for all on one"
+        default=None,
+        description="the ranks per machine that the script is told of; null for all on one. hosts places the ranks",
     )
     backend: Backend | None = Field(
         default=None,
@@ -382,7 +392,9 @@ class Script(Section):
 class ScenarioFields(Section):
     """The top-level keys of a scenario, each valid by itself."""
 
-    name: Annotated[str, BeforeValidator(_read_name), _NAME_SCHEMA] = key("nothing", "name of the run's folder")
+    name: Annotated[str, BeforeValidator(_read_name), _NAME_SCHEMA] = key(
+        "nothing", "names the folders of results, with dashes for blanks; optional in Python"
+    )
     seed: Annotated[int, Field(ge=0, le=MAX_SEED)] = key(
         "values", "determines all random numbers", default=0, is_planned=True
     )
@@ -449,7 +461,8 @@ class ScenarioFields(Section):
     )
     server_rate: Annotated[Throughput, Field(gt=0)] | None = key(
         "clock",
-        "simulated speed of a server's sums and updates, by the bytes that they read; null for no time",
+        "simulated speed of a server's sums and updates, by the bytes that they read (N + 2 models per step for bsp "
+        "with N workers and sgd); null for no time",
         default=None,
         with_script="compute covers all its operations",
     )

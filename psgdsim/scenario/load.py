@@ -42,6 +42,9 @@ INCLUDE: Final = "include"
 MAX_INCLUDED: Final = 64
 """The maximum total number of included files; this also stops circular includes."""
 
+UNNAMED: Final = "scenario"
+"""The name of a scenario that is given in Python without one."""
+
 _NUMBER: Final = re.compile(r"[-+.\d][\w.+-]*")
 
 Source = Scenario | Mapping[str, Any] | str | os.PathLike[str]
@@ -96,7 +99,7 @@ def from_dict(mapping: Mapping[str, Any], overrides: Iterable[str] = ()) -> Scen
         ScenarioError: as `load`, but there is no file, line and column to name.
 
     Example:
-        >>> from_dict({"name": "x", "world_size": 0})  # doctest: +ELLIPSIS
+        >>> from_dict({"world_size": 0})  # doctest: +ELLIPSIS
         Traceback (most recent call last):
         psgdsim.base.errors.ScenarioError: world_size: expected at least 1; got 0
         ...
@@ -138,14 +141,14 @@ def read_as_written(source: Source | SourceWithObjects, overrides: Sequence[str]
     else:
         path = _example_path(Path(source)) or Path(source)
         document, folder = parse(read_text(path), str(path)), path.parent
-    is_whole = folder is not None and not overrides and not wrapped.objects and INCLUDE not in document.data
+    is_whole = folder is not None and not overrides and not wrapped.changes_scenario and INCLUDE not in document.data
     scenario = _load_document(document, overrides, folder, wrapped)
     return scenario, document.text if is_whole and not document.is_respelled else _raw_yaml(document.data, scenario)
 
 
 def _reload_scenario(source: Scenario, overrides: Sequence[str], wrapped: SourceWithObjects) -> Scenario:
     """Return a scenario with overrides and objects applied, and with the current code of all parts."""
-    if not (overrides or wrapped.objects) and is_code_current(source):
+    if not (overrides or wrapped.changes_scenario) and is_code_current(source):
         return source
     objects = {**anonymous_objects(source), **wrapped.objects}
     return _load_document(parse(dump(source), "<string>"), overrides, wrapped=replace(wrapped, objects=objects))
@@ -239,6 +242,8 @@ def _load_document(
         apply_overrides(document, [change for change in changes if change not in plugin_changes], respells=True)
         respell(document)
     wrapped.restore_kinds(document.data)
+    if not document.source:
+        document.data.setdefault("name", UNNAMED)
     with registering_objects(document.data, wrapped.objects):  # an override may have named another object
         refused = resolve_names(document)
         read_script_as_written(document, folder)

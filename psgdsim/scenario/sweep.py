@@ -10,8 +10,10 @@ from typing import Final
 
 from psgdsim.base.errors import ScenarioError, format_value, name_hint, value_errors_as
 from psgdsim.base.tables.keyed import read_keyed
+from psgdsim.scenario.reading.keys import KIND, family_at, find_part
 from psgdsim.scenario.reading.spelling import standard_key, standard_setting
 from psgdsim.scenario.sweep_section import Sweep, SweepSettings
+from psgdsim.scenario.yaml.document import parse_key_path
 from psgdsim.scenario.yaml.writer import as_yaml
 
 NAME: Final = "name"
@@ -35,9 +37,43 @@ def count_settings(sweep: Sweep) -> int:
 
 def label_keys(sweep: Sweep) -> set[str]:
     """Return the labels of a sweep: the keys that hold the names of the settings."""
+    return set(_lists_by_label(_with_named_lists(sweep)))
+
+
+def is_named_list(key: str, values: object) -> bool:
+    """Whether the values of a grid's key are named settings.
+
+    `method` is also another name of `strategy`, and `name` of `kind`, so `method: [{name: asgd}]` is a strategy.
+
+    Example:
+        >>> is_named_list("method", [{"name": "asgd"}]), is_named_list("method", [{"name": "mine", "lr": 0.1}])
+        (False, True)
+    """
+    if not (isinstance(values, list | tuple) and values and all(isinstance(value, Mapping) for value in values)):
+        return False
+    if key == NAME:
+        return True
+    if not is_label(key) or any(NAME not in value or KIND in value for value in values):
+        return False
+    family = family_at(parse_key_path(standard_key(key)), {})
+    if family is None or any(not is_label(str(inner)) for value in values for inner in value):
+        return True
+    return not all(find_part(family, value[NAME]) for value in values)
+
+
+def _with_named_lists(sweep: Sweep) -> Sweep:
+    """Return a sweep whose `settings` also have the named settings that are written in its grid."""
+    lists = {key: values for key, values in sweep.grid.items() if is_named_list(key, values)}
+    if not lists:
+        return sweep
+    grid = {key: values for key, values in sweep.grid.items() if key not in lists}
+    return sweep.model_copy(update={"grid": grid, "settings": _lists_by_label(sweep) | lists})
+
+
+def _lists_by_label(sweep: Sweep) -> dict[str, SweepSettings]:
     if isinstance(sweep.settings, dict):
-        return set(sweep.settings)
-    return {NAME} if sweep.settings else set()
+        return sweep.settings
+    return {NAME: sweep.settings} if sweep.settings else {}
 
 
 def as_overrides(sweep: Sweep, setting: Setting) -> list[str]:
@@ -54,12 +90,12 @@ def combinations(sweep: Sweep, extra_axes: Mapping[str, Sequence[str]]) -> Itera
         extra_axes: further axes, key -> values, which override the grid's axes. An axis with a list's label selects
             from that list.
     """
+    sweep = _with_named_lists(sweep)
     grid = {
         key: split_values(values, f"sweep.grid.{key}") if isinstance(values, str) else list(map(as_yaml, values))
         for key, values in sweep.grid.items()
     }
-    lists = sweep.settings if isinstance(sweep.settings, dict) else {NAME: sweep.settings}
-    by_label = {label: _read_settings(label, entries) for label, entries in lists.items() if entries}
+    by_label = {label: _read_settings(label, entries) for label, entries in _lists_by_label(sweep).items() if entries}
     chosen = {
         label: extra_axes[label]
         for label in by_label

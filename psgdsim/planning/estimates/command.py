@@ -39,6 +39,7 @@ from psgdsim.planning.estimates.work import WorkOptions
 from psgdsim.report.fidelity.job.steps import Steps
 from psgdsim.runs.console import console
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.keywords import explains_keywords
 from psgdsim.scenario.load import Source
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.diagnostics import override_label
@@ -53,6 +54,7 @@ class _Disturbances(NamedTuple):
     mtbf: object
 
 
+@explains_keywords
 @pins_digests
 def estimate(
     model: Source | float,

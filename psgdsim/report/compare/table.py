@@ -157,7 +157,8 @@ def compare(
     """Rank runs and sweeps; runs that differ only in their seed are one row.
 
     Args:
-        folders: runs, sweeps and plans, as results, as folders, or as lists of either.
+        folders: runs, sweeps and plans, as results, as folders, or as lists of either. A run beside a sweep joins the
+            named setting that it fits, or else appears under its scenario's `name`.
         target: rank by the time to this test accuracy; by default, by the final test accuracy, or else test loss.
             Personal models use the mean score over clients instead. Runs that train nothing are ranked by the
             time of a steady step.

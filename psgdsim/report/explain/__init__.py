@@ -30,6 +30,7 @@ from psgdsim.runs.results.progress import trained_samples
 from psgdsim.runs.results.provenance import slow_emulation_warning
 from psgdsim.runs.results.read import merge_user_objects
 from psgdsim.runs.results.traffic import checkpoint_note
+from psgdsim.scenario.keywords import explains_keywords
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import Data
 from psgdsim.scenario.reading.overrides import Overrides, to_assignments
@@ -119,6 +120,7 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
     return replace(explanation, folder=run.folder, subject=f"{run.summary['scenario']}, {mode}", waits=waits)
 
 
+@explains_keywords
 @pins_digests
 def what_if(
     folder: str | os.PathLike[str], changes: Overrides, *, model: Model | None = None, data: Data | None = None

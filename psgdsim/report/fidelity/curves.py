@@ -23,15 +23,18 @@ from psgdsim.runs.results import write_text
 from psgdsim.runs.results.identity import compute_identity
 from psgdsim.runs.results.progress import CALIBRATIONS
 from psgdsim.runs.sweeps import baseline, outcome
+from psgdsim.runs.sweeps.arguments import Settings, parse_axes
 from psgdsim.runs.sweeps.executors import use_executor
 from psgdsim.runs.sweeps.plan import ScenarioSource, SweepJob, job_from_settings, mode_in_key, name_jobs, plan
-from psgdsim.runs.sweeps.run import Settings, lock_folder, parse_axes, sweep_session
+from psgdsim.runs.sweeps.run import lock_folder, sweep_session
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks, ranks_fit
+from psgdsim.scenario.fields import file_stem
+from psgdsim.scenario.keywords import explains_keywords
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.local_code import pins_digests
-from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, wrap_objects
+from psgdsim.scenario.reading.objects import DataOrSamples, SourceWithObjects
 from psgdsim.scenario.reading.overrides import Overrides
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE, TIME_KEYS
 from psgdsim.scenario.script import refuse_script
@@ -47,6 +50,7 @@ _NO_EMULATION: Final = (
 """The settings with which both modes describe the actual machines."""
 
 
+@explains_keywords
 @pins_digests
 def compare_curves(
     source: ScenarioSource,
@@ -54,7 +58,7 @@ def compare_curves(
     *,
     hosts: str | os.PathLike[str],
     model: Model | None = None,
-    data: Data | None = None,
+    data: DataOrSamples | None = None,
     seeds: int | None = None,
     overrides: Overrides = (),
     out: str | os.PathLike[str] | None = None,
@@ -88,7 +92,7 @@ def compare_curves(
     """
     machines = find_hosts(hosts)
     with console(quiet=quiet, announce=announce, progress=None):
-        whole = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
+        whole = SourceWithObjects.of_call(source, model, data)
         planned, refused = plan(whole, parse_axes(settings, overrides), seeds, "sim")
         for setting, why in refused:
             log_progress(f"left out: {outcome.format_setting(setting)}: {why}")
@@ -97,7 +101,7 @@ def compare_curves(
             job_from_settings(whole, setting, "sim", _NO_EMULATION) for setting in _without_measured_keys(planned)
         ]
         measurable = _jobs_that_fit(whole, wanted, machines)
-        folder = Path("runs", f"{wanted[0].resolved.name}-fidelity") if out is None else Path(out)
+        folder = Path("runs", f"{file_stem(wanted[0].resolved.name)}-fidelity") if out is None else Path(out)
         log_progress(f"results go to {folder}; after an interruption, the same command continues")
         with lock_folder(folder):
             calibrations = _CalibrationCache(whole, machines, folder, measurable)

@@ -14,8 +14,10 @@ from psgdsim.report.html import scripts, sections
 from psgdsim.report.html.question import ReportOptions
 from psgdsim.report.html.style import STYLE
 from psgdsim.runs.results import write_text
+from psgdsim.scenario.keywords import explains_keywords
 
 
+@explains_keywords
 def save_report(
     *folders: Source,
     out: str | os.PathLike[str],

@@ -36,6 +36,7 @@ from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.kinds import CURVE_KINDS, KINDS, PlotOptions, write_numbers
 from psgdsim.report.plots.scaling import real_run_differences
 from psgdsim.report.series import AXIS_LABELS
+from psgdsim.scenario.keywords import explains_keywords
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -55,6 +56,7 @@ _KINDS_BY_OPTION: Final = {
 _QUANTITIES: Final[Mapping[str, metrics.Quantity]] = {"steps": "step", **{name: name for name in AXIS_LABELS}}
 
 
+@explains_keywords
 def plot(
     *folders: Source,
     kind: str | None = None,

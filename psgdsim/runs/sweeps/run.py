@@ -10,13 +10,13 @@ import signal
 import socket
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import fmean
-from typing import Any, Final, Literal, TextIO
+from typing import Final, Literal, TextIO
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error, first_line, format_count, format_list
 from psgdsim.base.output.diagnostics import with_code
@@ -33,6 +33,7 @@ from psgdsim.runs.results import liveness
 from psgdsim.runs.sweeps import baseline as baselines
 from psgdsim.runs.sweeps import outcome
 from psgdsim.runs.sweeps.additions import earlier_jobs
+from psgdsim.runs.sweeps.arguments import Grid, Settings, parse_axes
 from psgdsim.runs.sweeps.dask_tasks import RUNNING_FOLDER
 from psgdsim.runs.sweeps.executors import SweepExecutor, choose_executor, use_executor
 from psgdsim.runs.sweeps.fixed_seeds import fixed_seed_notes
@@ -64,27 +65,25 @@ from psgdsim.runs.sweeps.table import (
 from psgdsim.runs.sweeps.value_sharing import ValueSharingScheduler, group_by_values
 from psgdsim.runs.sweeps.workers import SweepWorker, run_all
 from psgdsim.scenario.cluster.hosts import HostsFile
+from psgdsim.scenario.fields import file_stem
 from psgdsim.scenario.parts.local_code import pins_digests
-from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, wrap_objects
-from psgdsim.scenario.reading.overrides import Overrides, to_assignments
-from psgdsim.scenario.sweep import read_assignments, split_values
-from psgdsim.scenario.yaml.writer import as_yaml, to_builtin_types
+from psgdsim.scenario.reading.objects import DataOrSamples, SourceWithObjects
+from psgdsim.scenario.reading.overrides import Overrides
 
 LOCK_FILE: Final = ".lock"
 
 LOCK_TIMEOUT: Final = 10.0
 """How long to wait for the workers of a killed sweep to exit [s]."""
 
-Settings = Mapping[str, str | Sequence[Any]] | Sequence[Mapping[str, Any]]
-
 
 @pins_digests
 def sweep(
     source: ScenarioSource,
     settings: Settings | None = None,
+    grid: Grid | None = None,
     *,
     model: Model | None = None,
-    data: Data | None = None,
+    data: DataOrSamples | None = None,
     seeds: int | None = None,
     mode: Literal["sim", "real"] = "sim",
     out: str | os.PathLike[str] | None = None,
@@ -109,9 +108,11 @@ def sweep(
     Args:
         source: a scenario, a scenario file or name, or a mapping with a file's content; any `sweep` section also
             applies.
-        settings: key -> values, as a list or as on the command line (`"1,2,4"`, `"2..9"`). The label of a list
-            in the `sweep` section selects that list's entries by name. Or a list of named settings, as in
-            `sweep.settings`.
+        settings: a list of named settings, such as `[{"name": "ring"}, {"name": "ASGD", "strategy": "asgd"}]`; or a
+            grid.
+        grid: key -> values, as a list or as on the command line (`"1,2,4"`, `"2..9"`). A key of your choice, such as
+            `method`, may have a list of named settings instead; if the `sweep` section has a list of that label, names
+            select from it.
         model: as in `run`. If other processes cannot import the model, the runs are computed in this process.
         data: likewise.
         seeds: number of seeds per combination, counted from the scenario's seed.
@@ -143,10 +144,10 @@ def sweep(
     """
     machines = None if hosts is None else _read_hosts(hosts, mode, executor)
     with console(quiet=quiet, announce=announce, progress=progress) as callbacks, use_executor(executor) as requested:
-        full_source = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
-        axes = parse_axes(settings, overrides)
+        full_source = SourceWithObjects.of_call(source, model, data)
+        axes = parse_axes(settings, overrides, grid)
         planned, refused = plan(full_source, axes, seeds, mode, machines)
-        folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)
+        folder = Path("runs") / f"{file_stem(planned[0].resolved.name)}-sweep" if out is None else Path(out)
         for setting, reason in refused:
             log_progress(f"left out: {outcome.format_setting(setting)}: {reason}")
         full_source.log_interpretations()
@@ -171,19 +172,6 @@ def sweep(
         for line in (*outcome.skipped_lines(result), *outcome.failure_lines(result)):
             callbacks.say(line)
     return result
-
-
-def parse_axes(settings: Settings | None, overrides: Overrides) -> dict[str, list[str]]:
-    """Return the values of each key as YAML; an override is an axis with one value."""
-    if isinstance(settings, list | tuple) and all(isinstance(setting, Mapping) for setting in settings):
-        settings = {"sweep.settings": [settings]} if settings else {}
-    if not isinstance(settings, Mapping | None):
-        raise ScenarioError(f'settings: expected a mapping such as {{"world_size": [2, 4]}}; got {settings!r}')
-    fixed = read_assignments(to_assignments(overrides), "overrides")
-    swept = {key: _yaml_values(key, values) for key, values in (settings or {}).items()}
-    if empty := [key for key, values in swept.items() if not values]:
-        raise ScenarioError(f"{empty[0]}: expected at least one value; got none")
-    return {key: [value] for key, value in fixed.items()} | swept
 
 
 def _merge_earlier_jobs(planned: Sequence[SweepJob], earlier: Sequence[SweepJob]) -> list[SweepJob]:
@@ -289,14 +277,6 @@ def _acquire_lock(file: TextIO, folder: Path) -> None:
     is_elsewhere = is_ours is not False and liveness.seems_alive(folder / LOCK_FILE, has_locks=bool(is_ours))
     if is_ours is False or (is_elsewhere and not liveness.confirm_dead(folder / LOCK_FILE, has_locks=bool(is_ours))):
         raise PsgdsimError(f"{folder}: another sweep is running in this folder")
-
-
-def _yaml_values(key: str, values: str | Iterable[Any]) -> list[str]:
-    if isinstance(values, str):
-        return split_values(values, key)
-    plain = to_builtin_types(values)
-    is_several = isinstance(plain, Iterable) and not isinstance(plain, Mapping)
-    return [as_yaml(to_builtin_types(value)) for value in (plain if is_several else [plain])]
 
 
 def _run_missing(

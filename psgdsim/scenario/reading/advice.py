@@ -77,7 +77,7 @@ def unknown_key_advice(path: KeyPath, data: Any) -> str:
     if meant := _misspelt_key(name, path[:-1], data):
         return f"did you mean {meant!r}? ({valid})"
     part = part_at(path[:-1], data)
-    if part is not None and (kinds := _kinds_with_keys([name], family_at(path[:-1], data))):
+    if part is not None and (kinds := kinds_with_keys([name], family_at(path[:-1], data))):
         return f"{part.name} has none, unlike {format_list(kinds, 6)} ({valid})"
     return valid
 
@@ -108,7 +108,7 @@ def _match_standard_key(name: object, keys: MappingSchema) -> str | None:
 
 
 def _is_family_key(path: KeyPath, data: Any) -> bool:
-    return bool(_kinds_with_keys([path[-1]], family_at(path[:-1], data)))
+    return bool(kinds_with_keys([path[-1]], family_at(path[:-1], data)))
 
 
 def _misspelt_key(name: object, path: KeyPath, data: Any) -> str | None:
@@ -119,7 +119,7 @@ def _misspelt_key(name: object, path: KeyPath, data: Any) -> str | None:
     return match if match is not None and match.partition(".")[0] in valid else None
 
 
-def _kinds_with_keys(names: Iterable[object], family: PartRegistry | None) -> list[str]:
+def kinds_with_keys(names: Iterable[object], family: PartRegistry | None) -> list[str]:
     """Return the built-in kinds of a family that accept all keys in `names`, aliases included."""
     parts = [] if family is None else [(part, keys_of_part(family, part)) for part in family if part.is_built_in]
     return [part.name for part, keys in parts if all(_accepts_key(name, keys, part) for name in names)]
@@ -147,7 +147,7 @@ def missing_key_advice(path: KeyPath, data: Any) -> str:
 def missing_kind_advice(path: KeyPath, data: Any) -> str | None:
     """Return the message for a spec without a kind, if the given keys narrow the choice."""
     spec, family = value_at(path, data), family_at(path, data)
-    kinds = _kinds_with_keys(spec, family) if isinstance(spec, Mapping) and spec else []
+    kinds = kinds_with_keys(spec, family) if isinstance(spec, Mapping) and spec else []
     if family is None or not kinds:
         return None
     return f"required: which {family.name} it is; your keys fit these kinds: {', '.join(kinds)}"

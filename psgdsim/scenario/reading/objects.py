@@ -25,6 +25,7 @@ from psgdsim.base.parts.aliases import aliased_key, iter_aliases
 from psgdsim.base.user_code import edits
 from psgdsim.base.user_code.sources import top_level_name
 from psgdsim.data.base import Dataset, DatasetPart, datasets
+from psgdsim.data.in_memory import FORMS, is_in_memory, save_samples
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.parts.families import plugin_module, refuse_during_import, script_name
@@ -42,6 +43,9 @@ _COMMON_KEYS: Final = {"model": [*(field.name for field in fields(Tuning)), "out
 _MAIN_GUARDS: Final = ("__name__ == '__main__'", "'__main__' == __name__")
 
 Data = DatasetPart | Dataset
+
+DataOrSamples = Data | tuple[Any, Any]
+"""The argument `data=` of a new run, which may also be arrays or a data frame."""
 
 
 class MissingObjects(ScenarioError):
@@ -85,12 +89,33 @@ class SourceWithObjects:
     Attributes:
         notes: one line for each kind that an object has replaced in the loads so far.
         interpretations: an ordered set of lines that say how these loads interpreted presets and overrides.
+        saved_data: the keys of `data` that read the file to which arrays or a data frame were saved.
     """
 
     source: Any
     objects: UserObjects
     notes: list[Diagnostic] = field(default_factory=list)
     interpretations: dict[str, None] = field(default_factory=dict)
+    saved_data: Mapping[str, Any] = field(default_factory=dict)
+
+    @classmethod
+    def of_call(cls, source: Any, model: Model | None, data: DataOrSamples | None) -> SourceWithObjects:
+        """Return the first argument of `run`, `sweep` or `plan` with the arguments `model=` and `data=`."""
+        if data is None and isinstance(source, Mapping) and isinstance(source.get("data"), tuple):
+            source, data = {**source, "data": None}, source["data"]
+        objects = anonymous_objects(source)
+        if not is_in_memory(data):
+            return cls(source, objects | wrap_objects(model, data))
+        objects.pop("data", None)
+        objects |= wrap_objects(model, None)
+        saved = save_samples(data)
+        note = Diagnostic("data-guess", f"data: saved as {saved['path']}, which the run's scenario names")
+        return cls(source, objects, [note], saved_data=saved)
+
+    @property
+    def changes_scenario(self) -> bool:
+        """Whether a model or data replace those of the source."""
+        return bool(self.objects or self.saved_data)
 
     def log_interpretations(self) -> None:
         """Log the first few interpretations; a sweep may have one for each value."""
@@ -100,13 +125,22 @@ class SourceWithObjects:
     def insert_kinds(self, data: dict[str, Any]) -> None:
         """Write the objects' kinds into a raw scenario; a replaced kind keeps only family-wide keys."""
         for key, wrapper in self.objects.items():
-            section = data[key] if isinstance(data.get(key), dict) else {}
-            kind = section.get("kind", wrapper.kind)
-            if kind not in (wrapper.kind, ANONYMOUS):
-                section = {name: value for name, value in section.items() if _is_common_key(key, name)}
-                if (note := f"{key}: the object given as {key}= replaces the scenario's {kind!r}") not in self.notes:
-                    self.notes.append(Diagnostic("replaced-setting", note))
-            data[key] = {"kind": wrapper.kind} | {name: value for name, value in section.items() if name != "kind"}
+            data[key] = {"kind": wrapper.kind} | self._kept_keys(key, data.get(key), wrapper.kind)
+        if self.saved_data:
+            kept = self._kept_keys("data", data.get("data"), self.saved_data["kind"])
+            if "path" in kept:  # the other keys describe that file
+                kept = {name: value for name, value in kept.items() if _is_common_key("data", name)}
+            data["data"] = {**self.saved_data} | kept
+
+    def _kept_keys(self, key: str, section: object, new_kind: str) -> dict[str, Any]:
+        """Return the keys of the section `model` or `data` that apply to a new kind, without `kind`."""
+        section = section if isinstance(section, dict) else {}
+        kind = section.get("kind", new_kind)
+        if kind not in (new_kind, ANONYMOUS):
+            section = {name: value for name, value in section.items() if _is_common_key(key, name)}
+            if (note := f"{key}: the object given as {key}= replaces the scenario's {kind!r}") not in self.notes:
+                self.notes.append(Diagnostic("replaced-setting", note))
+        return {name: value for name, value in section.items() if name != "kind"}
 
     def restore_kinds(self, data: dict[str, Any]) -> None:
         """Restore the kinds that the overrides have removed, and add the objects' modules to `plugins`.
@@ -180,12 +214,14 @@ def _wrong_type_message(key: str, value: object) -> str:
     got = f"the class {kind.__name__}" if kind is value else f"a {kind.__name__}"
     if isinstance(value, str | Mapping):
         advice = f"a kind belongs into the scenario, or into an override such as {key}.kind=NAME"
+    elif key == "data" and is_in_memory(value):
+        advice = "the run has saved its arrays or data frame, and reads them itself: leave out data="
     elif key == "model":
         call = f"{kind.__name__}(...)" if "Module" in bases else "Net()"
         advice = f"for a PyTorch module, pass model=psgdsim.models.from_torch(lambda: {call})"
     else:
         call = "loader.dataset" if "DataLoader" in bases else "train"
-        advice = f"for a PyTorch data set, pass data=psgdsim.data.from_torch({call}, test)"
+        advice = f"for a PyTorch data set, pass data=psgdsim.data.from_torch({call}, test), or else {FORMS}"
     expected = "psgdsim.models.Model" if key == "model" else "psgdsim.data.DatasetPart or psgdsim.data.Dataset"
     return f"{key}: expected a {expected}; got {got}; {advice}"
 
