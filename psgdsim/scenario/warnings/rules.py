@@ -35,6 +35,7 @@ from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
+from psgdsim.scenario.warnings import own_code, recovery
 from psgdsim.scenario.warnings.early_model import early_model_warning
 from psgdsim.scenario.warnings.idle_keys import changed_key_warnings, idle_key_warnings
 from psgdsim.scenario.warnings.learning import has_batches_of_one, no_learning_warning
@@ -361,6 +362,8 @@ CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
     _divided_island: "divided-island",
     _without_personal_models: "personal-models",
     _rounded_period: "rounded-period",
+    **own_code.CHECKS_BEFORE,
+    **recovery.CHECKS_BEFORE,
 }
 """Checks before a run, with their codes. Each returns a warning that names the key and the fix, or None."""
 
@@ -632,6 +635,8 @@ CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     _estimated_codec_time: "assumed-codec-time",
     _guessed_redundancy: "undeclared-redundancy",
     _reset_programs: "lost-state",
+    **own_code.CHECKS_AFTER,
+    **recovery.CHECKS_AFTER,
 }
 """Checks after a successful run, with their codes. Each returns a warning or None."""
 
