@@ -21,17 +21,29 @@ def plan(
     over: Annotated[
         list[str] | None,
         typer.Option(
-            metavar="KEY=VALUES", help='A list or a range, such as topology.bandwidth="10 Mbit/s..10 Gbit/s".'
+            metavar="KEY=VALUES",
+            help='A list or a range, such as topology.bandwidth="10 Mbit/s..10 Gbit/s". A range has two values per '
+            "factor of ten, or powers of two for whole numbers.",
         ),
     ] = None,
     minimise: Annotated[
         Literal["time", "bytes"], typer.Option("--minimise", "--minimize", help="What to spend least of.")
     ] = "time",
-    budget: Annotated[str | None, typer.Option(metavar="TIME", help="About how long to search, such as 10min.")] = None,
+    budget: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME",
+            help="About how long to search, such as 10min. Each method tries "
+            "three learning rates even if that takes longer.",
+        ),
+    ] = None,
     seeds: Annotated[int, typer.Option(min=1, help="Number of seeds that confirm the finalists.")] = 3,
     wider: Annotated[
         list[str] | None,
-        typer.Option(metavar="KEY=VALUE", help="With timed_as, a second small model for the bands."),
+        typer.Option(
+            metavar="KEY=VALUE",
+            help="With timed_as, a second small model that widens the bands, such as model.width=64.",
+        ),
     ] = None,
     overrides: OverridesOption = None,
     out: Annotated[

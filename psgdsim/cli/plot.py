@@ -40,9 +40,18 @@ def plot(
     log: Annotated[str | None, typer.Option(metavar="x|y|xy", help="The logarithmic axes of a metric.")] = None,
     until: Annotated[str | None, typer.Option(metavar="TIME", help="The end of the time axis, such as 200ms.")] = None,
     size: Annotated[
-        str | None, typer.Option(metavar="column|page", help="A width and fonts for a paper of two columns.")
+        str | None,
+        typer.Option(
+            metavar="column|page", help="For a paper of two columns: 3.25 or 6.75 inches wide, with 8-point labels."
+        ),
     ] = None,
-    csv: Annotated[Path | None, typer.Option(metavar="FILE", help="Also write the plotted numbers.")] = None,
+    csv: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="Also write the plotted numbers, in seconds and bytes; not for the plots of a single run.",
+        ),
+    ] = None,
     over: Annotated[
         str | None,
         typer.Option(metavar="KEY", help="The setting over which target and throughput are drawn, instead of ranks."),

@@ -51,7 +51,8 @@ def sweep(
 ) -> None:
     """Run a scenario with every combination of some settings.
 
-    Finished runs in the folder are reused, so the same command continues or extends a sweep.
+    Finished runs in the folder are reused, so the same command continues or extends a sweep. A value may be a whole
+    part, as in --set codec='{kind: identity},{kind: cast}'. A swept key inside a swept part takes precedence.
     """
     from psgdsim.runs.sweeps import sweep as run_sweep
     from psgdsim.scenario.sweep import read_assignments

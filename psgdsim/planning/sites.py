@@ -1,6 +1,7 @@
 """Find the sites of a network: workers that are much closer to each other than to the rest.
 
 Groups and islands consist of neighbouring ranks, so a plan can use only sites with consecutive ranks.
+If nothing else stands out, the ranks of a host count as a site.
 """
 
 from __future__ import annotations

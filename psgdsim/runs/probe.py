@@ -1,7 +1,8 @@
 """A probe of the user's code: the results of a scenario's first updates and of a small evaluation.
 
 No hash of code covers all that the code can reach, such as a file, the environment or `getattr`. So a run with the
-user's code stores a probe, and is reused only if the same probe gives the same results again.
+user's code stores a probe, and is reused only if the same probe gives the same results again. Code may
+also act only after the probe, so the variables, environment variables and files that it uses are hashed as well.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The time that messages lose to TCP's window, slow start and packet loss, while their links have room."""
+"""The time that messages lose to TCP's window, slow start and packet loss, while their links have room.
+
+Every slow start counts for TCP, whatever has left the connection idle. Removing jitter can therefore save more than
+the time that is attributed to jitter.
+"""
 
 from __future__ import annotations
 
