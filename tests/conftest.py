@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import gc
 import subprocess
 import sys
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.scenarios import small_scenario, star
 from gate.durations import without_group
 from harness import compiler_flags, forked_python
 from hypothesis import HealthCheck, settings
@@ -41,25 +41,19 @@ if hasattr(_providers, "_local_constants"):
 if IS_WINDOWS:  # `asyncio.run` in a test gets the loop of real mode
     asyncio.new_event_loop = asyncio.events.new_event_loop = event_loop.new_loop
 
-TINY: dict[str, Any] = {
-    "name": "tiny",
-    "seed": 1,
-    "world_size": 3,
-    "model": {"kind": "mlp", "hidden": [8], "activation": "tanh"},
-    "data": {"kind": "digits"},
-    "batch_size": 8,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce", "algorithm": "ring"},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "200 us", "multicast": "native"},
-    "compute": {"kind": "shifted_exponential", "shift": "2 ms", "mean": "1 ms"},
-    "max_steps": 4,
-}
-
 
 @pytest.fixture
 def tiny() -> dict[str, Any]:
     """A scenario of three ranks and four steps, for the test to change as it likes."""
-    return copy.deepcopy(TINY)
+    return small_scenario(
+        "tiny",
+        seed=1,
+        batch_size=8,
+        model={"kind": "mlp", "hidden": [8], "activation": "tanh"},
+        strategy={"kind": "all_reduce", "algorithm": "ring"},
+        topology=star("100 Mbit/s", "200 us", multicast="native"),
+        compute={"kind": "shifted_exponential", "shift": "2 ms", "mean": "1 ms"},
+    )
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ from pathlib import Path
 import jax
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 from safetensors.numpy import load_file, save_file
 
 import psgdsim
@@ -25,16 +26,11 @@ MOODS = ["good", "poor", "dull"]
 BERT = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
 TEXT = {"kind": "text", "path": "text.txt", "test_path": "held.txt", "tokenizer": "gpt", "context": 8}
 TABLE = {"kind": "table", "path": "cups.csv", "text": "text", "target": "mood", "tokenizer": "bert", "length": 6}
-RUN = {
-    "name": "tuning",
-    "world_size": 1,
-    "batch_size": 4,
-    "max_steps": 2,
-    "optimizer": {"kind": "adam", "learning_rate": 0.05},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
-    "evaluate": {"every": None},
-}
+RUN = small_scenario(
+    "tuning", world_size=1, max_steps=2,
+    optimizer={"kind": "adam", "learning_rate": 0.05}, topology=star("1 Gbit/s", "1 ms"), evaluate={"every": None},
+    without=["model", "data"],
+)  # fmt: skip
 
 
 @pytest.fixture(scope="module")

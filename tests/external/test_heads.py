@@ -9,6 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.data import chat
@@ -27,16 +28,11 @@ TABLE = {"kind": "table", "path": "cups.csv", "text": "text", "target": "mood", 
 PRICES = TABLE | {"target": "price", "scale_target": True}
 CHAT = {"kind": "chat", "path": "cups.csv", "prompt": "text", "completion": "mood", "test_share": 0}
 TEXTS = [f"{'very ' * (row % 4)}{WORDS[5 + row % 3]}" for row in range(12)]
-RUN = {
-    "name": "heads",
-    "world_size": 1,
-    "batch_size": 4,
-    "max_steps": 2,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.01},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
-    "evaluate": {"every": None, "at_start": True},
-}
+RUN = small_scenario(
+    "heads", world_size=1, max_steps=2,
+    optimizer={"kind": "sgd", "learning_rate": 0.01}, topology=star("1 Gbit/s", "1 ms"),
+    evaluate={"every": None, "at_start": True}, without=["model", "data"],
+)  # fmt: skip
 
 
 @pytest.fixture(scope="module")

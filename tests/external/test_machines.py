@@ -11,6 +11,7 @@ import sys
 import time
 
 import pytest
+from builders.scenarios import small_scenario, star
 from clusters import machines
 
 import psgdsim
@@ -19,17 +20,11 @@ from psgdsim.runs.sweeps import load_sweep
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
-SCENARIO = {
-    "name": "on-machines",
-    "world_size": 3,
-    "batch_size": 1,
-    "max_steps": 6,
-    "model": {"kind": "quadratic", "dim": 100},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.001},
-    "strategy": {"kind": "parameter_server"},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
-}
+SCENARIO = small_scenario(
+    "on-machines", world_size=3, batch_size=1, max_steps=6,
+    model={"kind": "quadratic", "dim": 100}, data={"kind": "none"}, optimizer={"kind": "sgd", "learning_rate": 0.001},
+    strategy={"kind": "parameter_server"}, topology=star("100 Mbit/s", "1 ms"),
+)  # fmt: skip
 
 
 TALKING = """

@@ -8,21 +8,14 @@ import subprocess
 import sys
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, small_scenario, star
 from harness.isolation import isolated
 
-SCENARIO = {
-    "name": "under-mpirun",
-    "world_size": 2,
-    "batch_size": 1,
-    "max_steps": 5,
-    "model": {"kind": "quadratic", "dim": 10},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.001},
-    "strategy": {"kind": "parameter_server"},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
-    **PATIENT,
-}
+SCENARIO = small_scenario(
+    "under-mpirun", world_size=2, batch_size=1, max_steps=5,
+    model={"kind": "quadratic", "dim": 10}, data={"kind": "none"}, optimizer={"kind": "sgd", "learning_rate": 0.001},
+    strategy={"kind": "parameter_server"}, topology=star("100 Mbit/s", "1 ms"), **PATIENT,
+)  # fmt: skip
 
 
 @pytest.mark.real

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from builders.small_scenario import SMALL
+from builders.scenarios import SMALL
 from clusters import machines
 
 import psgdsim

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario
 from harness.isolation import isolated
 
 import psgdsim
@@ -27,12 +28,11 @@ def folders(tmp_path_factory):
     """Return the folders of two runs whose link has a name that looks like HTML."""
     folder = tmp_path_factory.mktemp("pages")
     link = {"src": "a", "dst": NAME, "bandwidth": "8 kbit/s", "latency": "1 ms"}
-    scenario = {
-        "name": "slow", "world_size": 2, "model": {"kind": "softmax_regression"}, "data": {"kind": "digits"},
-        "batch_size": 8, "optimizer": {"kind": "sgd", "learning_rate": 0.1}, "strategy": {"kind": "all_reduce"},
-        "topology": {"kind": "custom", "hosts": ["a", NAME], "links": [link]}, "max_steps": 2,
-        "compute": {"kind": "constant", "time": "1 ms"},
-    }  # fmt: skip
+    scenario = small_scenario(
+        "slow", world_size=2, batch_size=8, max_steps=2,
+        topology={"kind": "custom", "hosts": ["a", NAME], "links": [link]},
+        compute={"kind": "constant", "time": "1 ms"},
+    )  # fmt: skip
     psgdsim.run(scenario, out=folder / "two")
     psgdsim.run({**scenario, "world_size": 1}, out=folder / "one")
     return folder

@@ -14,7 +14,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 from safetensors.numpy import load_file
 from typer.testing import CliRunner
 

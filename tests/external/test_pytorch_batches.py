@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, star
 
 import psgdsim
 from psgdsim.base import rng
@@ -142,7 +142,7 @@ def test_multiplications_are_those_that_pytorch_counts(torch):
 
 @pytest.mark.parametrize("model", ["torch_deep", "torch_cnn", "torch_odd"])
 def test_buckets_shorten_the_step_and_keep_the_result(dense, tmp_path, model):
-    slow = {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 us"}
+    slow = star("1 Mbit/s", "1 us")
     scenario = dense | {"model": {"kind": model}, "topology": slow, "compute": {"kind": "constant", "time": "300 ms"}}
     plain = psgdsim.run(scenario | {"max_steps": 2}, out=tmp_path / "plain")
     strategy = BUCKETS | {"bucket_size": "1 KiB"}

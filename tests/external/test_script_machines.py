@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
+from builders.scenarios import star
 from clusters import machines, slurm_cluster
 
 import psgdsim
@@ -23,7 +24,7 @@ ROOT = Path(psgdsim.__file__).parents[1]
 def case(tmp_path):
     pytest.importorskip("torch")
     shutil.copy(Path(__file__).parents[1] / "support" / "scripts" / "whereabouts.py", tmp_path)
-    topology = {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"}
+    topology = star("1 Gbit/s", "1 ms")
     scenario = {"name": "case", "world_size": 2, "script": {"path": "whereabouts.py"}, "topology": topology}
     (tmp_path / "case.yaml").write_text(json.dumps(scenario))
     return tmp_path

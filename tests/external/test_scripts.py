@@ -12,6 +12,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from builders.scenarios import star
 from builders.script_records import SCRIPTS, printed
 from builders.script_records import script_scenario as scenario
 from harness.isolation import isolated
@@ -83,7 +84,7 @@ def test_a_gan_for_gpus_runs_on_the_cpu_and_stops_at_its_target(tmp_path):
     "way", ["in_place", "accumulated_in_numpy", "without_modules", "averaged_in_place", "averaged_and_replaced"]
 )
 def test_an_update_by_hand_belongs_to_its_step_and_neither_the_set_up_nor_the_final_test_does(way, tmp_path):
-    topology = {"kind": "star", "bandwidth": "32 kbit/s", "latency": "0 s"}
+    topology = star("32 kbit/s", "0 s")
     given = scenario("by_hand.py", way, topology=topology, compute={"kind": "constant", "time": "1 s"})
     run = psgdsim.run(given, out=tmp_path / "run", quiet=True)
     assert [[call.nbytes for call in calls_of(run, step)] for step in range(4)] == [[4000]] * 4
@@ -98,7 +99,7 @@ def test_an_update_by_hand_belongs_to_its_step_and_neither_the_set_up_nor_the_fi
 
 @pytest.mark.parametrize(("sent", "max_steps"), [("gradients", 2), ("weights", None)])
 def test_a_server_and_its_worker_make_the_same_steps(sent, max_steps, tmp_path):
-    topology = {"kind": "star", "bandwidth": "32 kbit/s", "latency": "0 s"}
+    topology = star("32 kbit/s", "0 s")
     compute = {"kind": "constant", "time": "1 s"}
     given = scenario("with_server.py", sent, topology=topology, compute=compute, max_steps=max_steps)
     run = psgdsim.run(given, out=tmp_path / "run", quiet=True)
@@ -112,7 +113,7 @@ def test_a_server_and_its_worker_make_the_same_steps(sent, max_steps, tmp_path):
 
 
 def test_clients_with_unequal_data_download_train_and_upload_in_each_round(tmp_path):
-    topology = {"kind": "star", "bandwidth": "1 MB/s", "latency": "0 s"}
+    topology = star("1 MB/s", "0 s")
     given = scenario("federated.py", world_size=3, topology=topology, compute={"kind": "constant", "time": "1 s"})
     run = psgdsim.run(given, out=tmp_path / "run", quiet=True)
     assert (run.evals["step"].tolist(), run.evals["round"].tolist()) == ([4, 8, 12], [1, 2, 3])
@@ -273,7 +274,7 @@ def test_a_step_takes_the_time_and_the_bytes_of_the_built_in_strategy(kind, stra
     }
     common = {"name": kind, "world_size": 8, "batch_size": 1, "max_steps": 4}
     for i, (bandwidth, latency) in enumerate([("100 Gbit/s", "5 us"), ("20 Gbit/s", "100 us"), ("5 Gbit/s", "5 ms")]):
-        topology = {"kind": "star", "bandwidth": bandwidth, "latency": latency}
+        topology = star(bandwidth, latency)
         given = common | {"topology": topology, "compute": {"kind": "constant", "time": "1 s"}}
         got = psgdsim.run(given | {"script": script}, out=tmp_path / f"script{i}", quiet=True)
         expected = psgdsim.run(given | built_in, out=tmp_path / f"built_in{i}", quiet=True)

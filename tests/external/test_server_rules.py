@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim import data, models
@@ -194,7 +195,7 @@ def test_fedbuff_gives_the_rule_its_buffers_and_their_staleness(run):
             parameter.data += (1 + reply.staleness) ** -0.5 / len(replies) * reply.update[name]
         return {"stalest": max(reply.staleness for reply in replies)}
 
-    fast = {"topology": {"kind": "star", "bandwidth": None, "latency": "1 ms"}, "max_steps": 8}
+    fast = {"topology": star(None, "1 ms"), "max_steps": 8}
     ours = run({"aggregate": weighted}, strategy=FEDBUFF | {"staleness_decay": 1.0}, **fast)
     assert_close(ours.params, run({}, strategy=FEDBUFF, **fast).params)
     assert np.nanmax(ours.steps["stalest"]) > 0

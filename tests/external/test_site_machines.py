@@ -8,7 +8,7 @@ import sys
 
 import numpy as np
 import pytest
-from builders.patience import HEARTBEAT_TIMEOUT
+from builders.scenarios import HEARTBEAT_TIMEOUT
 from builders.site_files import MARKER, SITES, PlainFedAvg, scenario, set_cell, write_sites
 from clusters import machines
 

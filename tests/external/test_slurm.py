@@ -6,7 +6,7 @@ import json
 import sys
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 from clusters import slurm_cluster
 
 import psgdsim

@@ -8,6 +8,7 @@ import weakref
 from importlib.metadata import version
 
 import pytest
+from builders.scenarios import star
 from builders.script_records import SCRIPTS
 
 import psgdsim
@@ -52,7 +53,7 @@ def output_of(code, folder, world_size, mode="sim", **script):
         "name": "script",
         "world_size": world_size,
         "script": {"path": str(folder / "train.py"), **script},
-        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+        "topology": star("1 Gbit/s", "1 ms"),
         "compute": {"kind": "constant", "time": "10 ms"},
     }
     run = psgdsim.run(scenario, mode=mode, out=folder / "run", quiet=True)

@@ -11,7 +11,7 @@ import itertools
 from pathlib import Path
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, small_scenario, star
 
 import psgdsim
 from psgdsim.base.randomness.global_rng import seeded
@@ -27,16 +27,11 @@ torch = pytest.importorskip("torch")
 FOLDER = Path(__file__).parents[1] / "support" / "projects"
 NAMES = sorted(file.stem for file in FOLDER.glob("[a-z]*.py"))
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}
-SCENARIO = {
-    "name": "project",
-    "world_size": 2,
-    "batch_size": 4,
-    "max_steps": 3,
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
-    "evaluate": {"every": None, "max_rows": 4},
-    "execution": "exact",
-}
+SCENARIO = small_scenario(
+    "project", world_size=2, max_steps=3,
+    topology=star("1 Gbit/s", "1 ms"), evaluate={"every": None, "max_rows": 4}, execution="exact",
+    without=["model", "data", "optimizer"],
+)  # fmt: skip
 
 
 class Project:

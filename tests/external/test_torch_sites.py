@@ -7,7 +7,7 @@ from functools import partial
 
 import numpy as np
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 from builders.site_files import scenario
 
 import psgdsim

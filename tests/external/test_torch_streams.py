@@ -10,7 +10,7 @@ from functools import partial
 
 import numpy as np
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 
 import psgdsim
 from psgdsim.data import from_torch

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import numpy as np
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 from own_parts.keeping_containers import assert_continues, containers_after
 
 import psgdsim

@@ -5,6 +5,7 @@ from __future__ import annotations
 import jax
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.load import from_dict
@@ -12,19 +13,12 @@ from psgdsim.sim.run import run_sim
 
 torch = pytest.importorskip("torch")
 
-MANY = {
-    "name": "many",
-    "world_size": 34,
-    "batch_size": 4,
-    "max_steps": 14,
-    "model": {"kind": "softmax_regression"},
-    "data": {"kind": "synthetic_classification", "num_samples": 2000, "num_features": 6, "num_classes": 3},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "50 us"},
-    "compute": {"kind": "exponential", "mean": "1 ms"},
-    "evaluate": {"every": "4 steps"},
-}
+MANY = small_scenario(
+    "many", world_size=34, max_steps=14,
+    data={"kind": "synthetic_classification", "num_samples": 2000, "num_features": 6, "num_classes": 3},
+    topology=star("100 Mbit/s", "50 us"), compute={"kind": "exponential", "mean": "1 ms"},
+    evaluate={"every": "4 steps"},
+)  # fmt: skip
 SLOW = {"faults": [{"kind": "slow", "rank": 0, "at_step": 2, "for": "30 ms", "factor": 20}]}
 
 

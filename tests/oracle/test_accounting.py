@@ -7,6 +7,7 @@ import itertools
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.core.node import Kernel
@@ -15,20 +16,13 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
 
-STAR = {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "1 ms"}
-BASE = {
-    "name": "accounts",
-    "seed": 5,
-    "world_size": 8,
-    "model": {"kind": "quadratic", "dim": 500, "noise": 0.5},
-    "data": {"kind": "none", "num_samples": 256},
-    "batch_size": 2,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
-    "topology": STAR,
-    "compute": {"kind": "exponential", "mean": "10 ms"},
-    "max_steps": 6,
-}
+STAR = star("8 Mbit/s", "1 ms")
+BASE = small_scenario(
+    "accounts", seed=5, world_size=8, batch_size=2, max_steps=6,
+    model={"kind": "quadratic", "dim": 500, "noise": 0.5}, data={"kind": "none", "num_samples": 256},
+    optimizer={"kind": "sgd", "learning_rate": 0.1}, strategy={"kind": "all_reduce", "algorithm": "broadcast"},
+    topology=STAR, compute={"kind": "exponential", "mean": "10 ms"},
+)  # fmt: skip
 DISTURBANCES = {
     "changes": [
         {"kind": "jitter", "mean": "2 ms"},

@@ -9,6 +9,7 @@ from typing import Any, Literal, NamedTuple
 import jax
 import numpy as np
 import pytest
+from builders.scenarios import star
 
 from psgdsim.cli.verify.checks import compare
 from psgdsim.cli.verify.servers import four_sigma
@@ -60,7 +61,7 @@ class Watch:
             **tiny_scenario({"kind": "ad_psgd", "graph": graph}, num),
             **APART,
             "model": {"kind": "quadratic", "dim": dim, "noise": 50.0},
-            "topology": {"kind": "star", "bandwidth": None, "latency": "1 ms"},
+            "topology": star(None, "1 ms"),
             "max_steps": steps,
         }
         experiment = build(from_dict(scenario))

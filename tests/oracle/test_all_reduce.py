@@ -6,6 +6,7 @@ import jax
 import numpy as np
 import optax
 import pytest
+from builders.scenarios import small_scenario, star
 
 from psgdsim.base import rng
 from psgdsim.base.arrays import trees
@@ -18,19 +19,14 @@ STEPS = 4
 
 
 def scenario(world_size, algorithm="ring", **changes):
-    return {
-        "name": "sync",
-        "seed": 11,
-        "world_size": world_size,
-        "model": {"kind": "mlp", "hidden": [7], "activation": "tanh"},
-        "data": {"kind": "synthetic_classification", "num_samples": 300, "num_features": 6, "num_classes": 4},
-        "global_batch_size": 30,
-        "optimizer": {"kind": "sgd", "learning_rate": 0.3},
-        "strategy": {"kind": "all_reduce", "algorithm": algorithm},
-        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
-        "max_steps": STEPS,
-        **changes,
-    }
+    base = small_scenario(
+        "sync", seed=11, world_size=world_size, global_batch_size=30, max_steps=STEPS,
+        model={"kind": "mlp", "hidden": [7], "activation": "tanh"},
+        data={"kind": "synthetic_classification", "num_samples": 300, "num_features": 6, "num_classes": 4},
+        optimizer={"kind": "sgd", "learning_rate": 0.3}, strategy={"kind": "all_reduce", "algorithm": algorithm},
+        topology=star("1 Gbit/s", "50 us"),
+    )  # fmt: skip
+    return base | changes
 
 
 def reference(experiment, optimizer, num_blocks):

@@ -9,6 +9,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
+from builders.scenarios import sized_scenario, star
 from instruments.run_folders import retimed
 
 import psgdsim
@@ -28,19 +29,12 @@ VECTOR = np.zeros(N, np.float32)
 BYTE_PER_SECOND = Accelerator(rate="1 PFLOP/s", memory_bandwidth="1 B/s")
 SLOW = {"kind": "flops", "rate": "100 MFLOP/s"}
 
-SIZED: dict[str, Any] = {
-    "name": "codec-times",
-    "world_size": 2,
-    "batch_size": 1,
-    "max_steps": 3,
-    "model": {"kind": "sized", "parameters": 2**26, "layers": 4, "width": 4096},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce", "algorithm": "ring"},
-    "codec": {"kind": "cast"},
-    "compute": {"kind": "flops", "device": "v100"},
-    "topology": {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "1 ms"},
-}
+SIZED: dict[str, Any] = sized_scenario(
+    "codec-times", world_size=2, max_steps=3,
+    model={"kind": "sized", "parameters": 2**26, "layers": 4, "width": 4096},
+    strategy={"kind": "all_reduce", "algorithm": "ring"}, codec={"kind": "cast"},
+    compute={"kind": "flops", "device": "v100"}, topology=star("10 Gbit/s", "1 ms"),
+)  # fmt: skip
 
 
 def built(scenario: dict[str, Any], *overrides: str) -> Experiment:

@@ -7,27 +7,19 @@ from typing import Any
 
 import numpy as np
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, small_scenario, star
 
 import psgdsim
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 
 GROUPS = {"kind": "all_reduce", "algorithm": "hierarchical", "group_size": 2}
-SMALL: dict[str, Any] = {
-    "name": "groups",
-    "world_size": 4,
-    "global_batch_size": 9,
-    "max_steps": 1,
-    "model": {"kind": "quadratic", "dim": 15, "noise": 1.0},
-    "data": {"kind": "none", "num_samples": 600},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": GROUPS,
-    "codec": {"kind": "top_k", "k": 2},
-    "topology": {"kind": "star", "bandwidth": "100 MB/s", "latency": "0 s"},
-    "compute": {"kind": "constant", "time": "0 s"},
-    "execution": "exact",
-}
+SMALL: dict[str, Any] = small_scenario(
+    "groups", world_size=4, global_batch_size=9, max_steps=1,
+    model={"kind": "quadratic", "dim": 15, "noise": 1.0}, data={"kind": "none", "num_samples": 600},
+    optimizer={"kind": "sgd", "learning_rate": 0.1}, strategy=GROUPS, codec={"kind": "top_k", "k": 2},
+    topology=star("100 MB/s", "0 s"), compute={"kind": "constant", "time": "0 s"}, execution="exact",
+)  # fmt: skip
 SIZED = SMALL | {
     "global_batch_size": 512,
     "model": {"kind": "sized", "parameters": 100_000_000, "layers": 4},

@@ -9,6 +9,7 @@ from fractions import Fraction
 import jax
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import Deadlock, ScenarioError, StrategyError
@@ -23,19 +24,13 @@ SETTINGS = [(k, r) for k in range(2, 7) for r in range(1, k)]
 
 
 def scenario(world_size, strategy, **changes):
-    return {
-        "name": "coded",
-        "seed": 3,
-        "world_size": world_size,
-        "model": {"kind": "softmax_regression"},
-        "data": {"kind": "synthetic_classification", "num_samples": 400, "num_features": 5, "num_classes": 3},
-        "global_batch_size": 60,
-        "optimizer": {"kind": "sgd", "learning_rate": 0.5},
-        "strategy": {"kind": "coded_shuffle", **strategy},
-        "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "200 us", "multicast": "native"},
-        "max_steps": 2,
-        **changes,
-    }
+    base = small_scenario(
+        "coded", seed=3, world_size=world_size, global_batch_size=60, max_steps=2,
+        data={"kind": "synthetic_classification", "num_samples": 400, "num_features": 5, "num_classes": 3},
+        optimizer={"kind": "sgd", "learning_rate": 0.5}, strategy={"kind": "coded_shuffle", **strategy},
+        topology=star("100 Mbit/s", "200 us", multicast="native"),
+    )  # fmt: skip
+    return base | changes
 
 
 def simulate(*arguments, **changes):

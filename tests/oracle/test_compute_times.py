@@ -12,6 +12,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base import rng
@@ -245,7 +246,7 @@ def test_trace_file_that_is_missing_or_no_text(tmp_path):
 def test_trace_file_in_a_run(tiny, tmp_path):
     # Each of 4 steps takes as long as the slower of the two ranks named: 5, 5, 1 and 1 times 10 ms.
     (tmp_path / "factors.csv").write_text("t,worker,factor\n0,2,5\n0.1,2,1\n")
-    tiny["topology"] = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+    tiny["topology"] = star(None, "0 s")
     tiny["compute"] = {"kind": "trace_file", "path": str(tmp_path / "factors.csv"), "time": "10 ms"}
     assert psgdsim.run(tiny, out=tmp_path / "run").summary["time_s"] == pytest.approx(0.12, rel=1e-12)
 
@@ -268,7 +269,7 @@ def test_flops_become_a_constant_in_the_run_folder(tiny, tmp_path):
     experiment = build(from_dict(tiny))
     counted = GradientProfiler(experiment.task, 8, None).flops()
     tiny["compute"] = {"kind": "flops", "rate": "1 MFLOP/s"}
-    tiny["topology"] = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+    tiny["topology"] = star(None, "0 s")
     result = psgdsim.run(tiny, out=tmp_path / "run")
     assert result.summary["time_s"] == pytest.approx(4 * counted / 1e6, rel=1e-9)
     resolved = psgdsim.scenario.load(load_run(tmp_path / "run").folder / "scenario.yaml")

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.scenarios import sized_scenario, star
 from typer.testing import CliRunner
 
 import psgdsim
@@ -15,18 +16,12 @@ from psgdsim.scenario import read
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings.rules import warnings_before
 
-ZERO: dict[str, Any] = {
-    "name": "zero",
-    "world_size": 64,
-    "batch_size": 1,
-    "max_steps": 1,
-    "model": {"kind": "sized", "parameters": 7_500_000_000, "dtype": "float16"},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "adamw", "learning_rate": 1e-3},
-    "strategy": {"kind": "all_reduce"},
-    "compute": {"kind": "flops", "device": "v100"},
-    "topology": {"kind": "star", "bandwidth": "100 Gbit/s", "latency": "1 us"},
-}
+ZERO: dict[str, Any] = sized_scenario(
+    "zero", world_size=64, max_steps=1,
+    model={"kind": "sized", "parameters": 7_500_000_000, "dtype": "float16"},
+    optimizer={"kind": "adamw", "learning_rate": 1e-3}, compute={"kind": "flops", "device": "v100"},
+    topology=star("100 Gbit/s", "1 us"),
+)  # fmt: skip
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ from dataclasses import replace
 import jax
 import numpy as np
 import pytest
+from builders.scenarios import sized_scenario, star
 from ground_truth import by_hand
 from ground_truth.by_hand import RATE, SCENARIO, STEPS, N, gradient, gradients, start, vector
 
@@ -141,19 +142,11 @@ def test_residuals_start_again_when_the_parts_change():
     assert_follows(outcome.models[0], expected)
 
 
-LARGE = {
-    "name": "large",
-    "world_size": 14,
-    "model": {"kind": "sized", "parameters": 10**10},
-    "data": {"kind": "none"},
-    "batch_size": 1,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "diloco", "period": 2},
-    "codec": {"kind": "block_quantize"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
-    "compute": {"kind": "constant", "time": "1 s"},
-    "max_steps": 2,
-}
+LARGE = sized_scenario(
+    "large", world_size=14, parameters=10**10, max_steps=2,
+    strategy={"kind": "diloco", "period": 2}, codec={"kind": "block_quantize"}, topology=star("1 Gbit/s", "1 ms"),
+    compute={"kind": "constant", "time": "1 s"},
+)  # fmt: skip
 
 
 def test_ten_billion_parameters_cross_each_link_twice_in_eight_bits():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.core import wire
@@ -12,7 +13,7 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 BOWL = {"model": {"kind": "quadratic", "dim": 4}}
 STILL = {"schedule": {"kind": "step_decay", "every_steps": 5, "factor": 1e-30}}
 """Nobody moves by itself after five steps: in float32, w + 1e-31 is w."""
@@ -146,7 +147,7 @@ def test_codecs_that_leave_out_parameters_are_refused():
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("sync", ["async", "bsp"])
 def test_runs_end_by_time_too_wherever_messages_are(sync, seed):
-    slow = {"kind": "star", "bandwidth": "10 kbit/s", "latency": "50 ms"}
+    slow = star("10 kbit/s", "50 ms")
     compute = {"kind": "exponential", "mean": "100 ms"}
     outcome = train(sync, period=2, topology=slow, compute=compute, max_steps=1000, max_time="3 s", seed=seed)
     assert all(report.unread == 0 for report in outcome.reports)

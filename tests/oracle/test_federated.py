@@ -6,6 +6,7 @@ import itertools
 
 import numpy as np
 import pytest
+from builders.scenarios import star
 from ground_truth.bounds import at_least
 from ground_truth.by_hand import RATE, STEPS, N, agree, batch, gradient, run, shard, start, task, trained, vector
 
@@ -82,7 +83,7 @@ def test_scaffold_finds_the_optimum_though_clients_are_late_and_crash(row):
         "optimizer": {"kind": "sgd", "learning_rate": 0.1, "weight_decay": 1.0},
         "compute": {"kind": "shifted_exponential", "shift": "1 s", "mean": "0.2 s"},
         "faults": [{"kind": "crash", "rank": 1, "at": "20 s", "restart_after": "5 s"}],
-        "topology": {"kind": "star", "bandwidth": None, "latency": "0.3 s"},
+        "topology": star(None, "0.3 s"),
         "max_steps": 60,
     }
     strategy = {**FEDAVG, "full_batch": True, "on_peer_loss": "drop", "quorum": 0.6, "timeout": "5.2 s"}

@@ -6,6 +6,7 @@ import json
 import re
 
 import pytest
+from builders.scenarios import star
 from typer.testing import CliRunner
 
 from psgdsim.cli.app import app
@@ -49,7 +50,7 @@ def test_a_ring_takes_its_laps_or_its_bytes(strategy: dict[str, str], latency: f
         "strategy": {"kind": "all_reduce", "chunk": "1 MB", **strategy},
         "network": {"tcp": {"chunks_in_flight": 2}},
     }
-    topology = {"kind": "star", "bandwidth": "100 MB/s", "latency": f"{latency} s"}
+    topology = star("100 MB/s", f"{latency} s")
     (outcome,) = simulate([Measurement("", 1.0, "", one_step_scenario("laps", 4, 4_000_000, topology, settings))])
     assert outcome.simulated == pytest.approx(expected, rel=1e-3)
 

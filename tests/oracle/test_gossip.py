@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 from ground_truth.closed_forms import second_eigenvalue
 
 import psgdsim
@@ -14,7 +15,7 @@ from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.gossip.graphs import MixingGraph, directed_graphs
 from psgdsim.testing.training import APART, vector_of
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 SYNC = {"kind": "all_reduce", "algorithm": "broadcast"}
 IRREGULAR = {"kind": "sgp", "graph": "custom", "edges": [[0, 1], [1, 2], [2, 3], [3, 4], [4, 0], [0, 2], [0, 3]]}
 

@@ -7,6 +7,7 @@ import itertools
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base import rng
@@ -17,7 +18,7 @@ from psgdsim.sim.run import run_sim
 from psgdsim.strategies.coded.codes.approximate import BernoulliCode, StochasticCode
 from psgdsim.strategies.coded.codes.registry import as_code
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 SYNC = {"kind": "parameter_server"}
 SETTINGS = [
     ("cyclic_repetition", 6, 2),

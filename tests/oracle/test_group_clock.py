@@ -7,6 +7,7 @@ from dataclasses import replace
 import jax
 import numpy as np
 import pytest
+from builders.scenarios import star
 from draws.drawn_jobs import STRATEGIES, by_group_clock, by_messages, job
 
 from psgdsim import collectives
@@ -170,7 +171,7 @@ def test_no_sample_stands_for_pairs_with_links_of_their_own(monkeypatch):
 def test_slow_starts_add_up_behind_any_straggler_of_a_ring():
     scenario = scenario_of("ring", 40) | {
         "network": {"tcp": "linux"},
-        "topology": {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "5 ms"},
+        "topology": star("10 Gbit/s", "5 ms"),
         "compute": {"kind": "lognormal", "median": "1 s", "sigma": 0.1},
     }
     assert by_group_clock(scenario).time == pytest.approx(by_messages(scenario).time, rel=0.003)
@@ -178,7 +179,7 @@ def test_slow_starts_add_up_behind_any_straggler_of_a_ring():
 
 def test_a_ring_of_thousands_takes_the_time_of_its_formula():
     scenario = scenario_of("ring", 2048, compute="straggler") | {"max_steps": 1}
-    outcome = by_group_clock(scenario | {"topology": {"kind": "star", "bandwidth": "10 GB/s", "latency": "5 us"}})
+    outcome = by_group_clock(scenario | {"topology": star("10 GB/s", "5 us")})
     assert outcome.time == pytest.approx(1.5 + 2 * 2047 * 5e-6 + outcome.reports[0].sent_nbytes / 1e10, rel=1e-6)
 
 

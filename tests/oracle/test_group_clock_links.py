@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
+from builders.scenarios import star
 from draws.drawn_jobs import by_group_clock, by_messages, job
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
@@ -16,7 +17,7 @@ from psgdsim.sim.group_clock.costs import disturbed
 from psgdsim.sim.group_clock.link_states import LinkChangeHistory
 from psgdsim.sim.run import run_sim
 
-STAR = {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "5 us"}
+STAR = star("10 Gbit/s", "5 us")
 SAVED = {"checkpoint": {"every": "1 step"}, "real": {"heartbeat_timeout": "2 s"}}
 
 

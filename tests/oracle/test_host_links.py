@@ -1,6 +1,7 @@
 """Hosts with links of their own, a relay on a host, and bursts, against times worked out by hand."""
 
 import pytest
+from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim import scenario
@@ -12,15 +13,12 @@ from psgdsim.scenario.cluster.placement import place_ranks
 GRADIENT = 10**6
 """It takes a second on the usual link [byte]."""
 
-BASE = {
-    "name": "links",
-    "world_size": 4,
-    "batch_size": 1,
-    "max_steps": 1,
-    "model": {"kind": "sized", "parameters": GRADIENT // 4, "layers": 1},
-    "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
-    "topology": {"kind": "star", "bandwidth": "1 MB/s", "latency": "0 s"},
-}
+BASE = sized_scenario(
+    "links", world_size=4, max_steps=1,
+    model={"kind": "sized", "parameters": GRADIENT // 4, "layers": 1},
+    strategy={"kind": "all_reduce", "algorithm": "broadcast"}, topology=star("1 MB/s", "0 s"),
+    without=["data", "optimizer"],
+)  # fmt: skip
 SERVER = "strategy={kind: parameter_server}"
 RELAY = "topology.multicast=relay"
 FAST = "uplink: 12 MB/s, downlink: 12 MB/s"

@@ -7,13 +7,14 @@ import numpy as np
 import optax
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 SUMS = ("ring", "broadcast", "recursive_doubling")
 
 
@@ -265,7 +266,7 @@ def test_averaging_a_momentum_doubles_the_bytes():
 
 @pytest.mark.parametrize("kind", ["local_sgd", "slow_mo", "bmuf", "diloco"])
 def test_rounds_take_as_long_as_their_steps_and_one_all_reduce(kind):
-    model, topology = {"kind": "quadratic", "dim": 4000}, {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "1 ms"}
+    model, topology = {"kind": "quadratic", "dim": 4000}, star("8 Mbit/s", "1 ms")
     changes = {"model": model, "topology": topology, "max_steps": 1}
     message = train("all_reduce", **changes).time - 0.1
     outcome = train(kind, {"period": 4}, **{**changes, "max_steps": 12})

@@ -9,12 +9,13 @@ import numpy as np
 import pytest
 import simpy
 from builders.loco_runs import ROWS, STEPS, WORKERS, agreement, local_steps, run, start, vector
+from builders.scenarios import star
 
 SPEEDS, LATENCY = [1.0, 0.613, 0.791, 0.283], 0.37
 SECONDS = ROWS / ROWS.mean() / SPEEDS
 UNLIKE = {
     "hosts": {"kinds": [{"count": 1, "speed": speed} for speed in [*SPEEDS, 1.0]]},
-    "topology": {"kind": "star", "bandwidth": None, "latency": f"{LATENCY} s"},
+    "topology": star(None, f"{LATENCY} s"),
 }
 
 

@@ -7,6 +7,7 @@ import dataclasses
 import jax
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.core import wire
@@ -36,23 +37,15 @@ WAYS = {
 
 
 def train(num=4, *, bandwidth="8 Mbit/s", latency="20 us", changes=None, **strategy):
-    scenario = {
-        "name": "overlap",
-        "seed": 11,
-        "world_size": num,
-        "model": {"kind": "mlp", "hidden": [8], "activation": "tanh"},
-        "data": {"kind": "synthetic_classification", "num_samples": 300, "num_features": 6, "num_classes": 4},
-        "batch_size": 8,
-        "optimizer": {"kind": "momentum", "learning_rate": 0.3, "momentum": 0.5},
-        "strategy": {"kind": "all_reduce", **strategy},
-        "topology": {"kind": "star", "bandwidth": bandwidth, "latency": latency},
-        "compute": {"kind": "constant", "time": "1 ms"},
-        "max_steps": STEPS,
-        "evaluate": {"every": None},
-        "execution": "exact",
-        "trace": "steps",
-        **(changes or {}),
-    }
+    base = small_scenario(
+        "overlap", seed=11, world_size=num, batch_size=8, max_steps=STEPS,
+        model={"kind": "mlp", "hidden": [8], "activation": "tanh"},
+        data={"kind": "synthetic_classification", "num_samples": 300, "num_features": 6, "num_classes": 4},
+        optimizer={"kind": "momentum", "learning_rate": 0.3, "momentum": 0.5},
+        strategy={"kind": "all_reduce", **strategy}, topology=star(bandwidth, latency),
+        compute={"kind": "constant", "time": "1 ms"}, evaluate={"every": None}, execution="exact", trace="steps",
+    )  # fmt: skip
+    scenario = base | (changes or {})
     experiment = with_kernels(build(from_dict(scenario)))
     outcome = run_sim(experiment)
     assert outcome.error is None
@@ -254,7 +247,7 @@ def test_with_accumulation_only_the_last_backward_pass_overlaps(tmp_path):
         "batch_size": 4,
         "max_steps": 1,
         "model": {"kind": "sized", "parameters": 250_000_000, "layers": 8},
-        "topology": {"kind": "star", "bandwidth": "8 Gbit/s", "latency": "0 s"},
+        "topology": star("8 Gbit/s", "0 s"),
         "compute": {"kind": "constant", "time": "4 s"},
         "strategy": {"kind": "all_reduce", "accumulation": 4, "bucket_size": "25 MiB"},
     }

@@ -7,23 +7,18 @@ from typing import Any
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 
 POWER_SGD = {"kind": "error_feedback", "codec": {"kind": "power_sgd", "rank": 2}}
 BUCKETS = {"kind": "all_reduce", "bucket_size": "100 B"}
 LARGE = {"parameters": 8_000_000, "layers": 8, "width": 1000}
-SCENARIO: dict[str, Any] = {
-    "name": "overlap",
-    "world_size": 3,
-    "batch_size": 8,
-    "max_steps": 4,
-    "model": {"kind": "mlp", "hidden": [8]},
-    "data": {"kind": "digits"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "topology": {"kind": "star", "bandwidth": "100 MB/s", "latency": "1 ms"},
-    "compute": {"kind": "constant", "time": "1 s"},
-}
+SCENARIO: dict[str, Any] = small_scenario(
+    "overlap", world_size=3, batch_size=8, max_steps=4,
+    model={"kind": "mlp", "hidden": [8]}, optimizer={"kind": "sgd", "learning_rate": 0.1},
+    topology=star("100 MB/s", "1 ms"), compute={"kind": "constant", "time": "1 s"}, without=["strategy"],
+)  # fmt: skip
 SIZED = {"model": {"kind": "sized", **LARGE}, "data": {"kind": "none"}}
 
 

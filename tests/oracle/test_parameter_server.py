@@ -6,13 +6,14 @@ import jax
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 from ground_truth.closed_forms import mean_value_analysis
 
 import psgdsim
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 
 
 def strategy(sync, on_peer_loss="fail"):
@@ -128,7 +129,7 @@ def test_the_throughput_is_that_of_two_stations_shared_fairly(num, tmp_path):
         **strategy("async"),
         "world_size": num,
         "model": {"kind": "quadratic", "dim": 4096},
-        "topology": {"kind": "star", "bandwidth": "1.3 Mbit/s", "latency": "0 s"},
+        "topology": star("1.3 Mbit/s", "0 s"),
         "compute": {"kind": "exponential", "mean": "1 s"},
         "max_steps": 4000 // num,
         "evaluate": {"every": None},

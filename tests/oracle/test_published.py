@@ -6,6 +6,7 @@ import functools
 import os
 
 import pytest
+from builders.scenarios import star
 from ground_truth.bounds import at_least
 
 import psgdsim
@@ -44,7 +45,7 @@ SMALL = {
     "data": {"kind": "mnist", "split": "t10k"},
     "batch_size": 32,
     "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+    "topology": star(None, "0 s"),
     "compute": {"kind": "constant", "time": "1 s"},
     "evaluate": {"every": None},
     "trace": "off",

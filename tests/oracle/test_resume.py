@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError, ScenarioError
@@ -14,22 +15,13 @@ from psgdsim.core import run_checkpoints
 from psgdsim.runs.results import backup
 from psgdsim.sim.run import FEW_GRADIENTS
 
-SCENARIO: dict[str, Any] = {
-    "name": "interrupted",
-    "seed": 3,
-    "world_size": 4,
-    "batch_size": 4,
-    "max_steps": 12,
-    "model": {"kind": "mlp", "hidden": [6]},
-    "data": {"kind": "digits"},
-    "evaluate": {"every": "4 steps"},
-    "optimizer": {"kind": "momentum", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "compute": {"kind": "shifted_exponential", "shift": "2 ms", "mean": "5 ms"},
-    "codec_rate": "1 GB/s",
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "50 us"},
-    "checkpoint": {"every": "4 steps", "keep": 10},
-}
+SCENARIO: dict[str, Any] = small_scenario(
+    "interrupted", seed=3, world_size=4, batch_size=4, max_steps=12,
+    model={"kind": "mlp", "hidden": [6]}, evaluate={"every": "4 steps"},
+    optimizer={"kind": "momentum", "learning_rate": 0.1},
+    compute={"kind": "shifted_exponential", "shift": "2 ms", "mean": "5 ms"}, codec_rate="1 GB/s",
+    topology=star("100 Mbit/s", "50 us"), checkpoint={"every": "4 steps", "keep": 10},
+)  # fmt: skip
 """Compute times are random, and differ between ranks: the clock must be where it was."""
 
 FILES = "steps.csv", "evals.csv", "links.csv", "link_series.csv", "trace.json", "params.npz"

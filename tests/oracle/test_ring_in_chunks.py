@@ -6,6 +6,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
@@ -53,18 +54,12 @@ def test_latency_is_hidden_as_long_as_a_part_takes_longer(latency: float, step: 
     )
 
 
-SCENARIO: dict[str, Any] = {
-    "name": "ring",
-    "world_size": 4,
-    "batch_size": 1,
-    "max_steps": 2,
-    "model": {"kind": "quadratic", "dim": 1000},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "compute": {"kind": "constant", "time": "10 ms"},
-    "topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "5 ms"},
-}
+SCENARIO: dict[str, Any] = small_scenario(
+    "ring", world_size=4, batch_size=1, max_steps=2,
+    model={"kind": "quadratic", "dim": 1000}, data={"kind": "none"}, optimizer={"kind": "sgd", "learning_rate": 0.1},
+    compute={"kind": "constant", "time": "10 ms"},
+    topology={"kind": "star", "bandwidth": "1 Mbit/s", "latency": "5 ms"},
+)  # fmt: skip
 
 
 @pytest.mark.parametrize("execution", ["batched", "exact"])

@@ -5,11 +5,12 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.strategies.delay_compensation import adaptive, constant
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 
 # --- limits ---------------------------------------------------------------------------------------------------------
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.scenario import read
@@ -18,7 +19,7 @@ SCENARIO: dict[str, Any] = {
     "batch_size": 1,
     "max_steps": 4,
     "model": {"kind": "sized", "parameters": VALUES, "layers": 4},
-    "topology": {"kind": "star", "bandwidth": "1 MB/s", "latency": "0 s"},
+    "topology": star("1 MB/s", "0 s"),
     "compute": {"kind": "constant", "time": "1 s"},
 }
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError
@@ -14,17 +15,12 @@ from psgdsim.fidelity import fit_steps
 from psgdsim.report.explain import explain
 
 LAYERS, NBYTES, BYTES_PER_S = 4, 64_000_000, 1e8
-SIZED: dict[str, Any] = {
-    "name": "sharded",
-    "world_size": 8,
-    "batch_size": 2,
-    "max_steps": 1,
-    "model": {"kind": "sized", "parameters": NBYTES // 2, "dtype": "bfloat16", "layers": LAYERS},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "adam", "learning_rate": 0.1},
-    "topology": {"kind": "star", "bandwidth": "100 MB/s", "latency": "0 s"},
-    "compute": {"kind": "constant", "time": "0 s"},
-}
+SIZED: dict[str, Any] = sized_scenario(
+    "sharded", world_size=8, batch_size=2, max_steps=1,
+    model={"kind": "sized", "parameters": NBYTES // 2, "dtype": "bfloat16", "layers": LAYERS},
+    optimizer={"kind": "adam", "learning_rate": 0.1}, topology=star("100 MB/s", "0 s"),
+    compute={"kind": "constant", "time": "0 s"}, without=["strategy"],
+)  # fmt: skip
 SMALL = SIZED | {
     "world_size": 6,
     "max_steps": 6,

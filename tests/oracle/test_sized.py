@@ -8,6 +8,7 @@ from typing import Any
 
 import jax
 import pytest
+from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError
@@ -17,19 +18,12 @@ from psgdsim.scenario.experiment import build
 
 NUM, SIZE, BANDWIDTH, LATENCY, COMPUTE = 16, 10**9, 1e9, 5e-4, 0.1
 
-SCENARIO: dict[str, Any] = {
-    "name": "sized",
-    "world_size": NUM,
-    "batch_size": 1,
-    "max_steps": 4,
-    "model": {"kind": "sized", "parameters": SIZE, "dtype": "bfloat16", "layers": 8},
-    "data": {"kind": "none"},
-    "evaluate": {"every": None},
-    "optimizer": {"kind": "adamw", "learning_rate": 1e-3},
-    "strategy": {"kind": "diloco", "period": 2},
-    "compute": {"kind": "constant", "time": "100 ms"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "500 us"},
-}
+SCENARIO: dict[str, Any] = sized_scenario(
+    world_size=NUM, max_steps=4,
+    model={"kind": "sized", "parameters": SIZE, "dtype": "bfloat16", "layers": 8}, evaluate={"every": None},
+    optimizer={"kind": "adamw", "learning_rate": 1e-3}, strategy={"kind": "diloco", "period": 2},
+    compute={"kind": "constant", "time": "100 ms"}, topology=star("1 Gbit/s", "500 us"),
+)  # fmt: skip
 
 
 def test_a_billion_parameters_take_the_time_of_the_ring(tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import jax
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 from ground_truth.by_hand import vector
 
 from psgdsim.cli.verify.checks import at_most
@@ -15,19 +16,14 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies.local.streaming_diloco import balance_bins
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 
-SCENARIO: dict[str, Any] = {
-    "name": "fragments",
-    "model": {"kind": "mlp", "hidden": [7]},
-    "data": {"kind": "synthetic_classification", "num_samples": 300, "num_features": 6, "num_classes": 4},
-    "global_batch_size": 31,
-    "world_size": 3,
-    "max_steps": 11,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.3},
-    "topology": FREE,
-    "evaluate": {"every": None},
-}
+SCENARIO: dict[str, Any] = small_scenario(
+    "fragments", world_size=3, global_batch_size=31, max_steps=11,
+    model={"kind": "mlp", "hidden": [7]},
+    data={"kind": "synthetic_classification", "num_samples": 300, "num_features": 6, "num_classes": 4},
+    optimizer={"kind": "sgd", "learning_rate": 0.3}, topology=FREE, evaluate={"every": None}, without=["strategy"],
+)  # fmt: skip
 """Not all workers have as many rows."""
 
 SETTINGS: dict[str, Any] = {"period": 4, "fragments": 2, "delay": 1, "mixing": 0.3}
@@ -100,7 +96,7 @@ def test_one_fragment_without_delay_and_mixing_is_diloco() -> None:
 
 def test_the_exchange_takes_no_time_of_its_own() -> None:
     """Three workers send 2 (N - 1) / N of a fragment, which takes less than the steps that it has."""
-    slow = {"kind": "star", "bandwidth": "100 kbit/s", "latency": "0 s"}
+    slow = star("100 kbit/s", "0 s")
     changes = {"max_steps": 8, "compute": {"kind": "constant", "time": "100 ms"}, "topology": slow}
     found = [train(kind, {"period": 4}, **changes).time for kind in ("streaming_diloco", "diloco")]
     whole = 8 * 4 * (6 * 7 + 7 + 7 * 4 + 4) / 100e3 * 4 / 3

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
@@ -31,7 +32,7 @@ def test_a_sender_that_pauses_loses_a_round_trip_each_time() -> None:
 
 def test_a_round_takes_its_fixed_time_and_that_of_its_extra_bytes(tiny: dict[str, Any], tmp_path: Any) -> None:
     scenario = {**tiny, "world_size": 4, "max_steps": 2, "compute": {"kind": "constant", "time": "1 ms"}}
-    scenario["topology"] = {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "0 s"}
+    scenario["topology"] = star("8 Mbit/s", "0 s")
     plain, more = (
         psgdsim.run({**scenario, "strategy": {"kind": "all_reduce", **keys}}, out=tmp_path / str(len(keys))).summary
         for keys in ({}, {"round_time": "3 s", "extra_bytes": "4 MB"})
@@ -61,19 +62,11 @@ def test_a_connection_begins_with_ten_segments_and_doubles_them(segments: int, n
 
 @pytest.mark.parametrize(("pause", "times"), [("50 ms", 1), ("1 s", 3)])
 def test_only_idle_connections_are_slow(pause: str, times: int, tmp_path: Any) -> None:
-    scenario = {
-        "name": "idle",
-        "world_size": 2,
-        "batch_size": 1,
-        "max_steps": 3,
-        "model": {"kind": "sized", "parameters": 10**6},
-        "data": {"kind": "none"},
-        "evaluate": {"every": None},
-        "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-        "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
-        "compute": {"kind": "constant", "time": pause},
-        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "10 ms"},
-    }
+    scenario = sized_scenario(
+        "idle", world_size=2, parameters=10**6, max_steps=3,
+        evaluate={"every": None}, strategy={"kind": "all_reduce", "algorithm": "broadcast"},
+        compute={"kind": "constant", "time": pause}, topology=star("1 Gbit/s", "10 ms"),
+    )  # fmt: skip
     quick, slow = (
         psgdsim.run({**scenario, "network": {"tcp": tcp}}, out=tmp_path / str(i)).summary["time_s"]
         for i, tcp in enumerate([{}, {"slow_start": True}])

@@ -9,6 +9,7 @@ from typing import Any
 import jax
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import DatasetError, ScenarioError
@@ -82,18 +83,12 @@ def test_reads_texts_as_they_are_saved(tmp_path: Path) -> None:
         text(str(tmp_path / "nothing.txt")).load(0)
 
 
-SCENARIO: dict[str, Any] = {
-    "name": "letters",
-    "world_size": 2,
-    "batch_size": 16,
-    "max_steps": 150,
-    "model": {"kind": "transformer", "width": 32, "depth": 1, "heads": 2},
-    "data": {"kind": "text", "context": 32},
-    "evaluate": {"every": None, "max_rows": 256},
-    "optimizer": {"kind": "adamw", "learning_rate": 0.01},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
-}
+SCENARIO: dict[str, Any] = small_scenario(
+    "letters", world_size=2, batch_size=16, max_steps=150,
+    model={"kind": "transformer", "width": 32, "depth": 1, "heads": 2}, data={"kind": "text", "context": 32},
+    evaluate={"every": None, "max_rows": 256}, optimizer={"kind": "adamw", "learning_rate": 0.01},
+    topology=star("1 Gbit/s", "50 us"),
+)  # fmt: skip
 
 
 def test_learns_a_text(tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """A star's `uplink` against closed forms, and against a change that slows the same links."""
 
 import pytest
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim import scenario
@@ -9,7 +10,7 @@ from psgdsim.report.fidelity.job import unknowns
 from psgdsim.report.run_setup import network_name
 from psgdsim.scenario.experiment import placed_topology
 
-EVEN = {"kind": "star", "bandwidth": "80 Mbit/s", "latency": "1 ms", "multicast": "relay"}
+EVEN = star("80 Mbit/s", "1 ms", multicast="relay")
 SLOW = EVEN | {"uplink": "8 Mbit/s"}
 SIZED = {"model": {"kind": "sized", "num_params": 3_000_000}, "data": {"kind": "none"}}
 SERVER = {"kind": "parameter_server"}

@@ -1,13 +1,14 @@
 """The trade-off in the summary of a run with redundancy, against runs of a ring."""
 
 import pytest
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.report.summary import summary_rows
 
 CCDC = {"kind": "coded_shuffle", "redundancy": 2}
 LARGE = {"kind": "sized", "num_params": 3_000_000}
-UNICAST = {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"}
+UNICAST = star("1 Gbit/s", "1 ms")
 SAVING = "2.7 times fewer bytes than a ring, for 2 times the computation"
 
 

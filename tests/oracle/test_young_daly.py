@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 
+from builders.scenarios import sized_scenario
+
 from psgdsim.cli.verify.checks import compare
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -16,22 +18,13 @@ DALY = "Daly, FGCS 22(3), 2006: tau / (M exp(R / M) (exp((tau + delta) / M) - 1)
 
 
 def _efficiency(interval: int) -> float:
-    scenario = {
-        "name": "daly",
-        "world_size": 1,
-        "batch_size": 1,
-        "model": {"kind": "sized", "parameters": 5 * 10**8, "layers": 1},
-        "data": {"kind": "none"},
-        "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-        "strategy": {"kind": "all_reduce"},
-        "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
-        "compute": {"kind": "constant", "time": "1 s"},
-        "faults": [{"kind": "crash", "mtbf": f"{MTBF} s", "restart_after": "0 s"}],
-        "checkpoint": {"every": f"{interval} steps", "write_rate": "100 MB/s", "read_rate": "200 MB/s"},
-        "real": {"startup_time": "30 s"},
-        "trace": "off",
-        "max_time": f"{SECONDS} s",
-    }
+    scenario = sized_scenario(
+        "daly", world_size=1,
+        model={"kind": "sized", "parameters": 5 * 10**8, "layers": 1}, compute={"kind": "constant", "time": "1 s"},
+        faults=[{"kind": "crash", "mtbf": f"{MTBF} s", "restart_after": "0 s"}],
+        checkpoint={"every": f"{interval} steps", "write_rate": "100 MB/s", "read_rate": "200 MB/s"},
+        real={"startup_time": "30 s"}, trace="off", max_time=f"{SECONDS} s", without=["max_steps"],
+    )  # fmt: skip
     outcome = Simulation(build(from_dict(scenario)), values=ShapeBackend()).run_totals()
     return outcome.rows[-1]["step"] / outcome.time
 

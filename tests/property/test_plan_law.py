@@ -7,6 +7,7 @@ import random
 from typing import Any
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 
@@ -43,22 +44,14 @@ AXES = [{"topology.bandwidth": "30 kbit/s,10 Mbit/s"}, {"topology.latency": "1 m
 def drawn(seed: int) -> tuple[dict[str, Any], dict[str, str]]:
     """Return a scenario whose sweep has two methods, and an axis."""
     choose, condition = random.Random(seed), dict(CONDITIONS[seed % len(CONDITIONS)])
-    scenario = {
-        "name": "law",
-        "seed": seed,
-        "world_size": 3,
-        "batch_size": 1,
-        "model": {"kind": "quadratic", "dim": 8, "curvature": [1.5, 0.1] * 4},
-        "data": {"kind": "none"},
-        "optimizer": {"kind": "sgd", "learning_rate": 1.0, "schedule": condition.pop("optimizer.schedule", None)},
-        "strategy": {"kind": "all_reduce"},
-        "topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"},
-        "compute": choose.choice(STRAGGLERS),
-        "target": {"metric": "train_loss", "value": 0.01},
-        "max_steps": 24,
-        "evaluate": {"every": "6 steps"},
-        "sweep": {"settings": [{"name": name, **METHODS[name]} for name in choose.sample([*METHODS], 2)]},
-    }
+    scenario = small_scenario(
+        "law", seed=seed, world_size=3, batch_size=1,
+        model={"kind": "quadratic", "dim": 8, "curvature": [1.5, 0.1] * 4}, data={"kind": "none"},
+        optimizer={"kind": "sgd", "learning_rate": 1.0, "schedule": condition.pop("optimizer.schedule", None)},
+        topology=star("1 Mbit/s", "1 ms"), compute=choose.choice(STRAGGLERS),
+        target={"metric": "train_loss", "value": 0.01}, max_steps=24, evaluate={"every": "6 steps"},
+        sweep={"settings": [{"name": name, **METHODS[name]} for name in choose.sample([*METHODS], 2)]},
+    )  # fmt: skip
     return scenario | condition, choose.choice(AXES[: 2 if "checkpoint" in condition else 3])
 
 

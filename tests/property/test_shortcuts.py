@@ -11,6 +11,7 @@ from collections import defaultdict
 import jax.numpy as jnp
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -41,15 +42,20 @@ WORK = Kernel("work", lambda rows: rows, "gradient", rows=lambda rows: rows)
 @functools.cache
 def base(num, network, trace, execution):
     """Return an experiment in which a kernel takes 1 ms per row."""
-    return build(
-        scenario.from_dict({
-            "name": "ring", "world_size": num, "batch_size": 1, "max_steps": 1, "evaluate": {"every": None},
-            "model": {"kind": "quadratic", "dim": 1}, "data": {"kind": "none"}, "strategy": {"kind": "all_reduce"},
-            "optimizer": {"kind": "sgd", "learning_rate": 0.1}, "compute": {"kind": "constant", "time": "1 ms"},
-            "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"}, "network": NETWORKS[network],
-            "trace": trace, "execution": execution,
-        })
-    )  # fmt: skip
+    ring = small_scenario(
+        "ring",
+        world_size=num,
+        batch_size=1,
+        max_steps=1,
+        evaluate={"every": None},
+        model={"kind": "quadratic", "dim": 1},
+        data={"kind": "none"},
+        compute={"kind": "constant", "time": "1 ms"},
+        network=NETWORKS[network],
+        trace=trace,
+        execution=execution,
+    )
+    return build(scenario.from_dict(ring))
 
 
 def star(num, seed):

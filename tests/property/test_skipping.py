@@ -12,6 +12,7 @@ from typing import Any
 
 import jax
 import pytest
+from builders.scenarios import sized_scenario, star
 
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
@@ -19,16 +20,11 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values.shapes import ShapeBackend
 
-BASE = {
-    "name": "skipping",
-    "world_size": 4,
-    "batch_size": 4,
-    "model": {"kind": "sized", "parameters": 300_001, "layers": 2},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "5 ms"},
-    "compute": {"kind": "constant", "time": "1 s"},
-}
+BASE = sized_scenario(
+    "skipping", world_size=4, batch_size=4,
+    model={"kind": "sized", "parameters": 300_001, "layers": 2}, topology=star("10 Mbit/s", "5 ms"),
+    compute={"kind": "constant", "time": "1 s"}, without=["strategy", "max_steps"],
+)  # fmt: skip
 STRATEGIES = [
     {"kind": "all_reduce"},
     {"kind": "diloco", "period": 5},

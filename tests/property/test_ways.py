@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 from draws.drawn_jobs import by_group_clock
 from instruments.run_folders import assert_same_results, retimed
 
@@ -24,19 +25,12 @@ from psgdsim.sim import fast_paths
 from psgdsim.sim import run as engines
 from psgdsim.sim.values import parallel
 
-BASE = {
-    "name": "grid",
-    "world_size": 4,
-    "batch_size": 4,
-    "max_steps": 12,
-    "model": {"kind": "softmax_regression"},
-    "data": {"kind": "synthetic_classification", "num_samples": 400, "num_features": 12, "num_classes": 3},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
-    "compute": {"kind": "constant", "time": "100 ms"},
-    "evaluate": {"every": "2 steps"},
-    "trace": "steps",
-}
+BASE = small_scenario(
+    "grid", world_size=4, max_steps=12,
+    data={"kind": "synthetic_classification", "num_samples": 400, "num_features": 12, "num_classes": 3},
+    topology=star("100 Mbit/s", "1 ms"), compute={"kind": "constant", "time": "100 ms"}, evaluate={"every": "2 steps"},
+    trace="steps", without=["strategy"],
+)  # fmt: skip
 LARGE = {"parameters": 100_003, "dtype": "bfloat16", "layers": 2, "width": 32}
 TIMED = {"timed_as": LARGE}
 SIZED = {"model": {"kind": "sized", **LARGE}, "data": {"kind": "none", "num_samples": 320}}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, star
 
 import psgdsim
 
@@ -22,7 +22,7 @@ APART = {
         "learning_rate": 0.1,
         "schedule": {"kind": "step_decay", "every_steps": 1, "factor": 1e-12},
     },
-    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+    "topology": star(None, "0 s"),
     "batch_size": 1,
     "max_steps": 20,
     "evaluate": {"every": None},

@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from builders.patience import HEARTBEAT_TIMEOUT
+from builders.scenarios import HEARTBEAT_TIMEOUT
 from draws.combinations import Draw, is_accepted
 from rank_plugins import low_limits
 

@@ -8,7 +8,7 @@ import sys
 from types import SimpleNamespace
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 
 import psgdsim
 from psgdsim.real.worker import compile_turns

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 
 import psgdsim
 

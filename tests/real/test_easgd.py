@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, star
 
 import psgdsim
 
@@ -21,7 +21,7 @@ def run(tmp_path, sync):
         **BASE,
         "model": {"kind": "quadratic", "dim": 4},
         "optimizer": {"kind": "sgd", "learning_rate": 0.1, "schedule": SCHEDULE},
-        "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+        "topology": star(None, "0 s"),
         "strategy": {"kind": "easgd", "period": 5, "sync": sync},
         "max_steps": 200,
         **PATIENT,

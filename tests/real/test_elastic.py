@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from builders.churn import PAIRS, scenario, spec, views
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.real.launchers import namespaces
@@ -48,7 +49,7 @@ def test_a_silent_worker_is_replaced_and_a_slow_copy_starves_no_heartbeat(fault,
         model={"kind": "quadratic", "dim": 100_000},
         data={"kind": "none"},
         codec={"kind": "top_k", "k": 2},
-        topology={"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"},
+        topology=star("1 Mbit/s", "1 ms"),
         faults=[{**fault, "at_step": 3, "for": "6 s"}],
         real={"emulate": emulate, "heartbeat_timeout": "4 s"},
         max_steps=4,

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, star
 from typer.testing import CliRunner
 
 import psgdsim
@@ -60,13 +60,13 @@ def test_a_rank_dies_and_comes_back_as_scripted(tiny, tmp_path):
 def test_the_kernels_links_have_their_rate_and_their_latency(tiny, tmp_path):
     if missing := namespaces.missing_requirement():
         pytest.skip(f"needs {missing}")
-    tiny["topology"] = {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "50 ms"}
+    tiny["topology"] = star("8 Mbit/s", "50 ms")
     run = psgdsim.run(tiny | SMALL, mode="real", out=tmp_path / "run", overrides="real.emulate=kernel")
     assert run.summary["time_s"] > 7 * (0.04 + 0.05)  # 8 messages of 50 kB in turn, of which a bucket holds 10 kB
 
 
 def test_a_calibration_finds_no_faster_machines_than_there_are(tiny):
-    tiny["topology"] = {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "40 ms"}
+    tiny["topology"] = star("100 Mbit/s", "40 ms")
     found = calibrate(tiny | SMALL, overrides=["real.emulate=user", "compute={kind: constant, time: 100 ms}"])
     assert min(found.batch.median, found.timings.gradient_alone.median) > 0.09
     assert found.timings.round_trip.median > 0.07

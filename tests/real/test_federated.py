@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 from ground_truth.by_hand import SCENARIO, TOP_K
 
 import psgdsim

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from builders.small_scenario import SMALL
+from builders.scenarios import SMALL
 
 import psgdsim
 

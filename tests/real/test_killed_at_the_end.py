@@ -7,19 +7,19 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, small_scenario, star
 from instruments.kill_points import listing
 
 import psgdsim
 
 pytestmark = pytest.mark.real
 
-SCENARIO: dict[str, Any] = {
-    "name": "killed", "world_size": 2, "batch_size": 2, "max_steps": 4, "checkpoint": {"every": "2 steps", "keep": 1},
-    "model": {"kind": "quadratic", "dim": 2}, "data": {"kind": "none"}, "evaluate": {"every": "2 steps"},
-    "optimizer": {"kind": "momentum", "learning_rate": 0.05}, "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 us"}, **PATIENT,
-}  # fmt: skip
+SCENARIO: dict[str, Any] = small_scenario(
+    "killed", world_size=2, batch_size=2, max_steps=4,
+    checkpoint={"every": "2 steps", "keep": 1}, model={"kind": "quadratic", "dim": 2}, data={"kind": "none"},
+    evaluate={"every": "2 steps"}, optimizer={"kind": "momentum", "learning_rate": 0.05},
+    topology=star("1 Gbit/s", "1 us"), **PATIENT,
+)  # fmt: skip
 
 
 @pytest.mark.parametrize(

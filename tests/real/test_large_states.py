@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from builders.churn import scenario
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 from rank_plugins import low_limits
 
 import psgdsim

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from builders.loco_runs import SCENARIO
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 
 import psgdsim
 

@@ -1,7 +1,7 @@
 """Machines that round differently train together."""
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 from rank_plugins.rounding_otherwise import ERROR
 
 import psgdsim

@@ -3,27 +3,20 @@
 from __future__ import annotations
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, small_scenario, star
 from ground_truth.node_laws import LAWS, LOSS_LAWS
 
 import psgdsim
 
 
 def scenario(law, multicast="unicast", **changes):
-    return {
-        "name": f"law-{law}"[:60],
-        "world_size": 3,
-        "plugins": ["ground_truth.node_laws"],
-        "model": {"kind": "quadratic", "dim": 2},
-        "data": {"kind": "none"},
-        "batch_size": 1,
-        "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-        "strategy": {"kind": "node_law", "law": law, "num_servers": 1},
-        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us", "multicast": multicast},
-        "max_steps": 1,
-        **PATIENT,
-        **changes,
-    }
+    base = small_scenario(
+        f"law-{law}"[:60], world_size=3, batch_size=1, max_steps=1,
+        plugins=["ground_truth.node_laws"], model={"kind": "quadratic", "dim": 2}, data={"kind": "none"},
+        strategy={"kind": "node_law", "law": law, "num_servers": 1},
+        topology=star("1 Gbit/s", "50 us", multicast=multicast), **PATIENT,
+    )  # fmt: skip
+    return base | changes
 
 
 def loss_scenario(law, plugin, **changes):

@@ -4,7 +4,7 @@ import json
 import shutil
 
 import pytest
-from builders.small_scenario import SMALL
+from builders.scenarios import SMALL
 from typer.testing import CliRunner
 
 import psgdsim

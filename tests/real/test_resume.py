@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, small_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import RankFailed
@@ -20,21 +20,13 @@ from psgdsim.core import run_checkpoints
 
 pytestmark = pytest.mark.real
 
-SCENARIO: dict[str, Any] = {
-    "name": "killed",
-    "world_size": 2,
-    "batch_size": 8,
-    "max_steps": 60,
-    "model": {"kind": "mlp", "hidden": [6]},
-    "data": {"kind": "digits"},
-    "evaluate": {"every": "20 steps"},
-    "optimizer": {"kind": "momentum", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "codec": {"kind": "error_feedback", "codec": {"kind": "random_k", "ratio": 0.2}},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
-    "checkpoint": {"every": "10 steps"},
-    **PATIENT,
-}
+SCENARIO: dict[str, Any] = small_scenario(
+    "killed", world_size=2, batch_size=8, max_steps=60,
+    model={"kind": "mlp", "hidden": [6]}, evaluate={"every": "20 steps"},
+    optimizer={"kind": "momentum", "learning_rate": 0.1},
+    codec={"kind": "error_feedback", "codec": {"kind": "random_k", "ratio": 0.2}}, topology=star("1 Gbit/s", "50 us"),
+    checkpoint={"every": "10 steps"}, **PATIENT,
+)  # fmt: skip
 
 IDENTITY = {"kind": "identity"}
 

@@ -9,8 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from builders.patience import HEARTBEAT_TIMEOUT
-from builders.small_scenario import SMALL
+from builders.scenarios import HEARTBEAT_TIMEOUT, SMALL
 
 import psgdsim
 from psgdsim.base.errors import RankFailed

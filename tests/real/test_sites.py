@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 from builders.site_files import DATA, FEDAVG, MARKER, SEXES, SITES, SPECIES, edit_site, scenario, set_cell, write_sites
 from clusters.site_deployment import TIMEOUT, Deployment
 

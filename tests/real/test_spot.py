@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from builders.churn import scenario, spec, views
-from builders.patience import HEARTBEAT_TIMEOUT
+from builders.scenarios import HEARTBEAT_TIMEOUT
 
 import psgdsim
 from psgdsim.core import run_checkpoints

@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, small_scenario, star
 
 import psgdsim
 from psgdsim.core import run_checkpoints
@@ -17,19 +17,11 @@ from psgdsim.runs.restarts import last_checkpoint
 
 pytestmark = pytest.mark.real
 
-SCENARIO = {
-    "name": "rows",
-    "world_size": 2,
-    "batch_size": 8,
-    "max_steps": 8,
-    "model": {"kind": "quadratic", "dim": 4},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.01},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
-    "checkpoint": {"every": "4 steps"},
-    **PATIENT,
-}
+SCENARIO = small_scenario(
+    "rows", world_size=2, batch_size=8, max_steps=8,
+    model={"kind": "quadratic", "dim": 4}, data={"kind": "none"}, optimizer={"kind": "sgd", "learning_rate": 0.01},
+    topology=star("1 Gbit/s", "1 ms"), checkpoint={"every": "4 steps"}, **PATIENT,
+)  # fmt: skip
 
 
 def lines(folder):

@@ -10,8 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from builders.patience import HEARTBEAT_TIMEOUT
-from builders.small_scenario import SMALL
+from builders.scenarios import HEARTBEAT_TIMEOUT, SMALL
 
 import psgdsim
 from psgdsim.core import run_checkpoints

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 
 import psgdsim
 from psgdsim.report.explain import explain

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from builders.patience import HEARTBEAT_TIMEOUT
+from builders.scenarios import HEARTBEAT_TIMEOUT
 
 import psgdsim
 

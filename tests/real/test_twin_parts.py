@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from builders.small_scenario import SMALL
+from builders.scenarios import SMALL
 
 import psgdsim
 

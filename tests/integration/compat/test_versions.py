@@ -10,6 +10,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
+from builders.scenarios import small_scenario
 
 import psgdsim
 from psgdsim._version import LAST_CORRECTION, __version__
@@ -23,18 +24,10 @@ from psgdsim.runs.sweeps.workers import build_request
 from psgdsim.strategies.catalogue.entry import PlanCandidate
 from psgdsim.sweeps import load_sweep
 
-SCENARIO = {
-    "name": "upgrade",
-    "world_size": 1,
-    "model": {"kind": "quadratic", "dim": 2},
-    "data": {"kind": "none"},
-    "batch_size": 1,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
-    "compute": {"kind": "constant", "time": "250 ms"},
-    "max_steps": 4,
-}
+SCENARIO = small_scenario(
+    "upgrade", world_size=1, batch_size=1, max_steps=4,
+    model={"kind": "quadratic", "dim": 2}, data={"kind": "none"}, compute={"kind": "constant", "time": "250 ms"},
+)  # fmt: skip
 RIGHT, WRONG = 1.0, 3.0
 MIX = f"the runs mix versions of psgdsim: 0.1.0 (1 run), {__version__} (1 run)"
 

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario
 
 from psgdsim.base import rng
 from psgdsim.base.errors import Deadlock, PeerLost, ScenarioError
@@ -22,19 +23,11 @@ from psgdsim.strategies.base import Strategy
 from psgdsim.topologies import star
 
 # 1 MB takes 1 s.
-BASE = {
-    "name": "changes",
-    "seed": 5,
-    "world_size": 3,
-    "model": {"kind": "quadratic", "dim": 4},
-    "data": {"kind": "none"},
-    "batch_size": 1,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce", "algorithm": "ring"},
-    "topology": {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "0 s"},
-    "max_steps": 1,
-    "real": {"heartbeat_timeout": "20 s"},
-}
+BASE = small_scenario(
+    "changes", seed=5, world_size=3, batch_size=1, max_steps=1,
+    model={"kind": "quadratic", "dim": 4}, data={"kind": "none"}, strategy={"kind": "all_reduce", "algorithm": "ring"},
+    topology={"kind": "star", "bandwidth": "8 Mbit/s", "latency": "0 s"}, real={"heartbeat_timeout": "20 s"},
+)  # fmt: skip
 MEGABYTE = np.zeros(250_000 - 32, np.float32)  # and the frame's own bytes
 
 
@@ -335,7 +328,7 @@ def mean_time(nbytes, probability, latency):
 
 @pytest.mark.parametrize(("nbytes", "seconds"), [(4096, 0.07), (5696, 0.09)])
 def test_messages_take_as_long_as_in_linux_where_a_fifth_is_lost(nbytes, seconds):
-    """The means were measured with Linux' TCP; docs/evidence/time.md has them, too."""
+    """The means were measured with Linux' TCP between network namespaces; their latency is assumed."""
     assert mean_time(nbytes, 0.2, latency=0.01) == pytest.approx(seconds, rel=0.2)
 
 

@@ -8,6 +8,7 @@ import signal
 import numpy as np
 import pytest
 from builders.churn import STRATEGIES, scenario, spec, views
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import RankFailed, ScenarioError
@@ -75,7 +76,7 @@ def test_a_partition_leaves_one_group_that_continues():
 
 
 def test_the_copy_takes_time_and_bytes_and_may_outlast_the_timeout():
-    model, slow = {"kind": "quadratic", "dim": 1000}, {"kind": "star", "bandwidth": "64 kbit/s", "latency": "1 ms"}
+    model, slow = {"kind": "quadratic", "dim": 1000}, star("64 kbit/s", "1 ms")
     faults = [{"kind": "join", "rank": 3, "at_step": 5}]
     got, found = run(spec("diloco"), model=model, data={"kind": "none"}, topology=slow, faults=faults, real=TIMEOUT)
     nbytes = sum(event.nbytes for event in got.reports[0].events if event.name == "state.2")

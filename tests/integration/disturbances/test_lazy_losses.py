@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import PeerLost, ScenarioError
@@ -14,7 +15,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.strategies.lazy.lag import lag
 from psgdsim.testing.watched import WatchedSimulation
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 WAYS = [{"kind": "lag"}, {"kind": "lag", "trigger": "server", "smoothness": 1.0, "xi": 0.01}, {"kind": "laq"}]
 EAGER = {"kind": "lag", "xi": 0.0}
 BACK = {"kind": "crash", "rank": 1, "at": "250 ms", "restart_after": "100 ms"}
@@ -154,7 +155,7 @@ def test_a_step_without_any_gradient_changes_nothing(run):
 @pytest.mark.parametrize("at", [f"{at} ms" for at in (480, 597, 599, 600, 601, 603)])
 def test_restart_near_the_end_leaves_no_unreceived_messages(strategy, at):
     # The sixth and last step ends at 0.6 s and a few latencies.
-    topology = {"kind": "star", "bandwidth": None, "latency": "1 ms"}
+    topology = star(None, "1 ms")
     faults = [{"kind": "crash", "rank": 1, "at": "450 ms", "restart_after": f"{int(at[:-3]) - 450} ms"}]
     outcome, unreceived = watch(strategy, faults=faults, topology=topology)
     assert len(outcome.reports[4].rows) == 6
@@ -165,7 +166,7 @@ def test_restart_near_the_end_leaves_no_unreceived_messages(strategy, at):
 @pytest.mark.parametrize("seed", range(2))
 def test_workers_that_crash_again_and_again_do_not_stop_the_others(strategy, seed, run):
     faults = [{"kind": "crash", "mtbf": "2 s", "mttr": "200 ms", "rank": rank} for rank in range(3)]
-    topology = {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"}
+    topology = star("1 Mbit/s", "1 ms")
     codec = {} if strategy["kind"] == "laq" else {"codec": {"kind": "cast", "dtype": "bfloat16"}}
     bowl = {"model": {"kind": "quadratic", "dim": 4}, "max_steps": 80, "evaluate": {"every": "1 step"}, **codec}
     result = run(strategy, faults=faults, topology=topology, seed=seed, codec_rate="1 kB/s", **bowl)
@@ -177,7 +178,7 @@ def test_workers_that_crash_again_and_again_do_not_stop_the_others(strategy, see
 def test_restarted_worker_skips_the_request_meant_for_its_old_process(run):
     # Rank 1 crashes and comes back while the server decodes the last answer: it is called before that is known.
     codec = {"codec": {"kind": "cast", "dtype": "bfloat16"}, "codec_rate": "2 kB/s"}
-    topology = {"kind": "star", "bandwidth": None, "latency": "1 ms"}
+    topology = star(None, "1 ms")
     result = run(EAGER, faults=[{**BACK, "at": "175 ms", "restart_after": "1 ms"}], topology=topology, **codec)
     np.testing.assert_allclose(rows_of(result, 4)["time"][0], 0.186)
     assert list(rows_of(result, 4)["uploads"]) == [4, 3, 4, 4, 4, 4]

@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
 
-WAITING = {
-    "name": "waiting",
-    "world_size": 4,
-    "batch_size": 2,
-    "max_time": "60 s",
-    "model": {"kind": "softmax_regression"},
-    "data": {"kind": "synthetic_classification", "num_samples": 400, "num_features": 6, "num_classes": 3},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce", "on_peer_loss": "wait"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
-    "compute": {"kind": "constant", "time": "1 s"},
-    "faults": [{"kind": "crash", "rank": 0, "at": "5.5 s", "restart_after": "1000 h"}],
-    "checkpoint": {"every": "2 steps"},
-}
+WAITING = small_scenario(
+    "waiting", world_size=4, batch_size=2,
+    max_time="60 s", data={"kind": "synthetic_classification", "num_samples": 400, "num_features": 6, "num_classes": 3},
+    strategy={"kind": "all_reduce", "on_peer_loss": "wait"}, topology=star("1 Gbit/s", "50 us"),
+    compute={"kind": "constant", "time": "1 s"},
+    faults=[{"kind": "crash", "rank": 0, "at": "5.5 s", "restart_after": "1000 h"}], checkpoint={"every": "2 steps"},
+    without=["max_steps"],
+)  # fmt: skip
 CASES = {
     "wait": {},
     "min_workers": {"strategy": {"kind": "diloco", "period": 3, "on_peer_loss": "drop", "min_workers": 4}},

@@ -6,6 +6,7 @@ import signal
 
 import pytest
 from builders.churn import scenario, spec, views
+from builders.scenarios import star
 from matplotlib.figure import Figure
 
 import psgdsim
@@ -18,7 +19,7 @@ from psgdsim.testing.training import run_scenario
 
 FAIL = {"kind": "all_reduce"}
 CLOCK = {
-    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+    "topology": star(None, "0 s"),
     "compute": {"kind": "constant", "time": "1 s"},
 }
 SAVED = {"checkpoint": {"every": "4 steps"}}
@@ -88,14 +89,14 @@ def test_a_checkpoint_has_the_size_of_the_parameters_and_the_optimizer_in_memory
 
 def test_a_lasting_cut_ends_a_pause_without_a_limit_and_is_named():
     faults = [{"kind": "cut", "links": "host1.*", "at": "4.5 s"}, crash(0, 1.5, 1)]
-    slow = {"topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"}, "faults": faults}
+    slow = {"topology": star("1 Gbit/s", "1 ms"), "faults": faults}
     with pytest.raises(RankFailed, match=r"cut of host1.*paused for 1800 s"):
         run_scenario(scenario(FAIL | {"on_peer_loss": "wait"}, **CLOCK | SAVED | slow))
 
 
 def test_a_cut_after_the_final_model_does_not_fail_the_run():
     slow = {
-        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+        "topology": star("1 Gbit/s", "1 ms"),
         "compute": {"kind": "fixed_slow_set", "time": "1 s", "delay": "100 s", "ranks": [1]},
     }
     settings = scenario({"kind": "parameter_server", "sync": "async"}, **slow, faults=[])
@@ -209,7 +210,7 @@ def test_a_run_with_restarts_resumes_like_an_unbroken_one(stop, tmp_path):
 @pytest.mark.parametrize(("kind", "num_votes"), [("all_reduce", 16), ("diloco", 4)])
 def test_a_vote_costs_a_round_trip_to_the_coordinator(kind, num_votes, latency, round_trip):
     changes = {"faults": [], "real": {"coordinator_latency": latency}, "max_time": "1 h"}
-    changes["topology"] = {"kind": "star", "bandwidth": None, "latency": "1 ms"}
+    changes["topology"] = star(None, "1 ms")
     drop, fail = (run_scenario(scenario(spec(kind, on_peer_loss=how), **changes)) for how in ("drop", "fail"))
     assert drop.time == pytest.approx(fail.time + num_votes * round_trip)
 

@@ -7,6 +7,7 @@ import dataclasses
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
@@ -17,7 +18,7 @@ from psgdsim.strategies import parameter_server
 from psgdsim.strategies.common.workers import PUSH_TAG
 from psgdsim.strategies.server.server import MODEL_REPLY_TAG, reply_tag
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 NEEDING_ALL = [
     {"sync": "bsp"},
     {"sync": "backup", "backup": 0},
@@ -118,7 +119,7 @@ def test_crash_after_the_last_step_does_not_delay_the_end(run):
 @pytest.mark.parametrize("seed", range(2))
 def test_workers_that_crash_again_and_again_are_waited_for(parameters, seed, run):
     faults = [{"kind": "crash", "mtbf": "2 s", "mttr": "200 ms", "rank": rank} for rank in range(3)]
-    topology = {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"}
+    topology = star("1 Mbit/s", "1 ms")
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.5}}
     result = run(
         parameters, faults=faults, topology=topology, codec=codec, max_steps=40, seed=seed, codec_rate="1 kB/s"

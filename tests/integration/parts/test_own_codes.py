@@ -7,6 +7,7 @@ import re
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.errors import ScenarioError
@@ -78,7 +79,7 @@ def test_it_trains_as_synchronous_sgd_and_is_stored(strategy, tiny, tmp_path):
 
 def test_a_code_with_fewer_blocks_does_not_wait_for_the_straggler(tmp_path):
     compute = {"kind": "fixed_slow_set", "time": "10 ms", "delay": "100 ms", "ranks": [0]}
-    free = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+    free = star(None, "0 s")
     scenario = read(with_server([[1, 0], [1, 0], [0, 1], [0, 1]]), world_size=4, compute=compute, topology=free)
     assert psgdsim.run(scenario, out=tmp_path / "run").summary["time_s"] == pytest.approx(6 * 0.02)
     assert build(scenario).redundancy == 2

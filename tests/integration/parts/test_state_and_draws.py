@@ -12,6 +12,7 @@ import jax
 import numpy as np
 import optax
 import pytest
+from builders.scenarios import small_scenario
 
 import psgdsim
 from psgdsim import codecs, data, models, strategies, topologies
@@ -28,19 +29,12 @@ from psgdsim.strategies.delay_compensation import DelayCompensation
 
 MINE = {"kind": "a_part_with_state"}
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_steps": 1}
-BASE = {
-    "name": "state",
-    "world_size": 3,
-    "batch_size": 4,
-    "max_steps": 4,
-    "model": {"kind": "softmax_regression", "weights": "zeros"},
-    "data": {"kind": "digits"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": FEDAVG,
-    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
-    "compute": {"kind": "constant", "time": "10 ms"},
-    "evaluate": {"every": None, "max_rows": 32},
-}
+BASE = small_scenario(
+    "state", world_size=3, max_steps=4,
+    model={"kind": "softmax_regression", "weights": "zeros"}, strategy=FEDAVG,
+    topology={"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
+    compute={"kind": "constant", "time": "10 ms"}, evaluate={"every": None, "max_rows": 32},
+)  # fmt: skip
 calls = 0
 
 

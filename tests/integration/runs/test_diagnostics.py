@@ -7,6 +7,7 @@ import copy
 from pathlib import Path
 
 import pytest
+from builders.scenarios import star
 from typer.testing import CliRunner
 
 import psgdsim
@@ -100,7 +101,7 @@ def test_a_label_whose_key_cannot_match_is_refused(tiny, tmp_path, monkeypatch, 
 
 def test_what_if_gives_the_timing_warnings_of_a_new_run(tiny, tmp_path):
     settings = tiny | {"model": {"kind": "sized", "parameters": 10**8}, "data": {"kind": "none"}}
-    settings["topology"] = {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "50 us"}
+    settings["topology"] = star("10 Gbit/s", "50 us")
     changes = ["topology.latency=80 ms", "server_rate=1 GB/s"]
     expected = psgdsim.run(settings, overrides=changes, out=tmp_path / "changed").summary
     assert expected["remark_codes"] == ["no-effect:server_rate", "long-links"]

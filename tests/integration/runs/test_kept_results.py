@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
@@ -17,13 +18,12 @@ from psgdsim.runs import strategy_workload
 from psgdsim.runs.results import backup, liveness
 from psgdsim.runs.sweeps.run import lock_folder
 
-SCENARIO = {
-    "name": "kept", "world_size": 2, "batch_size": 2, "max_steps": 4, "checkpoint": {"every": "2 steps"},
-    "model": {"kind": "linear_regression"}, "data": {"kind": "table", "path": "table.csv"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.01, "schedule": {"kind": "cosine", "total_steps": 6}},
-    "strategy": {"kind": "all_reduce"}, "compute": {"kind": "constant", "time": "10 ms"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 us"},
-}  # fmt: skip
+SCENARIO = small_scenario(
+    "kept", world_size=2, batch_size=2, max_steps=4,
+    checkpoint={"every": "2 steps"}, model={"kind": "linear_regression"}, data={"kind": "table", "path": "table.csv"},
+    optimizer={"kind": "sgd", "learning_rate": 0.01, "schedule": {"kind": "cosine", "total_steps": 6}},
+    compute={"kind": "constant", "time": "10 ms"}, topology=star("1 Gbit/s", "1 us"),
+)  # fmt: skip
 
 
 @pytest.fixture(scope="module")

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.scenarios import small_scenario, star
 from instruments.kill_points import kill_points, listing
 
 import psgdsim
@@ -23,13 +24,12 @@ from psgdsim.runs import strategy_workload
 from psgdsim.runs.results import backup, recovery
 from psgdsim.scenario.stored import scenario_data
 
-SCENARIO: dict[str, Any] = {
-    "name": "killed", "world_size": 2, "batch_size": 2, "max_steps": 4, "checkpoint": {"every": "2 steps", "keep": 1},
-    "model": {"kind": "quadratic", "dim": 2}, "data": {"kind": "none"}, "evaluate": {"every": "2 steps"},
-    "optimizer": {"kind": "momentum", "learning_rate": 0.05}, "strategy": {"kind": "all_reduce"},
-    "compute": {"kind": "shifted_exponential", "shift": "10 ms", "mean": "1 ms"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 us"},
-}  # fmt: skip
+SCENARIO: dict[str, Any] = small_scenario(
+    "killed", world_size=2, batch_size=2, max_steps=4,
+    checkpoint={"every": "2 steps", "keep": 1}, model={"kind": "quadratic", "dim": 2}, data={"kind": "none"},
+    evaluate={"every": "2 steps"}, optimizer={"kind": "momentum", "learning_rate": 0.05},
+    compute={"kind": "shifted_exponential", "shift": "10 ms", "mean": "1 ms"}, topology=star("1 Gbit/s", "1 us"),
+)  # fmt: skip
 
 ENGINES = {
     "event-driven": {"kind": "local_sgd", "period": 3},

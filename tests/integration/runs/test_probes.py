@@ -12,6 +12,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.base.user_code.content_hash import content_digest
@@ -23,17 +24,10 @@ from psgdsim.runs.results.identity import OBJECT_PREFIX, read_identity
 from psgdsim.strategies import ClientSelection, register_client_selection
 
 RATES = {"optimizer.learning_rate": [0.1, 0.2]}
-SCENARIO = {
-    "name": "probed",
-    "world_size": 2,
-    "batch_size": 4,
-    "max_steps": 6,
-    "data": {"kind": "digits"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
-    "evaluate": {"every": None, "max_rows": 32},
-}
+SCENARIO = small_scenario(
+    "probed", world_size=2, max_steps=6,
+    topology=star("10 Mbit/s", "1 ms"), evaluate={"every": None, "max_rows": 32}, without=["model"],
+)  # fmt: skip
 PLUGIN = """
 from psgdsim.codecs import register_codec, stateless
 import jax

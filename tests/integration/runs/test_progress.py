@@ -5,6 +5,7 @@ from __future__ import annotations
 import matplotlib.pyplot as plt
 import pytest
 from builders.finished_run import write_run
+from builders.scenarios import sized_scenario
 
 import psgdsim
 from psgdsim.report import plot_timeline, rows_per_second
@@ -16,13 +17,10 @@ from psgdsim.report.plots.colours import curve_style
 from psgdsim.report.series import speedup_curves
 from psgdsim.runs.tracking.points import points
 
-SCENARIO = {
-    "name": "progress", "world_size": 4, "batch_size": 8, "max_steps": 8,
-    "model": {"kind": "sized", "parameters": 1000}, "data": {"kind": "none", "num_samples": 320},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1}, "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
-    "compute": {"kind": "constant", "time": "10 ms", "rows": 8},
-}  # fmt: skip
+SCENARIO = sized_scenario(
+    "progress", world_size=4, parameters=1000, batch_size=8, max_steps=8,
+    data={"kind": "none", "num_samples": 320}, compute={"kind": "constant", "time": "10 ms", "rows": 8},
+)  # fmt: skip
 SLOW = {"kind": "fixed_slow_set", "time": "10 ms", "delay": "90 ms", "ranks": [1]}
 
 

@@ -6,23 +6,17 @@ import inspect
 import pkgutil
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.comparisons import Comparison
 from psgdsim.sweeps import SweepResult
 
-TINY = {
-    "name": "tiny",
-    "world_size": 2,
-    "batch_size": 1,
-    "max_steps": 2,
-    "checkpoint": {"every": "2 steps"},
-    "model": {"kind": "quadratic", "dim": 2},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
-}
+TINY = small_scenario(
+    "tiny", world_size=2, batch_size=1, max_steps=2,
+    checkpoint={"every": "2 steps"}, model={"kind": "quadratic", "dim": 2}, data={"kind": "none"},
+    topology=star("1 Gbit/s", "50 us"),
+)  # fmt: skip
 
 
 def test_new_reused_loaded_and_resumed_runs_are_public(tmp_path):

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, small_scenario
 
 import psgdsim
 from psgdsim.core import columns
@@ -14,17 +14,10 @@ from psgdsim.report.metrics import metric_over
 from psgdsim.strategies import Strategy, elastic, register_strategy
 
 BATCH, STEPS = 16, np.arange(1, 5)
-SCENARIO = {
-    "name": "counting",
-    "world_size": 1,
-    "model": {"kind": "quadratic"},
-    "data": {"kind": "none"},
-    "batch_size": BATCH,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
-    "max_steps": len(STEPS),
-    "evaluate": {"every": "1 step"},
-}
+SCENARIO = small_scenario(
+    "counting", world_size=1, batch_size=BATCH, max_steps=len(STEPS),
+    model={"kind": "quadratic"}, data={"kind": "none"}, evaluate={"every": "1 step"}, without=["strategy"],
+)  # fmt: skip
 
 
 @register_strategy("recording_for_test")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError
@@ -18,7 +19,7 @@ LINKS = {
     "latency_trace": "time,link,latency\n{0}.3 s,*,100 ms\n{0}.4 s,*,5 ms\n",
 }
 FACTORS = "t,worker,factor\n{0}.4,0,2\n{0}.3,1,5\n{0}.8,0,3\n"
-STILL = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+STILL = star(None, "0 s")
 
 
 def run(folder, **changes):

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT
 
 PROGRAM = Path(__file__).parents[2] / "support" / "instruments" / "with_an_accelerator.py"
 

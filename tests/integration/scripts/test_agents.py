@@ -10,6 +10,7 @@ from queue import SimpleQueue
 
 import psutil
 import pytest
+from builders.scenarios import star
 from harness.marks import needs_unix
 
 import psgdsim
@@ -41,7 +42,7 @@ CASE = {
     "name": "case",
     "world_size": 1,
     "script": {"path": "train.py", "args": ARGS},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+    "topology": star("1 Gbit/s", "1 ms"),
 }
 
 

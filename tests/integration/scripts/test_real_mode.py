@@ -10,6 +10,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from builders.scenarios import star
 from harness.marks import needs_unix
 
 import psgdsim
@@ -27,7 +28,7 @@ CASE = {
     "name": "case",
     "world_size": 3,
     "script": {"path": str(SCRIPT)},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+    "topology": star("1 Gbit/s", "1 ms"),
 }
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")

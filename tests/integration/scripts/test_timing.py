@@ -6,6 +6,7 @@ import itertools
 import math
 
 import pytest
+from builders.scenarios import star
 from builders.script_records import MB, alike, call, rank_record, record_of, run_record, work
 from msgspec import structs
 
@@ -95,7 +96,7 @@ def test_no_call_is_faster_than_the_link_of_a_member_allows(run, op, size, backe
 @pytest.mark.parametrize(("op", "num_phases"), [("all_reduce", 6), ("all_gather", 3)])
 def test_chunks_hide_all_latencies_but_one(run, op, num_phases):
     record = alike(4, [call(op, 4 * MB), Wait(1)])
-    slow = {"topology": {"kind": "star", "bandwidth": "1 MB/s", "latency": "100 ms"}}
+    slow = {"topology": star("1 MB/s", "100 ms")}
     times = [run(record, chunk=chunk, **slow).summary["time_s"] for chunk in (None, "10 kB")]
     assert times == seconds([num_phases * 1.1, num_phases + 0.1])
 
@@ -283,7 +284,7 @@ def test_a_script_gets_the_common_warnings_but_no_advice_about_its_stand_ins(run
 def test_the_preset_gloo_pauses_a_scripts_all_reduce(backend, world_size, has_pauses, tmp_path):
     nbytes, latency = 2**25, 0.005
     record = alike(world_size, [call("all_reduce", nbytes), Wait(1)])
-    keys = {"backend": backend, "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": f"{latency} s"}}
+    keys = {"backend": backend, "topology": star("1 Gbit/s", f"{latency} s")}
     linux, gloo = (
         run_record(record, tmp_path / name, network={"tcp": name}, **keys).summary["time_s"]
         for name in ("linux", "gloo")

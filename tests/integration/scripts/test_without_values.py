@@ -7,6 +7,7 @@ import runpy
 from pathlib import Path
 
 import pytest
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.errors import ScenarioError
@@ -24,7 +25,7 @@ def run(folder, script, world_size, *args, values=False):
         "name": "script",
         "world_size": world_size,
         "script": {"path": str(script), "args": [*map(str, args)], "values": values},
-        "topology": {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "10 us"},
+        "topology": star("10 Gbit/s", "10 us"),
         "compute": {"kind": "flops", "device": "a100"},
     }
     return psgdsim.run(scenario, out=folder / "run")

@@ -12,6 +12,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -38,21 +39,15 @@ from psgdsim.topologies import star as star_part
 from psgdsim.topologies.base import Topology
 
 SERVER: dict[str, Any] = {"kind": "parameter_server", "sync": "async"}
-SPEC: dict[str, Any] = {
-    "name": "arrivals-first",
-    "world_size": 40,
-    "batch_size": 4,
-    "max_steps": 7,
-    "model": {"kind": "mlp", "hidden": [8]},
-    "data": {"kind": "synthetic_classification", "num_samples": 2000, "num_features": 6, "num_classes": 3},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.05},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "50 us"},
-    "compute": {"kind": "exponential", "mean": "1 ms"},
-    "evaluate": {"every": "5 steps"},
-    "execution": "batched",
-    "trace": "steps",
-    "strategy": SERVER,
-}
+SPEC: dict[str, Any] = small_scenario(
+    "arrivals-first", world_size=40, max_steps=7,
+    model={"kind": "mlp", "hidden": [8]},
+    data={"kind": "synthetic_classification", "num_samples": 2000, "num_features": 6, "num_classes": 3},
+    optimizer={"kind": "sgd", "learning_rate": 0.05},
+    topology={"kind": "star", "bandwidth": "100 Mbit/s", "latency": "50 us"},
+    compute={"kind": "exponential", "mean": "1 ms"}, evaluate={"every": "5 steps"}, execution="batched", trace="steps",
+    strategy=SERVER,
+)  # fmt: skip
 SLOW_LINK = {"kind": "star", "bandwidth": "2 Mbit/s", "latency": "50 us"}
 CONSTANT = {"kind": "constant", "time": "1 ms"}
 DECAY = {"kind": "cosine", "total_steps": 10}

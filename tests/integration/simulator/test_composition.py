@@ -7,6 +7,7 @@ from functools import partial
 import jax
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 from instruments.early_storage import store_early
 
 import psgdsim
@@ -16,19 +17,12 @@ from psgdsim.sim import forecast
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values.eager import KernelCallCache
 
-MANY = {
-    "name": "many",
-    "world_size": 34,
-    "batch_size": 4,
-    "max_steps": 14,
-    "model": {"kind": "softmax_regression"},
-    "data": {"kind": "synthetic_classification", "num_samples": 2000, "num_features": 6, "num_classes": 3},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "50 us"},
-    "compute": {"kind": "exponential", "mean": "1 ms"},
-    "evaluate": {"every": "4 steps"},
-}
+MANY = small_scenario(
+    "many", world_size=34, max_steps=14,
+    data={"kind": "synthetic_classification", "num_samples": 2000, "num_features": 6, "num_classes": 3},
+    topology=star("100 Mbit/s", "50 us"), compute={"kind": "exponential", "mean": "1 ms"},
+    evaluate={"every": "4 steps"},
+)  # fmt: skip
 SLOW = {"faults": [{"kind": "slow", "rank": 0, "at_step": 2, "for": "30 ms", "factor": 20}]}
 CHANGE = {"changes": [{"kind": "bandwidth_trace", "rows": [["7 ms", "host1.*", "1 Mbit/s"]]}]}
 STRATEGIES = {

@@ -3,26 +3,20 @@
 from __future__ import annotations
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.core.compute_times import ComputeTime, compute_times, register_compute_time
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 
-STILL = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+STILL = star(None, "0 s")
 CONSTANT = {"kind": "constant", "time": "120 ms"}
-BASE = {
-    "name": "rows",
-    "world_size": 1,
-    "model": {"kind": "quadratic", "noise": 0.5},
-    "data": {"kind": "none"},
-    "batch_size": 4,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": STILL,
-    "max_steps": 3,
-    "evaluate": {"every": None, "max_rows": 1024},
-}
+BASE = small_scenario(
+    "rows", world_size=1, max_steps=3,
+    model={"kind": "quadratic", "noise": 0.5}, data={"kind": "none"}, topology=STILL,
+    evaluate={"every": None, "max_rows": 1024},
+)  # fmt: skip
 MODELS = [
     CONSTANT,
     {"kind": "exponential", "mean": "100 ms"},

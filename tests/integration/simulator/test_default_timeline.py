@@ -7,6 +7,7 @@ import shutil
 from dataclasses import replace
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
@@ -21,18 +22,11 @@ from psgdsim.scenario.load import from_dict
 from psgdsim.sim import fast_paths
 from psgdsim.sim.run import run_sim
 
-RING = {
-    "name": "ring",
-    "world_size": 8,
-    "batch_size": 2,
-    "max_steps": 70,
-    "model": {"kind": "softmax_regression"},
-    "data": {"kind": "synthetic_classification", "num_samples": 3000, "num_features": 6, "num_classes": 3},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "50 us"},
-    "compute": {"kind": "lognormal", "median": "10 ms", "sigma": 0.2},
-}
+RING = small_scenario(
+    "ring", world_size=8, batch_size=2, max_steps=70,
+    data={"kind": "synthetic_classification", "num_samples": 3000, "num_features": 6, "num_classes": 3},
+    topology=star("10 Mbit/s", "50 us"), compute={"kind": "lognormal", "median": "10 ms", "sigma": 0.2},
+)  # fmt: skip
 SIZED = {"model": {"kind": "sized", "parameters": 10_000, "layers": 2, "width": 8}, "data": {"kind": "none"}}
 
 
@@ -310,7 +304,7 @@ def test_a_freeze_counts_once_if_two_collectives_wait_for_it(tmp_path):
         "model": {"kind": "sized", "parameters": 10_740_000, "layers": 6},
         "data": {"kind": "none"},
         "strategy": {"kind": "all_reduce", "shard": {"group": 6, "stage": 3}},
-        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+        "topology": star("1 Gbit/s", "1 ms"),
         "compute": {"kind": "constant", "time": "100 ms"},
     }
     healthy = psgdsim.run(scenario, out=tmp_path / "healthy").summary["time_s"]

@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import pytest
+from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim.core.delay_causes import RANDOM_DELAYS
 from psgdsim.report.explain.tcp_limits import TCP_WINDOW
 
-RING = {
-    "name": "links",
-    "world_size": 36,
-    "batch_size": 1,
-    "max_steps": 1,
-    "model": {"kind": "sized", "parameters": 400_000, "layers": 2},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "5 Mbit/s", "latency": "50 us"},
-    "compute": {"kind": "constant", "time": "1 s"},
-}
+RING = sized_scenario(
+    "links", world_size=36, max_steps=1,
+    model={"kind": "sized", "parameters": 400_000, "layers": 2}, topology=star("5 Mbit/s", "50 us"),
+    compute={"kind": "constant", "time": "1 s"}, without=["data", "optimizer"],
+)  # fmt: skip
 TREE = {"strategy": {"kind": "all_reduce", "algorithm": "tree"}}
 SHARDS = {"strategy": {"kind": "all_reduce", "shard": {"group": 6, "stage": 3}}}
 GOSSIP = {"strategy": {"kind": "d_psgd"}, "execution": "estimated"}
@@ -88,7 +84,7 @@ def test_the_last_bin_of_an_outage_has_only_what_fits_after_it(end, tmp_path):
         "max_steps": 5,
         "model": {"kind": "sized", "parameters": 25_000_000},
         "strategy": {"kind": "all_reduce", "algorithm": "halving_doubling"},
-        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+        "topology": star("1 Gbit/s", "1 ms"),
         "compute": {"kind": "constant", "time": "300 ms"},
         "changes": [{"kind": "bandwidth_trace", "rows": rows}],
     }
@@ -101,7 +97,7 @@ def test_an_estimated_ring_repeats_the_slow_start_after_delays(tmp_path):
     keys = {
         "world_size": 33,
         "model": {"kind": "sized", "parameters": 10_000_000},
-        "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "50 ms"},
+        "topology": star("100 Mbit/s", "50 ms"),
         "network": {"tcp": "nccl"},
         "changes": [{"kind": "jitter", "mean": "90 ms"}],
     }
@@ -122,7 +118,7 @@ def seconds_by_cause(run):
     return {bound.what: bound.part * explanation.seconds for bound in explanation.bounds}
 
 
-LONG_LINKS = RING | {"world_size": 4, "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "40 ms"}}
+LONG_LINKS = RING | {"world_size": 4, "topology": star("1 Gbit/s", "40 ms")}
 LOSS = {"changes": [{"kind": "loss", "probability": 1e-3}]}
 LINUX = {"network": {"tcp": "linux"}}
 
@@ -214,7 +210,7 @@ def test_jumbo_frames_raise_the_default_segment_in_the_rate_of_mathis(written, s
 )
 def test_gloo_pauses_only_in_collectives(strategy, world_size, has_pauses, tmp_path):
     keys = {"world_size": world_size, "strategy": strategy, "model": {"kind": "sized", "parameters": 50_000_000}}
-    keys |= {"topology": {"kind": "star", "bandwidth": "20 Gbit/s", "latency": "5 ms"}}
+    keys |= {"topology": star("20 Gbit/s", "5 ms")}
     linux, gloo = (
         psgdsim.run(RING | keys | {"network": {"tcp": name}}, out=tmp_path / name) for name in ("linux", "gloo")
     )

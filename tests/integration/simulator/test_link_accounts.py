@@ -7,25 +7,19 @@ from typing import Any
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim import RunResult
 from psgdsim.core.trace import Outcome
 from psgdsim.runs import results
 
-BASE: dict[str, Any] = {
-    "name": "links",
-    "seed": 3,
-    "world_size": 4,
-    "model": {"kind": "quadratic", "dim": 500, "noise": 0.5},
-    "data": {"kind": "none", "num_samples": 256},
-    "batch_size": 2,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
-    "topology": {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "1 ms"},
-    "compute": {"kind": "exponential", "mean": "10 ms"},
-    "max_steps": 5,
-}
+BASE: dict[str, Any] = small_scenario(
+    "links", seed=3, world_size=4, batch_size=2, max_steps=5,
+    model={"kind": "quadratic", "dim": 500, "noise": 0.5}, data={"kind": "none", "num_samples": 256},
+    strategy={"kind": "all_reduce", "algorithm": "broadcast"}, topology=star("8 Mbit/s", "1 ms"),
+    compute={"kind": "exponential", "mean": "10 ms"},
+)  # fmt: skip
 DISTURBANCES: dict[str, Any] = {
     "changes": [
         {"kind": "periodic", "links": "host1.*", "period": "50 ms", "low": 0.2, "shape": "sine"},

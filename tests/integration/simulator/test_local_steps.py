@@ -9,6 +9,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.core import run_checkpoints
@@ -22,18 +23,12 @@ from psgdsim.sim.values import chains
 from psgdsim.sim.values.eager import EagerBackend
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 2}
-SCENARIO = {
-    "name": "local",
-    "world_size": 2,
-    "model": {"kind": "mlp", "hidden": [4], "activation": "tanh"},
-    "data": {"kind": "synthetic_classification", "num_samples": 16, "num_features": 3, "num_classes": 2},
-    "batch_size": 2,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": FEDAVG,
-    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
-    "compute": {"kind": "shifted_exponential", "shift": "1 ms", "mean": "5 ms"},
-    "max_steps": 3,
-}
+SCENARIO = small_scenario(
+    "local", world_size=2, batch_size=2, max_steps=3,
+    model={"kind": "mlp", "hidden": [4], "activation": "tanh"},
+    data={"kind": "synthetic_classification", "num_samples": 16, "num_features": 3, "num_classes": 2}, strategy=FEDAVG,
+    topology=star("10 Mbit/s", "1 ms"), compute={"kind": "shifted_exponential", "shift": "1 ms", "mean": "5 ms"},
+)  # fmt: skip
 CASES = {
     "every correction, dropout and a short last batch": {
         "model": {**SCENARIO["model"], "dropout": 0.3},

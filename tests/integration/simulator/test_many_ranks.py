@@ -6,6 +6,7 @@ import signal
 from typing import get_args
 
 import pytest
+from builders.scenarios import sized_scenario
 from draws.drawn_jobs import by_messages
 
 import psgdsim
@@ -22,18 +23,12 @@ from psgdsim.strategies.common.averaging import AllReduceAlgorithm
 from psgdsim.testing.programs import sized, time_program
 from psgdsim.topologies import star
 
-JOB = {
-    "name": "many",
-    "world_size": 40,
-    "batch_size": 1,
-    "max_steps": 3,
-    "model": {"kind": "sized", "parameters": 120_000_000, "layers": 2},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "100 Gbit/s", "latency": "5 us"},
-    "compute": {"kind": "lognormal", "median": "1 s", "sigma": 0.05},
-}
+JOB = sized_scenario(
+    "many", world_size=40, max_steps=3,
+    model={"kind": "sized", "parameters": 120_000_000, "layers": 2},
+    topology={"kind": "star", "bandwidth": "100 Gbit/s", "latency": "5 us"},
+    compute={"kind": "lognormal", "median": "1 s", "sigma": 0.05},
+)  # fmt: skip
 TWO_SITES = JOB["topology"] | {"kind": "dumbbell", "bottleneck_bandwidth": "5 Gbit/s", "bottleneck_latency": "5 ms"}
 LOOPBACK = {"hosts": {"ranks_per_host": 8, "loopback": {"bandwidth": "10 GB/s"}}}
 HSDP = {"strategy": {"kind": "all_reduce", "shard": {"group": 4}}}

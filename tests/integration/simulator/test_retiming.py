@@ -7,6 +7,7 @@ import json
 import weakref
 
 import pytest
+from builders.scenarios import star
 from instruments.run_folders import assert_same_results, retimed
 
 import psgdsim
@@ -15,7 +16,7 @@ from psgdsim.runs.reused_run import TaskCache
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.value_sharing import group_by_values
 
-SLOW = {"topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "3 ms", "multicast": "native"}}
+SLOW = {"topology": star("1 Mbit/s", "3 ms", multicast="native")}
 EVERYTHING = {"every": "2 steps", "metrics": ["f1"], "per_worker": True, "at_start": True, "keep_best": "test_loss"}
 
 

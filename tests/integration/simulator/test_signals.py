@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 
 import pytest
+from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import Interrupted
@@ -15,17 +16,10 @@ from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.run import run_clock, run_sim
 from psgdsim.sim.simulation import Simulation
 
-SIZED = {
-    "name": "sized",
-    "world_size": 4,
-    "model": {"kind": "sized", "parameters": 1000},
-    "data": {"kind": "none"},
-    "batch_size": 1,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
-    "compute": {"kind": "constant", "time": "1 s"},
-    "max_steps": 5,
-}
+SIZED = sized_scenario(
+    world_size=4, parameters=1000, max_steps=5,
+    topology=star("1 Gbit/s", "1 ms"), compute={"kind": "constant", "time": "1 s"}, without=["strategy"],
+)  # fmt: skip
 CRASH = {"faults": [{"kind": "crash", "rank": 1, "at": "2.5 s"}]}
 
 

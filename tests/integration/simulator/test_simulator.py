@@ -11,6 +11,7 @@ import sys
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 from harness.marks import needs_unix
 
 import psgdsim
@@ -23,20 +24,19 @@ from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import Computed
 from psgdsim.strategies.base import Strategy
 
-QUADRATIC = {
-    "name": "quadratic",
-    "seed": 5,
-    "world_size": 4,
-    "model": {"kind": "quadratic", "dim": 4, "noise": 0.5},
-    "data": {"kind": "none"},
-    "evaluate": {"max_rows": 1024},  # the noise of all samples takes longer than the run
-    "batch_size": 2,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce", "algorithm": "ring"},
-    "topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"},
-    "compute": {"kind": "exponential", "mean": "10 ms"},
-    "max_steps": 6,
-}
+QUADRATIC = small_scenario(
+    "quadratic",
+    seed=5,
+    world_size=4,
+    batch_size=2,
+    max_steps=6,
+    model={"kind": "quadratic", "dim": 4, "noise": 0.5},
+    data={"kind": "none"},
+    evaluate={"max_rows": 1024},  # the noise of all samples takes longer than the run
+    strategy={"kind": "all_reduce", "algorithm": "ring"},
+    topology=star("1 Mbit/s", "1 ms"),
+    compute={"kind": "exponential", "mean": "10 ms"},
+)
 
 
 def simulate(program, **changes):

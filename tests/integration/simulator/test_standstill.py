@@ -6,6 +6,7 @@ import signal
 
 import pytest
 from builders.fault_cases import BASE, simulate
+from builders.scenarios import star
 
 from psgdsim.base.errors import Interrupted, Standstill
 from psgdsim.core.node import Kernel
@@ -14,7 +15,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.ranks import standstill
 from psgdsim.sim.run import run_sim
 
-STILL = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+STILL = star(None, "0 s")
 QUICK = {**STILL, "bandwidth": "1000000 Tbit/s"}
 NO_TIME = {"kind": "constant", "time": "0 s"}
 ENDLESS = {"max_steps": None, "max_time": "1 s", "topology": STILL, "compute": NO_TIME}

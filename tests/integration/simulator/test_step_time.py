@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from builders.scenarios import sized_scenario, star
 
 from psgdsim import scenario
 from psgdsim.scenario.experiment import build
@@ -13,18 +14,11 @@ from psgdsim.sim.run import run_sim
 from psgdsim.sim.step_time import StepTimer
 from psgdsim.sim.values import tracing
 
-JOB: dict[str, Any] = {
-    "name": "job",
-    "world_size": 4,
-    "batch_size": 1,
-    "max_steps": 1,
-    "model": {"kind": "sized", "parameters": 25_000_000, "layers": 3},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "0 s"},
-    "compute": {"kind": "constant", "time": "100 ms"},
-}
+JOB: dict[str, Any] = sized_scenario(
+    "job", world_size=4, max_steps=1,
+    model={"kind": "sized", "parameters": 25_000_000, "layers": 3}, topology=star("1 Gbit/s", "0 s"),
+    compute={"kind": "constant", "time": "100 ms"},
+)  # fmt: skip
 RING = 2 * 3 / 4 * 0.8
 SMALL = "model={kind: quadratic, dim: 4}"
 LARGE = "timed_as={parameters: 25000000, layers: 3}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from builders.scenarios import sized_scenario, star
 
 from psgdsim import collectives
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
@@ -14,19 +15,10 @@ from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies import Steps, Strategy, Symmetric, elastic
 
-JOB = {
-    "name": "symmetric",
-    "world_size": 40,
-    "batch_size": 1,
-    "max_steps": 2,
-    "model": {"kind": "sized", "parameters": 1003},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "compute": {"kind": "constant", "time": "1 s"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "5 us"},
-    "trace": "steps",
-}
+JOB = sized_scenario(
+    "symmetric", world_size=40, parameters=1003, max_steps=2,
+    compute={"kind": "constant", "time": "1 s"}, topology=star("1 Gbit/s", "5 us"), trace="steps",
+)  # fmt: skip
 
 
 def program(extra):

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.base.errors import StrategyError
@@ -29,26 +30,19 @@ from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
 
-SPEC: dict[str, Any] = {
-    "name": "in-step",
-    "world_size": 40,
-    "batch_size": 4,
-    "max_steps": 7,
-    "model": {"kind": "mlp", "hidden": [8]},
-    "data": {"kind": "synthetic_classification", "num_samples": 2000, "num_features": 6, "num_classes": 3},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.05},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "50 us"},
-    "compute": {"kind": "exponential", "mean": "1 ms"},
-    "evaluate": {"every": "5 steps"},
-    "trace": "steps",
-    "strategy": {"kind": "all_reduce"},
-}
+SPEC: dict[str, Any] = small_scenario(
+    "in-step", world_size=40, max_steps=7,
+    model={"kind": "mlp", "hidden": [8]},
+    data={"kind": "synthetic_classification", "num_samples": 2000, "num_features": 6, "num_classes": 3},
+    optimizer={"kind": "sgd", "learning_rate": 0.05}, topology=star("100 Mbit/s", "50 us"),
+    compute={"kind": "exponential", "mean": "1 ms"}, evaluate={"every": "5 steps"}, trace="steps",
+)  # fmt: skip
 SERVER: dict[str, Any] = {"kind": "parameter_server"}
 TOP_K: dict[str, Any] = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
 LOCAL: dict[str, Any] = {"kind": "local_sgd", "period": 3}
 DIRECT: dict[str, Any] = {"kind": "all_reduce", "algorithm": "direct"}
 GOSSIP: dict[str, Any] = {"kind": "d_psgd"}
-TCP = {"network": {"tcp": "linux"}, "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "5 ms"}}
+TCP = {"network": {"tcp": "linux"}, "topology": star("1 Gbit/s", "5 ms")}
 LARGE = {"timed_as": {"parameters": 1_000_003, "layers": 2, "width": 32}}
 CHANGE = [{"kind": "bandwidth_trace", "rows": [["3 ms", "host1.*", "1 Mbit/s"]]}]
 SLOW = [

@@ -7,20 +7,21 @@ import itertools
 import numpy as np
 import pytest
 from builders.fault_cases import BASE, only, simulate
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.units import TIME, horizon
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.sim.clock import VirtualClock
 
-STILL = {"kind": "star", "bandwidth": "1000000 Tbit/s", "latency": "0 s"}
+STILL = star("1000000 Tbit/s", "0 s")
 RING, SERVER = {"kind": "all_reduce", "algorithm": "ring"}, {"kind": "parameter_server", "sync": "async"}
 ENGINES = {
     "event-driven": {"world_size": 2, "strategy": RING},
     "vectorized": {"world_size": 40, "strategy": RING, "trace": "steps"},
     "arrivals first": {"world_size": 40, "strategy": SERVER, "trace": "steps"},
 }
-LINE = {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "0 s"}
+LINE = star("8 Mbit/s", "0 s")
 MEGABYTE = np.zeros(250_000 - 20, np.float32)  # and the frame's own bytes: it takes 1 s
 SLOW = "t,worker,factor\n0,0,1\n0.3,0,5\n0.8,0,1\n"
 

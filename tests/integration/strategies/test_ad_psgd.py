@@ -7,6 +7,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import PeerLost, ScenarioError
@@ -14,7 +15,7 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 
 
 @pytest.fixture
@@ -85,7 +86,7 @@ def test_bytes_are_those_of_the_formula_and_the_headers(run):
 
 @pytest.mark.parametrize(("dim", "step"), [(1_000, 0.1), (12_000, 0.1), (25_000, 0.2 + 2 * 0.001)])
 def test_an_average_costs_only_what_takes_longer_than_the_gradient(dim, step, run):
-    topology = {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "1 ms"}
+    topology = star("8 Mbit/s", "1 ms")
     result = run(world_size=2, topology=topology, model={"kind": "quadratic", "dim": dim})
     # 1,000 parameters take 4 ms each way, headers less than 0.1 ms.
     steps = np.diff(column(result, "time", 0), prepend=0)

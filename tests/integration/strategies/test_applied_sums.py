@@ -8,23 +8,19 @@ import jax
 import numpy as np
 import optax
 import pytest
+from builders.scenarios import small_scenario, star
 
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values.eager import EagerBackend
 
-SCENARIO = {
-    "name": "sums",
-    "world_size": 3,
-    "model": {"kind": "mlp", "hidden": [4]},
-    "data": {"kind": "synthetic_classification", "num_samples": 18, "num_features": 3, "num_classes": 2},
-    "batch_size": 2,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
-    "max_steps": 2,
-}
+SCENARIO = small_scenario(
+    "sums", world_size=3, batch_size=2, max_steps=2,
+    model={"kind": "mlp", "hidden": [4]},
+    data={"kind": "synthetic_classification", "num_samples": 18, "num_features": 3, "num_classes": 2},
+    topology=star("10 Mbit/s", "1 ms"),
+)  # fmt: skip
 KINDS = "adam", "sgd", "momentum", "adamw", "signum", "lion", "lamb", "adafactor", "muon", "schedule_free"
 
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 from psgdsim.testing.training import run_scenario
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 
 
 @pytest.mark.parametrize(
@@ -31,7 +32,7 @@ def test_a_step_ends_when_the_next_begins(settings, num_rows):
 
 
 def test_a_worker_within_its_bound_computes_on_while_it_sends():
-    topology = {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"}
+    topology = star("1 Mbit/s", "1 ms")
     strategy = {"kind": "parameter_server", "sync": "ssp", "staleness_bound": 3, "cached_reads": True}
     outcome = run_scenario({**BASE, "world_size": 2, "topology": topology, "max_steps": 5, "strategy": strategy})
     for report in outcome.reports[:2]:

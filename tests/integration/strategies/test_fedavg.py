@@ -6,6 +6,7 @@ import jax
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base import rng
@@ -15,7 +16,7 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.testing.watched import WatchedSimulation
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 UNEQUAL = {"partition": {"kind": "quantity_skew", "alpha": 1.0}}
 NETWORK = {  # not a quadratic: that the mean of gradients is the gradient of the mean proves nothing
     "model": {"kind": "mlp", "hidden": [7], "activation": "tanh"},
@@ -240,7 +241,7 @@ def test_a_client_that_comes_back_as_the_run_ends_ends_with_it(more, crash, back
     # The third and last round ends at 0.606 s, 2 ms before the server does.
     faults = [{"kind": "crash", "rank": 1, "at": f"{crash} ms", "restart_after": f"{back - crash} ms"}]
     scenario = {**BASE, **BOWL, "strategy": {"kind": "fedavg", **DROP, **more}, "faults": faults, "max_steps": 3}
-    topology = {"kind": "star", "bandwidth": None, "latency": "1 ms"}
+    topology = star(None, "1 ms")
     simulation = WatchedSimulation(build(from_dict({**scenario, "topology": topology})))
     outcome = simulation.run()
     assert outcome.error is None
@@ -252,7 +253,7 @@ def test_a_client_that_comes_back_as_the_run_ends_ends_with_it(more, crash, back
 @pytest.mark.parametrize("seed", range(3))
 def test_clients_that_crash_again_and_again_do_not_stop_the_others(seed, run):
     faults = [{"kind": "crash", "mtbf": "2 s", "mttr": "200 ms", "rank": rank} for rank in range(4)]
-    topology = {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"}
+    topology = star("1 Mbit/s", "1 ms")
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.5}}
     parameters = {**DROP, "client_fraction": 0.75, "timeout": "250 ms"}
     result = run(parameters, faults=faults, topology=topology, codec=codec, max_steps=60, seed=seed, **BOWL)

@@ -5,16 +5,17 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import from_dict
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 # Parameters of 4,000 byte take 4 ms and a latency of 1 ms; a step computes for 100 ms.
 SLOW = {
     "model": {"kind": "quadratic", "dim": 1000},
-    "topology": {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "1 ms"},
+    "topology": star("8 Mbit/s", "1 ms"),
 }
 
 
@@ -89,7 +90,7 @@ def test_bytes_are_those_of_the_formula_and_the_headers(strategy, messages, tens
 
 
 def test_a_network_that_copies_messages_takes_parameters_once(run):
-    topology = {"kind": "star", "bandwidth": None, "latency": "0 s", "multicast": "native"}
+    topology = star(None, "0 s", multicast="native")
     assert run({"kind": "d_psgd"}, topology=topology).summary["bytes"]["payload_total"] == 6 * 4 * 16
 
 
@@ -142,7 +143,7 @@ def test_late_shares_cost_no_time(tau, run):
 
 
 def test_sgp_hides_latency_of_up_to_tau_steps(run):
-    slow = {**SLOW, "topology": {"kind": "star", "bandwidth": None, "latency": "250 ms"}}
+    slow = {**SLOW, "topology": star(None, "250 ms")}
     times = [ends_of(run({"kind": "sgp", "tau": tau}, **slow, max_steps=12))[-1] for tau in (0, 1, 2, 3)]
     np.testing.assert_allclose(times[0], 12 * 0.35)
     np.testing.assert_allclose(times[3], 12 * 0.1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import PeerLost, ScenarioError
@@ -12,7 +13,7 @@ from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.strategies import gradient_coding
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 
 
 def coded(stragglers=1, **more):

@@ -7,13 +7,14 @@ import itertools
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.strategies.lazy.laq import from_grid_kernel, to_grid_kernel
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 BOWL = {"kind": "quadratic", "dim": 4}
 
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from builders.scenarios import star
 from own_parts.paired_code import STEP_SECONDS, with_straggler
 
 import psgdsim
 from psgdsim.report import series
 from psgdsim.runs.results.progress import step_times
 
-LINKS = {"topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"}}
+LINKS = {"topology": star("100 Mbit/s", "1 ms")}
 SAVED = {"checkpoint": {"every": "2 steps"}}
 
 

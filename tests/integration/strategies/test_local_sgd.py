@@ -5,12 +5,13 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import from_dict
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 ALL = ("local_sgd", "slow_mo", "bmuf", "diloco")
 
 

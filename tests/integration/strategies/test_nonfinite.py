@@ -4,29 +4,20 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from builders.patience import PATIENT
+from builders.scenarios import PATIENT, small_scenario
 
 import psgdsim
 from psgdsim.base.errors import CodecError, PsgdsimError
 
 
 def run(tmp_path, mode="sim", **changes):
-    scenario = {
-        "name": "nonfinite",
-        "seed": 1,
-        "world_size": 2,
-        "model": {"kind": "overflowing_of_a_test"},
-        "data": {"kind": "none", "num_samples": 32},
-        "batch_size": 1,
-        "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-        "strategy": {"kind": "parameter_server"},
-        "codec": {"kind": "cast", "dtype": "bfloat16"},
-        "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
-        "plugins": ["own_parts.overflowing"],
-        "epochs": 1,
-        "evaluate": {"every": None},
-        **changes,
-    }
+    base = small_scenario(
+        "nonfinite", seed=1, world_size=2, batch_size=1,
+        model={"kind": "overflowing_of_a_test"}, data={"kind": "none", "num_samples": 32},
+        strategy={"kind": "parameter_server"}, codec={"kind": "cast", "dtype": "bfloat16"},
+        plugins=["own_parts.overflowing"], epochs=1, evaluate={"every": None}, without=["max_steps"],
+    )  # fmt: skip
+    scenario = base | changes
     return psgdsim.run(scenario, mode=mode, out=tmp_path / mode)
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.strategies import parameter_server
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 MODES = [("bsp", "fail"), ("bsp", "drop"), ("async", "fail"), ("async", "drop")]
 
 
@@ -215,7 +216,7 @@ def test_a_worker_that_is_lost_while_it_is_told_to_end_does_no_harm(run):
 @pytest.mark.parametrize("seed", range(3))
 def test_workers_that_crash_again_and_again_do_not_stop_the_others(sync, seed, run):
     faults = [{"kind": "crash", "mtbf": "2 s", "mttr": "200 ms", "rank": rank} for rank in range(4)]
-    topology = {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"}
+    topology = star("1 Mbit/s", "1 ms")
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.5}}
     result = run(
         sync, "drop", faults=faults, topology=topology, codec=codec, max_steps=60, seed=seed, codec_rate="1 kB/s"

@@ -6,6 +6,7 @@ import jax
 import numpy as np
 import pytest
 from builders.fault_cases import BASE, simulate
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim import codecs
@@ -15,7 +16,7 @@ from psgdsim.scenario import from_dict
 from psgdsim.strategies.server.downlink import DownlinkEncoder, make_downlink_decoder
 from psgdsim.testing.training import run_ranks
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 QSGD = {"kind": "qsgd", "levels": 16, "bucket_size": 64}
 SGQ = {"kind": "sgq"}
 TOP_K = {"kind": "top_k", "ratio": 0.1}
@@ -199,7 +200,7 @@ def test_compressed_downlink_converges_despite_worker_restarts(sync, on_peer_los
     ]
     changes = {
         "model": {"kind": "quadratic", "dim": 4},
-        "topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "20 ms"},
+        "topology": star("1 Mbit/s", "20 ms"),
         "codec_rate": "1 kB/s",
         "max_steps": 100,
     }

@@ -5,13 +5,14 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from builders.fault_cases import BASE, simulate
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.errors import PeerLost, ScenarioError
 from psgdsim.core.node import Kernel
 from psgdsim.scenario import from_dict
 
-FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+FREE = star(None, "0 s")
 RANDOM = {"kind": "exponential", "mean": "100 ms"}
 SIZE = 4 * 4
 MODES = [
@@ -159,7 +160,7 @@ def test_nobody_gets_further_ahead_than_the_bound(bound, is_cached, run):
 @pytest.mark.parametrize("parameters", MODES, ids=str)
 def test_all_modes_learn_with_a_codec_with_memory_over_a_slow_network(parameters, run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.5}}
-    topology = {"kind": "star", "bandwidth": "100 kbit/s", "latency": "5 ms"}
+    topology = star("100 kbit/s", "5 ms")
     result = run(parameters, codec=codec, topology=topology, max_steps=40, codec_rate="10 kB/s")
     assert (result.summary["status"], result.summary["steps"]) == ("completed", 40)
     assert result.summary["final"]["train_loss"] < 0.3 * result.evals["train_loss"][0] + 0.2
@@ -188,7 +189,7 @@ def test_the_others_go_on_without_a_lost_worker(parameters, is_back, run):
 @pytest.mark.parametrize("parameters", MODES, ids=str)
 def test_workers_that_crash_again_and_again_do_not_stop_the_others(parameters, run):
     faults = [{"kind": "crash", "mtbf": "2 s", "mttr": "200 ms", "rank": rank} for rank in range(4)]
-    topology = {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"}
+    topology = star("1 Mbit/s", "1 ms")
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.5}}
     result = run({**parameters, "on_peer_loss": "drop"}, faults=faults, topology=topology, codec=codec, max_steps=40)
     assert (result.summary["status"], result.summary["steps"]) == ("completed", 40)

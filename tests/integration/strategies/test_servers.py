@@ -8,6 +8,7 @@ import matplotlib as mpl
 import numpy as np
 import pytest
 from builders.fault_cases import BASE
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim import report
@@ -106,7 +107,7 @@ def test_a_fault_may_happen_to_the_server():
 
 def test_the_workers_compute_times_do_not_depend_on_servers(tmp_path):
     compute = {"kind": "exponential", "mean": "100 ms"}
-    topology = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+    topology = star(None, "0 s")
     runs = [
         psgdsim.run({**BASE, "compute": compute, "topology": topology, **more}, out=tmp_path / str(len(more)))
         for more in ({}, PARAMETER_SERVER)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from builders.scenarios import small_scenario, star
 from builders.variants import VARIANTS
 
 import psgdsim
@@ -53,19 +54,12 @@ CODECS = {
 
 def one_step(folder, strategy, codec, world_size, rows, **changes):
     """Return by how much one step moves each of two parameters whose gradients are 1 on all rows."""
-    scenario = {
-        "name": "one-step",
-        "world_size": world_size,
-        "global_batch_size": rows,
-        "max_steps": 1,
-        "model": {"kind": "quadratic", "dim": 2},
-        "data": {"kind": "none"},
-        "optimizer": {"kind": "sgd", "learning_rate": RATE},
-        "strategy": strategy,
-        "codec": codec,
-        "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
-        **changes,
-    }
+    base = small_scenario(
+        "one-step", world_size=world_size, global_batch_size=rows, max_steps=1,
+        model={"kind": "quadratic", "dim": 2}, data={"kind": "none"}, optimizer={"kind": "sgd", "learning_rate": RATE},
+        strategy=strategy, codec=codec, topology=star("100 Mbit/s", "1 ms"),
+    )  # fmt: skip
+    scenario = base | changes
     first, second = psgdsim.run(scenario, out=folder / "run").params["weight"]
     assert first == second
     return 1 - float(first)

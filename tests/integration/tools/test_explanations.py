@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import pytest
+from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
@@ -17,18 +18,10 @@ from psgdsim.report.explain.explanation import RunTrace, StepEnd
 
 MS = 10**6
 
-SIZED: dict[str, Any] = {
-    "name": "sized",
-    "world_size": 4,
-    "model": {"kind": "sized", "parameters": 40_000},
-    "data": {"kind": "none"},
-    "batch_size": 1,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "80 Mbit/s", "latency": "1 ms"},
-    "compute": {"kind": "constant", "time": "14 ms"},
-    "max_steps": 5,
-}
+SIZED: dict[str, Any] = sized_scenario(
+    world_size=4, parameters=40_000, max_steps=5,
+    topology=star("80 Mbit/s", "1 ms"), compute={"kind": "constant", "time": "14 ms"},
+)  # fmt: skip
 
 
 def _path(events: dict[int, list[TraceEvent]], rank: int, time: float) -> list[tuple[int, int, int, str]]:

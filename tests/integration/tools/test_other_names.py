@@ -1,5 +1,7 @@
 """The tools around a run take the same other names as a scenario."""
 
+from builders.scenarios import star
+
 import psgdsim
 
 SIZED = {
@@ -8,7 +10,7 @@ SIZED = {
     "model": {"kind": "sized", "params": 1000},
     "batch_size": 1,
     "strategy": {"kind": "local_sgd", "H": 2},
-    "network": {"kind": "star", "bandwidth": "1 Mbps", "latency": "1 ms"},
+    "network": star("1 Mbps", "1 ms"),
     "compute": "10 ms",
     "rounds": 2,
 }

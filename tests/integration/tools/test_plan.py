@@ -7,6 +7,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.report.html import report
@@ -98,7 +99,7 @@ def test_a_plan_fits_its_baseline_to_two_sites(tiny, tmp_path, monkeypatch):
 @pytest.mark.real
 def test_compare_and_report_rank_by_bytes_if_the_plan_does(tiny, tmp_path):
     settings = tiny | PROBLEM | {"max_steps": 16, "sweep": {"settings": METHODS[:2]}}
-    settings["topology"] = {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"}
+    settings["topology"] = star("100 Mbit/s", "1 ms")
     found = psgdsim.plan(settings, minimise="bytes", target=0.2, seeds=1, out=tmp_path / "plan", jobs=1)
     compared = psgdsim.compare(found.folder)
     sent = {row.settings["method"]: 1e6 * row.measures[compared.by].mean for row in compared.rows}

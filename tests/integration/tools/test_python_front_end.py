@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from builders.finished_run import write_run
-from builders.sized_scenario import SIZED
+from builders.scenarios import SIZED
 
 import psgdsim
 from psgdsim.cli import main

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 from builders.finished_run import SCENARIO, write_run
-from builders.sized_scenario import SIZED
+from builders.scenarios import SIZED, star
 
 import psgdsim
 from psgdsim.errors import PsgdsimError
@@ -143,7 +143,7 @@ def test_a_real_run_of_an_object_from_a_file_joins_the_setting_of_one_from_a_cel
 
 def test_a_sized_model_without_data_gets_its_baseline(tmp_path):
     scenario = {"name": "short", "world_size": 2, "model": {"kind": "sized", "parameters": 10}, "batch_size": 4}
-    scenario |= {"strategy": "ring", "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"}}
+    scenario |= {"strategy": "ring", "topology": star(None, "0 s")}
     scenario |= {"compute": {"kind": "constant", "time": "1 s"}, "max_steps": 1}
     runs = psgdsim.sweep(scenario, {"world_size": [2, 3]}, out=tmp_path, jobs=1)
     assert sorted(psgdsim.compare(runs).to_pandas()["speed-up"]) == pytest.approx([2, 3])

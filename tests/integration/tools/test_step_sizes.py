@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from builders.small_scenario import SMALL
+from builders.scenarios import SMALL, star
 
 import psgdsim
 from psgdsim.report.compare.step_sizes import updates_per_step
@@ -154,7 +154,7 @@ def test_the_samples_of_dropped_updates_do_not_count(trace, tmp_path):
 def test_fedavg_counts_the_samples_that_its_server_used(settings, tmp_path):
     strategy = {"kind": "fedavg", **CLIENTS, **settings}
     scenario = SCENARIO | UNEQUAL | {"strategy": strategy, "max_steps": 20}
-    scenario["topology"] = {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "5 ms"}
+    scenario["topology"] = star("1 Gbit/s", "5 ms")
     run, untraced = (psgdsim.run(scenario | {"trace": trace}, out=tmp_path / trace) for trace in ("full", "off"))
     assert (run.steps["dropped"] > 10).any()
     num_used = run.steps["clients"][run.steps["rank"] == 4].sum()

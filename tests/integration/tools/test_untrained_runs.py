@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim.base.output.terminal import TextLayout
@@ -16,16 +17,11 @@ from psgdsim.report.html.answers import comparison_headline
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.sweeps.table import SweepRecord, summary_row
 
-JOB: dict[str, Any] = {
-    "name": "job",
-    "world_size": 2,
-    "batch_size": 1,
-    "max_steps": 6,
-    "model": {"kind": "sized", "parameters": 37_500_000, "layers": 3},
-    "strategy": {"kind": "diloco", "period": 6},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "0 s"},
-    "compute": {"kind": "constant", "time": "100 ms"},
-}
+JOB: dict[str, Any] = sized_scenario(
+    "job", world_size=2, max_steps=6,
+    model={"kind": "sized", "parameters": 37_500_000, "layers": 3}, strategy={"kind": "diloco", "period": 6},
+    topology=star("1 Gbit/s", "0 s"), compute={"kind": "constant", "time": "100 ms"}, without=["data", "optimizer"],
+)  # fmt: skip
 """An exchange takes 1.2 s, and streaming hides 0.1 s of each third."""
 
 STREAMING = "strategy={kind: streaming_diloco, period: 6}"

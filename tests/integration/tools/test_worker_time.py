@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.report import series
@@ -12,7 +13,7 @@ from psgdsim.report.metrics import worker_seconds
 COMPUTING = {
     "world_size": 2,
     "compute": {"kind": "constant", "time": "100 ms"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "100 us"},
+    "topology": star("1 Gbit/s", "100 us"),
 }
 SHARDED = {"kind": "ssgd", "servers": 3}
 

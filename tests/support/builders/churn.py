@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from builders.scenarios import small_scenario, star
+
 STRATEGIES: dict[str, dict[str, Any]] = {
     "all_reduce": {},
     "local_sgd": {"period": 4},
@@ -28,23 +30,14 @@ def spec(kind: str, **settings: Any) -> dict[str, Any]:
 
 def scenario(strategy: dict[str, Any], **changes: Any) -> dict[str, Any]:
     schedule = {"kind": "step_decay", "every_steps": 3, "factor": 0.8}
-    return {
-        "name": "churn",
-        "seed": 1,
-        "world_size": 4,
-        "model": {"kind": "linear_regression"},
-        "data": {"kind": "synthetic_linear", "num_samples": 256, "num_features": 5},
-        "batch_size": 4,
-        "optimizer": {"kind": "momentum", "learning_rate": 0.02, "momentum": 0.5, "schedule": schedule},
-        "strategy": strategy,
-        "topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"},
-        "compute": {"kind": "constant", "time": "30 ms"},
-        "faults": SCRIPT,
-        "max_steps": 16,
-        "evaluate": {"every": "5 steps"},
-        "execution": "exact",
-        **changes,
-    }
+    base = small_scenario(
+        "churn", seed=1, world_size=4, max_steps=16,
+        model={"kind": "linear_regression"}, data={"kind": "synthetic_linear", "num_samples": 256, "num_features": 5},
+        optimizer={"kind": "momentum", "learning_rate": 0.02, "momentum": 0.5, "schedule": schedule}, strategy=strategy,
+        topology=star("1 Mbit/s", "1 ms"), compute={"kind": "constant", "time": "30 ms"}, faults=SCRIPT,
+        evaluate={"every": "5 steps"}, execution="exact",
+    )  # fmt: skip
+    return base | changes
 
 
 def views(summary: dict[str, Any]) -> list[tuple[int, list[int]]]:

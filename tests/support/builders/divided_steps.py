@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 
 import psgdsim
+from builders.scenarios import star
 from psgdsim import models
 
 ROWS = 4
@@ -48,7 +49,7 @@ def one_step(folder: Path, scenario: dict[str, Any], **objects: Any) -> psgdsim.
         "plugins": ["builders.divided_steps"],
         "max_steps": 1,
         "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+        "topology": star("1 Gbit/s", "1 ms"),
         "evaluate": {"every": None, "max_rows": 2},
     }
     return psgdsim.run(plain | scenario, out=tempfile.mkdtemp(dir=folder), **objects)

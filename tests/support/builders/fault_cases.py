@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+from builders.scenarios import small_scenario, star
 from psgdsim.core.node import Kernel
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -11,21 +12,20 @@ from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
 
 # A frame of 1,000,000 float32 takes about 4 s; small ones take about 1 ms.
-BASE = {
-    "name": "faults",
-    "seed": 5,
-    "world_size": 4,
-    "model": {"kind": "quadratic", "dim": 4, "noise": 0.5},
-    "data": {"kind": "none"},
-    "evaluate": {"max_rows": 1024},  # the noise of all samples takes longer than the run
-    "batch_size": 2,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce", "algorithm": "ring"},
-    "topology": {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "1 ms"},
-    "compute": {"kind": "constant", "time": "100 ms"},
-    "max_steps": 6,
-    "real": {"heartbeat_timeout": "2 s"},
-}
+BASE = small_scenario(
+    "faults",
+    seed=5,
+    world_size=4,
+    batch_size=2,
+    max_steps=6,
+    model={"kind": "quadratic", "dim": 4, "noise": 0.5},
+    data={"kind": "none"},
+    evaluate={"max_rows": 1024},  # the noise of all samples takes longer than the run
+    strategy={"kind": "all_reduce", "algorithm": "ring"},
+    topology=star("8 Mbit/s", "1 ms"),
+    compute={"kind": "constant", "time": "100 ms"},
+    real={"heartbeat_timeout": "2 s"},
+)
 BIG = np.zeros(1_000_000, np.float32)
 WORK = Kernel("work", lambda: 0, kind="gradient", rows=lambda: 2)
 

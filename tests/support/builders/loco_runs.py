@@ -8,27 +8,19 @@ from typing import Any
 import jax
 import numpy as np
 
+from builders.scenarios import small_scenario
 from psgdsim.cli.verify.checks import VerifyResult, at_most
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.testing.training import run_scenario
 
 WORKERS, STEPS, RATE = 4, 12, 0.1
-SCENARIO: dict[str, Any] = {
-    "name": "loco",
-    "seed": 1,
-    "world_size": WORKERS,
-    "model": {"kind": "softmax_regression"},
-    "data": {"kind": "synthetic_classification", "num_samples": 300, "num_features": 12, "num_classes": 8},
-    "global_batch_size": 30,
-    "optimizer": {"kind": "sgd", "learning_rate": RATE},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
-    "compute": {"kind": "constant", "time": "1 s"},
-    "max_steps": STEPS,
-    "evaluate": {"every": None},
-    "execution": "exact",
-}
+SCENARIO: dict[str, Any] = small_scenario(
+    "loco", seed=1, world_size=WORKERS, global_batch_size=30, max_steps=STEPS,
+    data={"kind": "synthetic_classification", "num_samples": 300, "num_features": 12, "num_classes": 8},
+    optimizer={"kind": "sgd", "learning_rate": RATE}, compute={"kind": "constant", "time": "1 s"},
+    evaluate={"every": None}, execution="exact",
+)  # fmt: skip
 """Not all workers have as many rows."""
 
 ROWS = np.array([8, 8, 7, 7])

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import psgdsim
+from builders.scenarios import star
 from psgdsim.scenario.script import TIME_KEYS_OF_SCRIPT
 from psgdsim.scripts import record as records
 from psgdsim.scripts.record import (
@@ -29,7 +30,7 @@ MB = 1_000_000
 
 ON_A_STAR: dict[str, Any] = {
     "name": "script",
-    "topology": {"kind": "star", "bandwidth": "1 MB/s", "latency": "0 s"},
+    "topology": star("1 MB/s", "0 s"),
     "compute": {"kind": "flops", "rate": "1 GFLOP/s"},
 }
 
@@ -103,7 +104,7 @@ def script_scenario(file: str | Path, *args: Any, values: bool = True, **changes
         "name": "script",
         "world_size": 2,
         "script": {"path": str(SCRIPTS / file), "args": [*args], "values": values},
-        "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
+        "topology": star("100 Mbit/s", "1 ms"),
         "compute": {"kind": "flops", "device": "a100"},
     } | changes
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from builders.scenarios import small_scenario, star
 from psgdsim.base import rng
 
 SITES = ("biscoe", "dream", "torgersen")
@@ -34,21 +35,12 @@ Rows = list[dict[str, str]]
 
 def scenario(**changes: Any) -> dict[str, Any]:
     """Return a scenario whose paths start in the working directory."""
-    return {
-        "name": "islands",
-        "seed": SEED,
-        "world_size": len(SITES),
-        "model": {"kind": "softmax_regression"},
-        "data": DATA,
-        "batch_size": BATCH_SIZE,
-        "optimizer": {"kind": "sgd", "learning_rate": RATE},
-        "strategy": FEDAVG,
-        "topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"},
-        "compute": {"kind": "constant", "time": "10 ms"},
-        "max_steps": 4,
-        "evaluate": {"every": "2 steps"},
-        **changes,
-    }
+    base = small_scenario(
+        "islands", seed=SEED, world_size=len(SITES), batch_size=BATCH_SIZE, max_steps=4,
+        data=DATA, optimizer={"kind": "sgd", "learning_rate": RATE}, strategy=FEDAVG, topology=star("1 Mbit/s", "1 ms"),
+        compute={"kind": "constant", "time": "10 ms"}, evaluate={"every": "2 steps"},
+    )  # fmt: skip
+    return base | changes
 
 
 def read_rows(path: Path) -> Rows:

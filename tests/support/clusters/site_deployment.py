@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from builders.patience import HEARTBEAT_TIMEOUT
+from builders.scenarios import HEARTBEAT_TIMEOUT
 from builders.site_files import SITES, scenario
 
 import psgdsim

@@ -9,6 +9,7 @@ from functools import cache
 
 import jax
 import numpy as np
+from builders.scenarios import small_scenario
 
 from psgdsim.cli.verify.checks import at_most
 from psgdsim.scenario import from_dict
@@ -16,20 +17,12 @@ from psgdsim.scenario.experiment import build
 from psgdsim.testing.training import run_scenario
 
 N, CLASSES, RATE, STEPS = 5, 3, 0.2, 8
-SCENARIO = {
-    "name": "by-hand",
-    "seed": 2,
-    "world_size": N,
-    "model": {"kind": "softmax_regression"},
-    "data": {"kind": "synthetic_classification", "num_samples": 47, "num_features": 7, "num_classes": CLASSES},
-    "batch_size": 4,
-    "optimizer": {"kind": "sgd", "learning_rate": RATE},
-    "strategy": {"kind": "ssgd"},
-    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
-    "max_steps": STEPS,
-    "evaluate": {"every": None},
-    "execution": "exact",
-}
+SCENARIO = small_scenario(
+    "by-hand", seed=2, world_size=N, max_steps=STEPS,
+    data={"kind": "synthetic_classification", "num_samples": 47, "num_features": 7, "num_classes": CLASSES},
+    optimizer={"kind": "sgd", "learning_rate": RATE}, strategy={"kind": "ssgd"}, evaluate={"every": None},
+    execution="exact",
+)  # fmt: skip
 TOP_K = {"kind": "top_k", "ratio": 0.25}
 
 

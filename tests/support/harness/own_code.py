@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 from psgdsim.scenario.parts import reloading
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, registered_parts
@@ -28,19 +29,11 @@ def scaled() -> Codec:
 HALVED = CODEC.replace("1.0", "0.5")
 """An edit that keeps the size of the file."""
 
-SCENARIO = {
-    "name": "own",
-    "world_size": 2,
-    "batch_size": 4,
-    "max_steps": 2,
-    "model": {"kind": "softmax_regression"},
-    "data": {"kind": "digits"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.5},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
-    "compute": {"kind": "constant", "time": "20 ms"},
-    "codec": {"kind": "own_scaled"},
-}
+SCENARIO = small_scenario(
+    "own", world_size=2, max_steps=2,
+    optimizer={"kind": "sgd", "learning_rate": 0.5}, topology=star("100 Mbit/s", "1 ms"),
+    compute={"kind": "constant", "time": "20 ms"}, codec={"kind": "own_scaled"},
+)  # fmt: skip
 
 
 @contextmanager

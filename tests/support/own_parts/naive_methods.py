@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import numpy as np
+from builders.scenarios import small_scenario, star
 
 from psgdsim import collectives
 from psgdsim.node import Kernel
@@ -207,19 +208,12 @@ def naive_lion() -> Strategy:
     return Strategy(worker, needs=READS)
 
 
-SCENARIO = {
-    "name": "naive",
-    "world_size": 3,
-    "plugins": ["own_parts.naive_methods"],
-    "model": {"kind": "softmax_regression"},
-    "data": {"kind": "digits"},
-    "batch_size": 16,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.2},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
-    "compute": {"kind": "shifted_exponential", "shift": "2 ms", "mean": "1 ms"},
-    "evaluate": {"every": "3 steps"},
-    "max_steps": 12,
-}
+SCENARIO = small_scenario(
+    "naive", world_size=3, batch_size=16, max_steps=12,
+    plugins=["own_parts.naive_methods"], optimizer={"kind": "sgd", "learning_rate": 0.2},
+    topology=star("100 Mbit/s", "1 ms"), compute={"kind": "shifted_exponential", "shift": "2 ms", "mean": "1 ms"},
+    evaluate={"every": "3 steps"}, without=["strategy"],
+)  # fmt: skip
 
 
 def scenario(kind, **changes):

@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import torch
+from builders.scenarios import small_scenario, star
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 import psgdsim
 
-SCENARIO = {
-    "name": "server-rule",
-    "world_size": 3,
-    "batch_size": 8,
-    "max_steps": 4,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1},
-    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
-    "compute": {"kind": "constant", "time": "10 ms"},
-    "evaluate": {"every": "2 steps"},
-}
+SCENARIO = small_scenario(
+    "server-rule", world_size=3, batch_size=8, max_steps=4,
+    strategy={"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}, topology=star("10 Mbit/s", "1 ms"),
+    compute={"kind": "constant", "time": "10 ms"}, evaluate={"every": "2 steps"}, without=["model", "data"],
+)  # fmt: skip
 
 
 def _loader(num, seed):

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from builders.small_scenario import SMALL
+from builders.scenarios import SMALL
 
 from psgdsim.strategies import Models, Steps, Strategy, register_strategy
 

@@ -5,7 +5,7 @@ import os
 from dataclasses import replace
 
 import pytest
-from builders.small_scenario import SMALL
+from builders.scenarios import SMALL
 
 from psgdsim import scenario
 from psgdsim.cli.launched import should_resume

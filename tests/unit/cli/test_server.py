@@ -6,22 +6,16 @@ import json
 import re
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.cli import classic, main
 from psgdsim.scenario import from_dict
 
-BASE = {
-    "name": "words",
-    "world_size": 4,
-    "model": "softmax_regression",
-    "data": "digits",
-    "batch_size": 12,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": "all_reduce",
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
-    "max_steps": 1,
-}
+BASE = small_scenario(
+    "words", world_size=4, batch_size=12, max_steps=1,
+    model="softmax_regression", data="digits", strategy="all_reduce", topology=star("1 Gbit/s", "50 us"),
+)  # fmt: skip
 DC_ASGD = "{kind: parameter_server, sync: async, delay_compensation: {kind: adaptive}}"
 STRATEGIES = {
     "--psgd ssgd --codec plain": "{kind: all_reduce, algorithm: broadcast}",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -65,15 +66,15 @@ def test_rows_are_shared_in_proportion(sizes, more):
 )  # fmt: skip
 def test_weighted_by_rows_unequal_workers_train_what_one_worker_trains(tmp_path, strategy, execution):
     """All rows in each step: the weighted mean of the workers' gradients is the gradient over all data."""
-    scenario = {
-        "name": "rows", "world_size": 3, "global_batch_size": 60, "max_steps": 3, "execution": execution,
-        "model": {"kind": "linear_regression"}, "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-        "data": {
+    scenario = small_scenario(
+        "rows", world_size=3, global_batch_size=60, max_steps=3,
+        execution=execution, model={"kind": "linear_regression"},
+        data={
             "kind": "synthetic_linear", "num_features": 3, "num_samples": 60,
             "partition": {"kind": "quantity_skew", "alpha": 0.3, "weighted": "rows"},
         },
-        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"}, "strategy": strategy,
-    }  # fmt: skip
+        topology=star("1 Gbit/s", "1 ms"), strategy=strategy,
+    )  # fmt: skip
     several = psgdsim.run(scenario, out=tmp_path / "several")
     alone = psgdsim.run({**scenario, "world_size": 1, "strategy": {"kind": "all_reduce"}}, out=tmp_path / "alone")
     for name, array in alone.params.items():

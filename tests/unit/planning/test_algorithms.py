@@ -6,6 +6,7 @@ import re
 
 import networkx as nx
 import pytest
+from builders.scenarios import star
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
@@ -149,7 +150,7 @@ def test_a_plan_warns_of_slow_start_on_a_link_that_no_window_limits(changes, fac
     job = {"name": "far", "world_size": 2, "batch_size": 1, "max_steps": 1}
     job["model"] = {"kind": "sized", "parameters": 200_000}
     job["strategy"] = {"kind": "all_reduce", "algorithm": "broadcast"}
-    job["topology"] = {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "100 ms"}
+    job["topology"] = star("100 Mbit/s", "100 ms")
     job["compute"] = {"kind": "constant", "time": "1 s"}
     search = MethodSearch(trials_of(job | changes, PlanAxis(), tmp_path), 1, "time", bool)
     search.admit([MethodVariant("all-reduce")])

@@ -1,6 +1,6 @@
 """The cluster of an emulated run lets a worker return after a cut from its server, as a simulation does."""
 
-from builders.small_scenario import SMALL
+from builders.scenarios import SMALL
 
 from psgdsim.real.control import emulation
 from psgdsim.runs.emulation.cluster import SimulatedCluster

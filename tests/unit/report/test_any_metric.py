@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.cli.app import main
@@ -14,19 +15,13 @@ from psgdsim.report.plots.dispatch import plot
 from psgdsim.runs.tracking.points import points
 from psgdsim.sweeps import load_sweep
 
-SCENARIO = {
-    "name": "scored",
-    "world_size": 3,
-    "model": {"kind": "softmax_regression"},
-    "data": {"kind": "digits"},
-    "batch_size": 200,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.5},
-    "strategy": {"kind": "fedavg", "client_fraction": 0.67, "local_epochs": 1},
-    "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "200 us"},
-    "max_steps": 3,
-    "evaluate": {"every": "1 step", "at_start": True, "per_worker": True, "metrics": ["f1", "gradient_norm"]},
-    "execution": "exact",
-}
+SCENARIO = small_scenario(
+    "scored", world_size=3, batch_size=200, max_steps=3,
+    optimizer={"kind": "sgd", "learning_rate": 0.5},
+    strategy={"kind": "fedavg", "client_fraction": 0.67, "local_epochs": 1}, topology=star("100 Mbit/s", "200 us"),
+    evaluate={"every": "1 step", "at_start": True, "per_worker": True, "metrics": ["f1", "gradient_norm"]},
+    execution="exact",
+)  # fmt: skip
 
 
 @pytest.fixture(scope="module")

@@ -6,6 +6,7 @@ import math
 import statistics
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
@@ -73,13 +74,11 @@ def test_named_sweep_settings_are_labelled_by_their_name(tiny, tmp_path):
 
 @pytest.fixture(scope="module")
 def swept(tmp_path_factory):
-    scenario = {
-        "name": "swept", "world_size": 1, "batch_size": 8, "max_steps": 30, "evaluate": {"every": "10 steps"},
-        "model": {"kind": "softmax_regression"}, "data": {"kind": "digits"},
-        "optimizer": {"kind": "sgd", "learning_rate": 0.1}, "strategy": {"kind": "all_reduce"},
-        "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
-        "compute": {"kind": "constant", "time": "10 ms"},
-    }  # fmt: skip
+    scenario = small_scenario(
+        "swept", world_size=1, batch_size=8, max_steps=30,
+        evaluate={"every": "10 steps"}, topology=star("100 Mbit/s", "1 ms"),
+        compute={"kind": "constant", "time": "10 ms"},
+    )  # fmt: skip
     folder = tmp_path_factory.mktemp("swept") / "s"
     rates = {"world_size": [1, 2], "optimizer.learning_rate": [1e-6, 0.3]}
     psgdsim.sweep(scenario, rates, seeds=2, out=folder, jobs=1)

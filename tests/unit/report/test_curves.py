@@ -3,6 +3,7 @@
 import csv
 
 import pytest
+from builders.scenarios import sized_scenario
 
 import psgdsim
 from psgdsim import scenario
@@ -54,17 +55,11 @@ def test_a_server_keeps_its_host_at_every_size_and_a_link_that_was_not_filled_is
 def test_errors_and_orders_by_hand(tmp_path):
     def sweep(name, sizes, **extra):
         methods = [{"name": method, "strategy.round_time": f"{seconds} s"} for method, seconds in extra.items()]
-        source = {
-            "name": "curves",
-            "world_size": 2,
-            "global_batch_size": 8,
-            "max_steps": 2,
-            "model": {"kind": "sized", "parameters": 100},
-            "strategy": {"kind": "all_reduce"},
-            "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
-            "compute": {"kind": "constant", "time": "1 s", "rows": 1},
-            "sweep": {"grid": {"world_size": sizes}, "settings": methods},
-        }
+        source = sized_scenario(
+            "curves", world_size=2, parameters=100, global_batch_size=8, max_steps=2,
+            compute={"kind": "constant", "time": "1 s", "rows": 1},
+            sweep={"grid": {"world_size": sizes}, "settings": methods}, without=["data", "optimizer"],
+        )  # fmt: skip
         return psgdsim.sweep(source, out=tmp_path / name, baseline=True, jobs=1)
 
     found = CurveComparison(tmp_path, sweep("sim", [2, 4], a=1, b=2, c=12), sweep("real", [2], a=4, b=1, c=12))

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.scenarios import sized_scenario, star
 from typer.testing import CliRunner
 
 import psgdsim
@@ -18,19 +19,11 @@ from psgdsim.report.fidelity.job.steps import read_steps
 from psgdsim.scenario import read
 from psgdsim.scenario.yaml.writer import write
 
-JOB: dict[str, Any] = {
-    "name": "job",
-    "world_size": 4,
-    "batch_size": 8,
-    "max_steps": 4,
-    "model": {"kind": "sized", "parameters": 25_000_000, "layers": 1},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "0 s"},
-    "compute": {"kind": "constant", "time": "1 s"},
-    "evaluate": {"every": None},
-}
+JOB: dict[str, Any] = sized_scenario(
+    "job", world_size=4, batch_size=8, max_steps=4,
+    model={"kind": "sized", "parameters": 25_000_000, "layers": 1}, topology=star("10 Gbit/s", "0 s"),
+    compute={"kind": "constant", "time": "1 s"}, evaluate={"every": None},
+)  # fmt: skip
 BUCKETS = ("model.layers=8", "strategy={kind: all_reduce, bucket_size: 1 B, chunk: 1 MiB}")
 
 

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from builders.scenarios import star
 from typer.testing import CliRunner
 
 import psgdsim
@@ -33,7 +34,7 @@ def test_distances_by_hand():
 
 
 def test_the_tables_say_by_how_much_runs_differ(tiny, tmp_path, monkeypatch):
-    tiny["topology"] = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+    tiny["topology"] = star(None, "0 s")
     simulated, *real = (
         psgdsim.run(tiny, out=tmp_path / str(time), overrides=f"compute={{kind: constant, time: {time} s}}")
         for time in (8, 9, 11)
@@ -89,13 +90,7 @@ def test_the_file_has_the_network_that_explains_the_timings(tiny, tmp_path):
     (tmp_path / "machine.yaml").write_text(text, encoding="utf-8")
     found = scenario.from_dict(tiny | {"include": tmp_path / "machine.yaml"})
     assert "one alone: 1 Gbit/s" in text
-    assert found.topology.document() == {
-        "kind": "star",
-        "bandwidth": "500 Mbit/s",
-        "latency": "2 ms",
-        "multicast": "relay",
-        "uplink": None,
-    }
+    assert found.topology.document() == star("500 Mbit/s", "2 ms", multicast="relay", uplink=None)
     assert found.compute.document() == {
         "kind": "lognormal",
         "median": "30 ms",

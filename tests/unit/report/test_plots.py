@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim import RunResult, report
@@ -102,7 +103,7 @@ def test_speedup_wants_one_run_of_each_size(tmp_path: Path) -> None:
 
 def test_simulated_speedup_without_network_or_stragglers_is_ideal(tiny: dict[str, Any], tmp_path: Path) -> None:
     del tiny["batch_size"]
-    topology = {"kind": "star", "bandwidth": None, "latency": "0 s"}
+    topology = star(None, "0 s")
     runs = [
         _run(
             tiny,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 
 import pytest
+from builders.scenarios import star
 
 import psgdsim
 from psgdsim.base.output.display import as_text
@@ -16,7 +17,7 @@ from psgdsim.report.summary import summary_blocks, summary_rows
 SCENARIO = {
     "strategy": {"kind": "from_a_plugin", "period": 4, "other": 1},
     "codec": {"kind": "identity"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+    "topology": star("1 Gbit/s", "1 ms"),
     "compute": {"kind": "constant", "time": "0 s"},
 }
 SUMMARY = {"status": "completed", "mode": "sim", "world_size": 4, "num_servers": 1, "steps": 3, "time_s": 1.5}

@@ -1,6 +1,7 @@
 """The parts of emulation, in a time that the test makes pass."""
 
 import pytest
+from builders.scenarios import star
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
@@ -22,7 +23,7 @@ from psgdsim.scenario.experiment import build, placed_topology
 ROUND = {
     "model": {"kind": "quadratic", "dim": 2},
     "data": {"kind": "none"},
-    "topology": {"kind": "star", "bandwidth": "8 kbit/s", "latency": "500 ms", "multicast": "native"},
+    "topology": star("8 kbit/s", "500 ms", multicast="native"),
     "compute": {"kind": "constant", "time": "2 s"},
 }
 """1000 bytes take a second, and 8 rows two."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 
 import pytest
-from builders.small_scenario import SMALL
+from builders.scenarios import SMALL
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim import scenario
@@ -13,18 +14,10 @@ from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings.long_links import long_link_warning, longest_route
 from psgdsim.sim.run import run_sim
 
-CONTINENT: dict[str, Any] = {
-    "name": "continent",
-    "world_size": 4,
-    "batch_size": 1,
-    "max_steps": 1,
-    "model": {"kind": "sized", "parameters": 2**28},
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "topology": {"kind": "star", "bandwidth": "32 Gbit/s", "latency": "22.5 ms"},
-    "strategy": {"kind": "all_reduce"},
-    "compute": {"kind": "constant", "time": "1 ms"},
-}
+CONTINENT: dict[str, Any] = sized_scenario(
+    "continent", world_size=4, parameters=2**28, max_steps=1,
+    topology=star("32 Gbit/s", "22.5 ms"), compute={"kind": "constant", "time": "1 ms"},
+)  # fmt: skip
 
 
 def test_a_run_names_the_rate_of_a_connection_unless_it_has_no_tcp_on_purpose(tmp_path: Path) -> None:

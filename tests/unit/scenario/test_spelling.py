@@ -6,6 +6,7 @@ import re
 from typing import Literal
 
 import pytest
+from builders.scenarios import small_scenario
 
 import psgdsim
 from psgdsim.base.errors import ScenarioError
@@ -18,17 +19,11 @@ from psgdsim.scenario.sweep_section import Sweep
 from psgdsim.strategies import Strategy, register_strategy
 from psgdsim.strategies.base import strategies
 
-BASE = {
-    "name": "words",
-    "world_size": "4",
-    "model": "{kind: mlp}",
-    "data": "{kind: digits}",
-    "batch_size": "16",
-    "optimizer": "{kind: sgd, learning_rate: 0.1}",
-    "strategy": "{kind: all_reduce}",
-    "topology": "{kind: star, bandwidth: 1 Gbit/s, latency: 50 us}",
-    "max_steps": "8",
-}
+BASE = small_scenario(
+    "words", world_size="4", batch_size="16", max_steps="8",
+    model="{kind: mlp}", data="{kind: digits}", optimizer="{kind: sgd, learning_rate: 0.1}",
+    strategy="{kind: all_reduce}", topology="{kind: star, bandwidth: 1 Gbit/s, latency: 50 us}",
+)  # fmt: skip
 
 
 def text(lines: str = "") -> str:

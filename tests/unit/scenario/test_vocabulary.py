@@ -7,6 +7,7 @@ from contextlib import suppress
 from string import Template
 
 import pytest
+from builders.scenarios import small_scenario, star
 
 from psgdsim.base.errors import ScenarioError, normalize_name
 from psgdsim.base.parts.aliases import PartPreset, RejectedAlias, aliased_key, aliases_of, iter_aliases
@@ -17,17 +18,9 @@ from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.vocabulary import preset_rows, preset_titles
 from psgdsim.scenario.yaml.reader import parse
 
-BASE = {
-    "name": "words",
-    "world_size": 16,
-    "model": {"kind": "mlp"},
-    "data": {"kind": "digits"},
-    "batch_size": 48,
-    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-    "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
-    "max_steps": 8,
-}
+BASE = small_scenario(
+    "words", world_size=16, batch_size=48, max_steps=8, model={"kind": "mlp"}, topology=star("1 Gbit/s", "50 us")
+)
 WITH_LINES = [family for family in FAMILIES.values() if family.names.usage_line]
 VALUES = ["2", "16", "0.1", "5 ms", "cosine", "adam", "top_k"]
 """What `$value` may stand for."""

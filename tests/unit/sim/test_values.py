@@ -11,6 +11,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
+from builders.scenarios import small_scenario, star
 
 from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.core.collectives.base import ADD
@@ -163,17 +164,13 @@ def task() -> Task:
     """Return a small task."""
     return build(
         from_dict(
-            {
-                "name": "sums",
-                "world_size": NUM,
-                "batch_size": 4,
-                "max_steps": 5,
-                "model": {"kind": "softmax_regression"},
-                "data": {"kind": "synthetic_classification", "num_samples": 200, "num_features": 6, "num_classes": 3},
-                "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-                "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 us"},
-                "strategy": {"kind": "all_reduce"},
-            }
+            small_scenario(
+                "sums",
+                world_size=NUM,
+                max_steps=5,
+                data={"kind": "synthetic_classification", "num_samples": 200, "num_features": 6, "num_classes": 3},
+                topology=star("1 Gbit/s", "1 us"),
+            )
         )
     ).task
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import networkx as nx
 import pytest
 from builders.network_files import HOSTS, IN_YAML, LINKS, as_graphml, edge_list, graphml, write
+from builders.scenarios import small_scenario
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import dump, from_dict, load, loads
@@ -33,12 +34,12 @@ def built(spec):
 
 
 def scenario(topology, **changes):
-    return {
-        "name": "files", "world_size": 4, "batch_size": 1, "max_steps": 1,
-        "model": {"kind": "quadratic", "dim": 2}, "data": {"kind": "none"},
-        "optimizer": {"kind": "sgd", "learning_rate": 0.1}, "strategy": {"kind": "all_reduce", "algorithm": "ring"},
-        "topology": topology, **changes,
-    }  # fmt: skip
+    base = small_scenario(
+        "files", world_size=4, batch_size=1, max_steps=1,
+        model={"kind": "quadratic", "dim": 2}, data={"kind": "none"},
+        strategy={"kind": "all_reduce", "algorithm": "ring"}, topology=topology,
+    )  # fmt: skip
+    return base | changes
 
 
 # --- what a file means ----------------------------------------------------------------------------------------
