@@ -2,7 +2,7 @@
 
 python docs/make_pictures.py [--folder FOLDER] [NAME...]
 
-A name is a key of `COMMANDS`, or `pictures` (the default) for the blocks of docs/pictures.md. A folder keeps the runs,
+A name is a key of `COMMANDS`, or `pictures` (the default) for the blocks of docs/plots.md. A folder keeps the runs,
 so that a second call reuses its sweeps; remove its runs/one first, because a single run is never overwritten.
 The other pictures come from the other `make_*.py` and from notebooks/run.py.
 """
@@ -64,10 +64,10 @@ def store_figure(figure: Figure, name: str) -> None:
 
 
 def blocks_of(name: str) -> list[str]:
-    """Return the files and commands that draw a picture, or all those of docs/pictures.md."""
+    """Return the files and commands that draw a picture, or all those of docs/plots.md."""
     if name != "pictures":
         return [COMMANDS[name]]
-    return re.findall(r"^```(?:yaml|bash)\n(.*?)^```$", (DOCS / "pictures.md").read_text("utf-8"), re.M | re.S)
+    return re.findall(r"^```(?:yaml|bash)\n(.*?)^```$", (DOCS / "plots.md").read_text("utf-8"), re.M | re.S)
 
 
 def run(block: str, folder: Path) -> None:

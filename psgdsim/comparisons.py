@@ -4,7 +4,8 @@ The public import path; the code is in `psgdsim.report.compare`.
 """
 
 from psgdsim.planning import Estimate, Plan
+from psgdsim.report.compare.grid import ComparisonGrid
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.report.results import Comparison, compare
 
-__all__ = ["Comparison", "Estimate", "Plan", "compare", "plot"]
+__all__ = ["Comparison", "ComparisonGrid", "Estimate", "Plan", "compare", "plot"]

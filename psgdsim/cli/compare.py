@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
@@ -37,13 +38,18 @@ def compare(
     wide: Annotated[
         bool, typer.Option("--wide", help="Show all measures and settings, not only the main ones.")
     ] = False,
+    grid: Annotated[
+        bool, typer.Option("--grid", help="Show only the measure that ranks, with a column for each value of --by.")
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
     """Rank runs, with confidence intervals.
 
     Runs that differ only in their seed form one row, with a 95 % confidence interval, or the range of two seeds.
+    Separate several keys of --best-of or --by with commas. In --json, the p-value is called `chance`.
     """
     from psgdsim.report.compare.formats import as_table
+    from psgdsim.report.compare.grid import ComparisonGrid
     from psgdsim.report.compare.groups import read_runs
     from psgdsim.report.compare.table import compare_runs
     from psgdsim.runs.results.summary import replace_nonfinite
@@ -51,6 +57,8 @@ def compare(
     output.check_target(target, metric, "--metric")
     if as_json and form != "text":
         raise typer.BadParameter(f"expected either --json or a format; got both, with {form}", param_hint="'--format'")
+    if grid and (as_json or wide):
+        raise typer.BadParameter("expected neither --json nor --wide with it", param_hint="'--grid'")
     table = compare_runs(
         read_runs(folders), target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by
     )
@@ -58,8 +66,10 @@ def compare(
         print_note(warning)
     if as_json:
         output.print_json(replace_nonfinite(_table_json(table)))
-        return
-    typer.echo(as_table(table, form, is_wide=wide, page=output.page()))
+    elif grid:
+        typer.echo(ComparisonGrid(replace(table, remarks=()), table.by).formatted(form))
+    else:
+        typer.echo(as_table(table, form, is_wide=wide, page=output.page()))
 
 
 def _table_json(table: RankedTable) -> list[dict[str, object]]:

@@ -63,11 +63,11 @@ class Plan(PlanStandings, DisplayableResult):
         return figure.draw(self, ax)
 
     def text(self, page: TextLayout) -> str:
-        """Return the answer as text for a terminal or a file; `plan.txt` has the notes that do not fit a screen."""
+        """Return the answer as text for a terminal or a file; `plan.txt` and `notes` have all notes."""
         return as_text(text.brief_blocks(self), page)
 
     def _display_blocks(self) -> Iterable[DisplayBlock]:
-        return text.blocks(self)
+        return text.brief_blocks(self)
 
     def __fspath__(self) -> str:
         return os.fspath(self.folder)

@@ -16,7 +16,8 @@ from typing import Any, Final
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import dicts_to_csv
-from psgdsim.base.output.diagnostics import with_code
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.base.output.wording import is_command_line
 from psgdsim.models.base import Model
 from psgdsim.planning import arguments, figure, text
 from psgdsim.planning import notes as remarks
@@ -166,11 +167,11 @@ def plan(
         result = _build_plan(search, base, folder)
         notes[:0] = _collect_notes(result, search, candidates, base, second)
     notes += remarks.effort_notes(search, time.monotonic() - started)
-    diagnostics = with_code("plan-detail", notes)
+    diagnostics = with_code(text.DETAIL_CODE, notes)
     result = replace(result, notes=tuple(diagnostics), samples=trials.runs.samples)
     listing = _build_listing(result, trials)
     _write_results(result, source, listing)
-    for warning in (note for note in diagnostics if note.is_warning):
+    for warning in (note for note in diagnostics if note.is_warning and not is_command_line()):  # it prints the plan
         output.say(warning)
     return replace(result, _runs=PlanRuns(folder, listing=listing))
 
@@ -223,7 +224,7 @@ def _default_target(search: MethodSearch, baseline: MethodVariant, notes: list[s
     if not math.isfinite(merit):
         why = trials.errors.get(trial, f"it has no finite {trials.criterion.metric}")
         raise PsgdsimError(f"expected a target, because {baseline.method} reaches none: {why}")
-    notes.append(f"the target is what {baseline.method} reaches in {until} steps {how}")
+    notes.append(Diagnostic("plan-answer", f"the target is what {baseline.method} reaches in {until} steps {how}"))
     tuning.horizon *= 1 if trials.has_decay(baseline) else 2
     is_max = trials.criterion.goal == "max"
     return float(Context(3, ROUND_FLOOR if is_max else ROUND_CEILING).create_decimal(merit if is_max else -merit))
@@ -256,13 +257,13 @@ def _collect_notes(
     result: Plan, search: MethodSearch, candidates: PlanVariants, base: Scenario, wider: Mapping[str, str]
 ) -> list[str]:
     return [
-        *remarks.scenario_method_notes(result, search, candidates.scenario_variant),
-        *remarks.winner_warnings(result, search),
+        *with_code("plan-answer", remarks.scenario_method_notes(result, search, candidates.scenario_variant)),
+        *with_code("plan-answer", remarks.winner_warnings(result, search)),
         *with_code("uncertain-plan", remarks.realism_warnings(result, base, search.trials.steps, wider)),
         *with_code("uncertain-plan", remarks.missing_bands(result, search)),
         *network_notes(search, result.own),
-        *candidates.notes,
-        *remarks.omission_notes(result, search, candidates),
+        *with_code("plan-answer", candidates.notes),
+        *with_code("plan-answer", remarks.omission_notes(result, search, candidates)),
     ]
 
 

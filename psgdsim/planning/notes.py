@@ -146,7 +146,7 @@ def omission_notes(plan: Plan, search: MethodSearch, candidates: PlanVariants) -
     ahead = {method: steps for method, steps in ahead.items() if search.was_cut_short or method not in arrived}
     if slow := [method for method in ended if method not in arrived and method not in ahead]:
         when = " by the time of the winner" if arrived else ""
-        yield f"not at the target{when}: {', '.join(slow)}"
+        yield Diagnostic("plan-detail", f"not at the target{when}: {', '.join(slow)}")
     if ahead:
         why = "by the budget" if search.was_cut_short else "for improving too slowly"
         names = ", ".join(f"{method} after {steps:,} steps" for method, steps in ahead.items())
@@ -173,6 +173,7 @@ def effort_notes(search: MethodSearch, seconds: float) -> Iterator[str]:
     """Yield the plan's number of runs and duration, and warnings about outdated runs and the budget."""
     folders = search.trials.runs.folders
     if old := outdated_runs(folders.values()):
-        yield reuse_warning(old)
-    advice = "; the budget cut the search short: repeat the command with a larger one to continue it"
-    yield f"effort: {len(folders)} runs in {time_text(seconds)}{advice if search.was_cut_short else ''}"
+        yield Diagnostic("plan-answer", reuse_warning(old))
+    effort = f"effort: {len(folders)} runs in {time_text(seconds)}"
+    advice = "the budget cut the search short: repeat the command with a larger one to continue it"
+    yield Diagnostic("plan-answer", f"{effort}; {advice}") if search.was_cut_short else effort

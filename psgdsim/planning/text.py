@@ -17,19 +17,16 @@ from psgdsim.planning.standings import PlanStandings
 from psgdsim.report.compare.plans import ANSWER_FILE
 from psgdsim.report.units import bytes_text
 
-MAX_LINES: Final = 20
-"""The maximum number of entries in a printed answer; a range counts once, despite having rows in two tables."""
+DETAIL_CODE: Final = "plan-detail"
 
 PLOT_FILES: Final = ("plan.svg", "plan.pdf")
 
 
 def brief_blocks(plan: PlanStandings) -> list[DisplayBlock]:
-    """Return the answer, leaving notes that do not fit to `plan.txt`; a `timed_as` plan is shown whole."""
-    answer, details = list(_answer_blocks(plan)), list(_detail_blocks(plan))
-    room = MAX_LINES - 2 - len(_winner_spans(plan))
-    if len(details) >= room and not plan.is_timed:
-        details = [*details[: max(0, room - 2)], f"more in {plan.folder / ANSWER_FILE}"]
-    return [*answer, *details, _files_line(plan)]
+    """Return the answer and what qualifies it. How the plan worked, and other values' libraries, are in `plan.txt`."""
+    notes = [note for note in plan.notes if getattr(note, "code", "") != DETAIL_CODE]
+    details = [*_close_calls(plan), *_library_lines(plan, only=plan.own), *_band_blocks(plan), *notes]
+    return [*_answer_blocks(plan), *details, _files_line(plan)]
 
 
 def all_lines(plan: PlanStandings) -> list[str]:
@@ -58,18 +55,22 @@ def _answer_blocks(plan: PlanStandings) -> Iterator[DisplayBlock]:
 
 
 def _detail_blocks(plan: PlanStandings) -> Iterator[DisplayBlock]:
-    yield from _library_lines(plan)
     yield from _close_calls(plan)
+    yield from _library_lines(plan)
+    yield from _band_blocks(plan)
+    yield from plan.notes
+
+
+def _band_blocks(plan: PlanStandings) -> Iterator[DisplayBlock]:
     if plan.is_timed and (cells := factors.table(plan)):
         yield from ("", factors.table_caption(plan))
         yield TextTable(cells[0], cells[1:])
         yield from ("", *factors.break_even_notes(plan))
-    yield from plan.notes
 
 
 def _files_line(plan: PlanStandings) -> str:
     files = ", ".join(name for name in ("winner.yaml", *PLOT_FILES, "plan.csv") if (plan.folder / name).exists())
-    return f"in {plan.folder}: {files}"
+    return f"in {plan.folder}: {ANSWER_FILE} with all notes, {files}"
 
 
 def long_name(name: str) -> str:
@@ -141,8 +142,8 @@ def _format_share(cost: float, other: float) -> str:
     return f"1/{1 / share:.0f}" if 0 < share < 0.1 else f"{100 * share:.0f} %"
 
 
-def _library_lines(plan: PlanStandings) -> Iterator[str]:
-    """Yield the best candidate that a library ships, for each range in which that is the same."""
+def _library_lines(plan: PlanStandings, only: int | None = None) -> Iterator[str]:
+    """Yield the best candidate that a library ships, for each range in which that is the same, or `only`'s range."""
 
     def name(index: int) -> str:
         point = plan.shipped(index)
@@ -150,6 +151,8 @@ def _library_lines(plan: PlanStandings) -> Iterator[str]:
 
     for best, same in itertools.groupby((i for i, points in enumerate(plan.points) if points), name):
         indices = [*same]
+        if only is not None and only not in indices:
+            continue
         where = plan.axis.at(indices)
         if plan.axis.numbers and len(indices) > 2:
             where = f" from {plan.axis.values[indices[0]]} to {plan.axis.values[indices[-1]]}"

@@ -17,6 +17,7 @@ from psgdsim.base.output.terminal import TextLayout
 from psgdsim.report import views
 from psgdsim.report.attributes import missing_attribute
 from psgdsim.report.compare import formats, table
+from psgdsim.report.compare.grid import ComparisonGrid
 from psgdsim.report.explain import Explanation, explain
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.runs import results, sweeps
@@ -119,11 +120,24 @@ class Comparison(table.RankedTable, DisplayableResult):
         sources: the runs and sweeps that were compared.
         options: the `target`, `metric`, `best_of` and `by` arguments, which plots and reports reuse.
         scenarios: each row's scenario name.
+        tuned: the keys of `best_of`.
     """
 
     def text(self, page: TextLayout) -> str:
         """Return the table and the notes as text for a terminal or a file."""
         return "\n".join([formats.as_table(self, page=page), *as_lines(self.notes(), page)])
+
+    def grid(self, measure: str | None = None) -> ComparisonGrid:
+        """Return a measure, by default the one that ranks, with a row per method and a column per value of `by`.
+
+        Args:
+            measure: a column of `to_pandas`, such as `test accuracy`.
+        """
+        return ComparisonGrid(self, measure or self.by)
+
+    def to_latex(self, *, wide: bool = False) -> str:
+        """Return the ranking as a `tabular` for booktabs, with aligned decimals; with `wide`, all measures."""
+        return formats.as_table(self, "latex", is_wide=wide)
 
     def plot(self, kind: str | None = None, **options: Any) -> Axes:
         """Draw the runs, by default the time to the comparison's target; see `psgdsim.plot` for the options."""

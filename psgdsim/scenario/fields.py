@@ -127,7 +127,8 @@ class Target(Section):
         default=None, description="the value to rise to, or to fall to if smaller values are better"
     )
     patience: Count | None = Field(
-        default=None, description="early stopping: the number of evaluations in a row without a new best value"
+        default=None,
+        description="early stopping: the number of evaluations in a row without a new best value, across resumes too",
     )
 
 
@@ -165,7 +166,10 @@ class Evaluation(Section):
     per_worker: bool = Field(
         default=False, description="divide the test samples like the training samples, and report each worker's values"
     )
-    at_start: bool = Field(default=False, description="also evaluate the initial model, as step 0")
+    at_start: bool = Field(
+        default=False,
+        description="also evaluate the initial model, as step 0; that never counts for a target or patience",
+    )
     keep_best: str | None = Field(
         default=None, description="a column of evals.csv; its best model is saved as checkpoints/best.safetensors"
     )

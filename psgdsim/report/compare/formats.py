@@ -19,7 +19,8 @@ from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.units import time_unit
 from psgdsim.report.compare.brief import shorten_row_labels
 from psgdsim.report.compare.groups import value_text
-from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
+from psgdsim.report.compare.latex import LatexTable
+from psgdsim.report.compare.statistics import Interval, is_significant
 from psgdsim.report.compare.steps import STEADY_RATE, STEP_TIME, UTILISATION
 from psgdsim.report.compare.table import ALL_MODELS_SPEEDUP, CLOSEST, MODELS, SENT_TO, TARGET_PREFIXES, RankedTable, Row
 from psgdsim.report.units import bytes_unit, number_text, round_long_decimals
@@ -53,16 +54,8 @@ _SYSTEM_COLUMNS: Final = (
 )
 _PERCENT: Final = ("test accuracy", "test_accuracy_mean", "efficiency", UTILISATION, "waiting", "busiest link")
 _EXACT_DIGITS: Final = 9
-_NOTES: Final = {
-    f"mean ± half-width of its {100 * CONFIDENCE:g} % confidence interval over seeds": "±",
-    "a to b: the range of two seeds": r"\d to -?\d",
-}
-"""The notes below a LaTeX table, each with a pattern that matches the explained cells."""
-_LATEX_ESCAPES: Final = {
-    **{character: f"\\{character}" for character in "&%$#_{}"},
-    "\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "<": "$<$", ">": "$>$",
-    "|": "$|$", "±": r"$\pm$", "[": "{[}", "*": "$^*$",
-}  # fmt: skip
+_MIN_FIXED, _MAX_FIXED = 1e-4, 1e9
+"""Numbers outside this range are written with an exponent."""
 
 
 def as_table(
@@ -76,7 +69,9 @@ def as_table(
         return as_text(_text_blocks(table, None if is_wide else max(WIDTH, page.width)), page)
     head, *cells = as_cells(table, None if is_wide else WIDTH, has_units_in_header=form == "latex")
     parts = [[cells[i] for i in part] for part in table.parts]
-    return "\n".join((_markdown_lines if form == "markdown" else _latex_lines)(head, parts, asterisk_footnote(table)))
+    if form == "latex":
+        return LatexTable(head, parts, [asterisk_footnote(table)], table.notes()).source()
+    return "\n".join(markdown_lines(head, parts, asterisk_footnote(table)))
 
 
 def _text_blocks(table: RankedTable, width: int | None) -> Iterator[DisplayBlock]:
@@ -159,7 +154,8 @@ def setting_names(keys: Sequence[str]) -> dict[str, str]:
     return {key: end if counts[end] == 1 and end not in ("kind", "epsilon") else key for key, end in ends.items()}
 
 
-def _column_cells(name: str, table: RankedTable, *, has_unit_in_header: bool) -> list[str]:
+def column_cells(name: str, table: RankedTable, *, has_unit_in_header: bool) -> list[str]:
+    """Return the header of a measure, and its cell in each row."""
     if not has_unit_in_header:
         return [_header_text(name, table), *(_cell_text(name, row, table) for row in table.rows)]
     means = [value.mean for row in table.rows if (value := row.measures.get(name)) and value.num]
@@ -172,7 +168,7 @@ def _measure_columns(table: RankedTable, *, has_units_in_header: bool) -> Iterat
     """Yield the columns that have numbers and repeat no to-target column, as `time` does if runs stop there."""
     to_target: Cells = []
     for name in _measure_names(table):
-        header, *cells = _column_cells(name, table, has_unit_in_header=has_units_in_header)
+        header, *cells = column_cells(name, table, has_unit_in_header=has_units_in_header)
         if name == table.by or (any(cells) and cells not in to_target):
             yield [header, *cells]
         if name.startswith(TARGET_PREFIXES):
@@ -229,13 +225,27 @@ def measure_text(name: str, value: Interval, size: float | None = None) -> str:
         >>> measure_text("time [s]", Interval(0.997, 3.805, 2))
         '698 to 1,296 ms'
     """
+    is_bare = size is not None
     unit, size = _display_unit(name, value.mean) if size is None else ("", size)
     digits = 3 if name in (*_SYSTEM_COLUMNS, *_STEP_COLUMNS, *_PERCENT) or name.startswith(TARGET_PREFIXES) else 4
+    if is_bare and _MIN_FIXED < abs(value.mean / size) < _MAX_FIXED:
+        return _with_equal_decimals(value, size, digits)
     if value.is_range:
         ends = (number_text(end / size, digits) for end in value_range(value))
         return f"{' to '.join(dict.fromkeys(ends))} {unit}".rstrip()
     margin = f" ± {number_text(value.margin / size, 2)}" if value.margin > 0 else ""
     return f"{number_text(value.mean / size, digits)}{margin} {unit}".rstrip()
+
+
+def _with_equal_decimals(value: Interval, size: float, digits: int) -> str:
+    """Return a measure as a paper prints it: with trailing zeros, and the margin as precise as the mean."""
+    decimals = max(0, digits - 1 - math.floor(math.log10(float(f"{abs(value.mean / size):.{digits}g}"))))
+    is_count = value.mean / size == round(value.mean / size) and not value.margin > 0
+    form = f",.{0 if is_count else decimals}f"
+    if value.is_range:
+        return " to ".join(dict.fromkeys(format(end / size, form) for end in value_range(value)))
+    margin = f" ± {value.margin / size:{form}}" if value.margin > 0 else ""
+    return f"{value.mean / size:{form}}{margin}"
 
 
 def value_range(value: Interval) -> tuple[float, float]:
@@ -269,7 +279,9 @@ def _line_length(widths: Sequence[int]) -> int:
     return sum(widths) + 2 * (len(widths) - 1)
 
 
-def _markdown_lines(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:
+def markdown_lines(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:
+    """Yield a Markdown table, and a note below it."""
+
     def escaped(text: str) -> str:
         return re.sub(r"[\\|*`$]|<(?!\d)|(?<!\w)_|_(?!\w)", r"\\\g<0>", text)
 
@@ -277,20 +289,3 @@ def _markdown_lines(head: list[str], parts: Sequence[Cells], note: str) -> Itera
         yield f"| {' | '.join(map(escaped, row))} |"
     if note:
         yield from ("", escaped(note))
-
-
-def _latex_lines(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:
-    escapes = str.maketrans(_LATEX_ESCAPES)
-
-    def line(row: Sequence[str]) -> str:
-        return " & ".join(cell.translate(escapes) for cell in row) + r" \\"
-
-    yield from (r"% needs \usepackage{booktabs}", rf"\begin{{tabular}}{{{'l' * len(head)}}}", r"\toprule", line(head))
-    for part in parts:
-        yield from (r"\midrule", *map(line, part))
-    yield r"\bottomrule"
-    cells = [cell for row in itertools.chain(*parts) for cell in row]
-    notes = [text for text, pattern in _NOTES.items() if any(re.search(pattern, cell) for cell in cells)]
-    for text in filter(None, (*notes, note)):
-        yield rf"\multicolumn{{{len(head)}}}{{l}}{{{text.translate(escapes)}}} \\"
-    yield r"\end{tabular}"

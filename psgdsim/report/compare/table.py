@@ -108,6 +108,7 @@ class RankedTable:
     sources: tuple[groups.Folder, ...] = field(default=(), compare=False)
     options: CompareOptions = field(default=(None, None, None, None), compare=False)
     scenarios: tuple[str, ...] = field(default=(), compare=False)
+    tuned: tuple[str, ...] = field(default=(), compare=False)
 
     def __fspath__(self) -> str:
         if len(self.sources) != 1:
@@ -239,6 +240,7 @@ def compare_runs(
         metrics_owner(run.result.summary for run in runs),
         tuple(is_unresolved(ranking, group, best) for group, best in pairs),
         scenarios=tuple(str(group.runs[0].summary["scenario"]) for group, _ in pairs),
+        tuned=tuned,
     )
 
 

@@ -11,11 +11,11 @@ from psgdsim.base.units import time_text
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.core.privacy import EPSILON_COLUMN
 from psgdsim.report.compare.formats import mean_text, value_range
-from psgdsim.report.compare.privacy import has_different_budgets
 from psgdsim.report.compare.ranking import format_setting_names
 from psgdsim.report.compare.statistics import Interval, is_significant
 from psgdsim.report.compare.steps import STEP_TIME, UTILISATION
 from psgdsim.report.compare.table import CLOSEST, SENT_TO, TIME_TO, RankedTable
+from psgdsim.report.compare.ties import has_trade_off, tied_best_rows
 from psgdsim.report.large_models import metric_label_suffix
 from psgdsim.report.metrics import METRICS, metric_label
 from psgdsim.report.personal import CLIENT_MEAN_COLUMNS
@@ -53,16 +53,6 @@ def run_headline(summary: Mapping[str, Any], *, is_personal: bool = False) -> It
         yield HeadlineNumber(mean_text("efficiency", Interval(summary["efficiency"], math.nan, 1)), "efficiency")
 
 
-def tied_best_rows(table: RankedTable, part: Sequence[int]) -> list[int]:
-    """Return the rows of a ranking that are tied with the first row, given the seeds and the evaluation interval.
-
-    If the first row has one seed, rows are tied only because of rare evaluations.
-    """
-    first = table.rows[part[0]]
-    has_seeds = first.num > 1 and first.measures[table.by].num
-    return [i for i in part if i == part[0] or table.unresolved[i] or (has_seeds and not table.behind[i])]
-
-
 def verdict_text(table: RankedTable, part: Sequence[int], names: Sequence[str]) -> str:
     """Return the result of one ranking in a sentence, given the name of each row of the comparison."""
     first, name = table.rows[part[0]], names[part[0]]
@@ -76,13 +66,6 @@ def verdict_text(table: RankedTable, part: Sequence[int], names: Sequence[str]) 
     if unresolved := [names[i] for i in part if table.unresolved[i]]:
         return f"Evaluations are too rare to rank: {format_setting_names([name, *unresolved])}."
     return _single_seed_verdict(table, part, names) if first.num == 1 else _multi_seed_verdict(table, part, names)
-
-
-def has_trade_off(table: RankedTable, part: Sequence[int]) -> bool:
-    """Whether the rows of a ranking spend different epsilons."""
-    return EPSILON_COLUMN in table.rows[0].measures and has_different_budgets(
-        table.rows[i].measures[EPSILON_COLUMN].mean for i in part
-    )
 
 
 def _epsilon_verdict(table: RankedTable, part: Sequence[int], names: Sequence[str]) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import textwrap
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -235,6 +235,7 @@ def _swept_key_figure(
     for name, points in curves.items():
         figure.add_scatter(
             x=[places[value] for value in points], y=[reach.mean.mean for reach in points.values()],
+            error_y=_error_bars(reach.mean for reach in points.values()),
             hovertemplate="%{y:.4g}", **curve_options(styles[name], name),
         )  # fmt: skip
     scale = "log" if needs_log_scale(places.values()) else "linear"
@@ -242,6 +243,11 @@ def _swept_key_figure(
     if needs_log_scale([number for points in curves.values() for reach in points.values() for number in reach.numbers]):
         figure.update_yaxes(type="log", tickvals=_ROUND_TICKS, tickformat="~g")
     return figure
+
+
+def _error_bars(intervals: Iterable[Interval]) -> dict[str, object]:
+    margins = [interval.spread if interval.spread > 0 else 0 for interval in intervals]
+    return {"array": margins, "visible": any(margins)}
 
 
 def speedup_plots(runs: Sequence[LabelledRun], among: Sequence[LabelledRun]) -> Iterator[ReportPlot]:
@@ -276,9 +282,8 @@ def _speedup_figure(curves: Mapping[str, Mapping[int, Interval]], styles: Mappin
         x=sizes, y=sizes, name="ideal", mode="lines", hoverinfo="skip", line={"color": "#999999", "width": 1}
     )
     for name, points in curves.items():
-        margins = [point.spread if point.spread > 0 else 0 for point in points.values()]
         figure.add_scatter(
-            x=list(points), y=[point.mean for point in points.values()], error_y={"array": margins},
+            x=list(points), y=[point.mean for point in points.values()], error_y=_error_bars(points.values()),
             hovertemplate="%{x} workers: %{y:.3g}", **curve_options(styles[name], name),
         )  # fmt: skip
     lowest = min(point.mean for points in curves.values() for point in points.values())

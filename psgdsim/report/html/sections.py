@@ -15,6 +15,7 @@ from psgdsim.report.compare.formats import as_cells, asterisk_footnote
 from psgdsim.report.compare.groups import LabelledRun, LoadedRuns, SeedGroup, group_runs, ungroup_runs, without_keys
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking
 from psgdsim.report.compare.table import SENT_TO, RankedTable, compare_runs
+from psgdsim.report.compare.ties import has_trade_off, tied_best_rows
 from psgdsim.report.explain.advice import ReportFinding, collect_findings
 from psgdsim.report.html import answers, figures
 from psgdsim.report.html.plot_style import MAX_CURVES, legend_symbol
@@ -153,7 +154,7 @@ def _headline_html(table: RankedTable, ranked: Sequence[SeedGroup], question: Re
     keys = [key for key in swept_keys(ungroup_runs(ranked)) if key not in split_keys(question.best_of)]
     if len(table.parts) > 1:
         numbers = [
-            {label: number for number, label in answers.comparison_headline(table, answers.tied_best_rows(table, part))}
+            {label: number for number, label in answers.comparison_headline(table, tied_best_rows(table, part))}
             for part in table.parts
         ]
         labels = list(dict.fromkeys(label for cells in numbers for label in cells))[:2]
@@ -166,14 +167,14 @@ def _headline_html(table: RankedTable, ranked: Sequence[SeedGroup], question: Re
                 )
             )
         yield f"<div class='wide'><table class='verdicts'>{''.join(rows)}</table></div>"
-    elif answers.has_trade_off(table, table.parts[0]):
+    elif has_trade_off(table, table.parts[0]):
         yield f"<p class='verdict'>{html.escape(answers.verdict_text(table, table.parts[0], names))}</p>"
     elif keys and all(map(is_condition, keys)):
         yield f"<p class='verdict'>One method, over {html.escape(' and '.join(map(keys_in_words, keys)))}.</p>"
         yield _numbers_html(answers.comparison_headline(table, table.parts[0]))
     else:
         yield f"<p class='verdict'>{html.escape(answers.verdict_text(table, table.parts[0], names))}</p>"
-        yield _numbers_html(answers.comparison_headline(table, answers.tied_best_rows(table, table.parts[0])))
+        yield _numbers_html(answers.comparison_headline(table, tied_best_rows(table, table.parts[0])))
 
 
 def _plot_sections(

@@ -34,6 +34,7 @@ from psgdsim.report.personal import default_metric
 from psgdsim.report.plots import panels
 from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.kinds import CURVE_KINDS, KINDS, PlotOptions, write_numbers
+from psgdsim.report.plots.labels import label_panels
 from psgdsim.report.plots.scaling import real_run_differences
 from psgdsim.report.series import AXIS_LABELS
 from psgdsim.scenario.keywords import explains_keywords
@@ -71,6 +72,8 @@ def plot(
     log: str | None = None,
     until: float | str | None = None,
     size: str | None = None,
+    xlabel: str | None = None,
+    ylabel: str | None = None,
     csv: str | os.PathLike[str] | None = None,
     all_models: bool = False,
     out: str | os.PathLike[str] | None = None,
@@ -101,6 +104,8 @@ def plot(
         log: the logarithmic axes of a metric's curves: `x`, `y` or `xy`.
         until: the end of the time axis, such as `"2 s"`; a number is in seconds.
         size: `column` or `page`, the widths in a paper of two columns, with fonts to match.
+        xlabel: the label of the x axis, instead of the default.
+        ylabel: likewise.
         csv: a file for the plotted numbers.
         all_models: whether `speedup` adds up the samples of all models that a run trains; by default only one model
             counts.
@@ -153,6 +158,7 @@ def plot(
     )  # fmt: skip
     runs = {label: ungroup_runs(part, *tuned, *within) for label, part in parts.items()}
     axes = panels.draw(KINDS[kind], runs, request, title, ax, size)
+    label_panels([axes] if by is None else axes.figure.axes, xlabel, ylabel, is_own_figure=ax is None)
     if csv is not None:
         write_numbers(csv, KINDS[kind], parts, request, tuned, within)
     if out is not None:
@@ -231,7 +237,8 @@ def _check_layout(
 ) -> None:
     for option, value, valid in (("x", x, _QUANTITIES), ("log", log, ("x", "y", "xy")), ("size", size, panels.WIDTHS)):
         if value is not None and value not in valid:
-            raise PsgdsimError(f"{option}: got {value!r}; {name_hint(value, valid)}")
+            over = f"; {cli_or_python('--over', 'over=')} draws a target over a setting" if option == "x" else ""
+            raise PsgdsimError(f"{option}: got {value!r}; {name_hint(value, valid)}{over}")
     if until is not None and (not until > 0 or x not in (None, "time")):
         raise PsgdsimError(f"until: expected a positive time on a time axis; got {until:g} s over {x or 'time'}")
     if has_axes and (has_panels or size is not None):

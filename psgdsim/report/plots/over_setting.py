@@ -26,6 +26,9 @@ MISSED_STYLE: Final[dict[str, Any]] = {"linestyle": "", "markerfacecolor": "whit
 _MAX_LARGE_TICKS: Final = 4
 """More values on the x axis get a smaller font."""
 
+_BAR_SHIFT, _MAX_SHIFT = 3.0, 12.0
+"""The distance between the intervals of two curves, and between those of the first and the last [point]."""
+
 _LOG_SCALE_RATIO: Final = 8
 """Numbers are drawn on a logarithmic scale if the largest is this many times the smallest."""
 
@@ -79,11 +82,11 @@ def draw_over_setting(
     """
     places, curves = curves_over_setting(runs, key, measure)
     styles = group_styles(group_runs(among or runs, key))
-    for name, curve in curves.items():
-        _draw_curve(axes, {places[value]: reach for value, reach in curve.items()}, name, styles[name])
-    _set_scales(
-        axes, places, [number for curve in curves.values() for reach in curve.values() for number in reach.numbers]
-    )
+    for index, (name, curve) in enumerate(curves.items()):
+        shift = min(_BAR_SHIFT, _MAX_SHIFT / len(curves)) * (index - (len(curves) - 1) / 2)
+        _draw_curve(axes, {places[value]: reach for value, reach in curve.items()}, name, styles[name], shift)
+    _set_x_scale(axes, places)
+    _set_y_scale(axes, [reach for curve in curves.values() for reach in curve.values()])
     points = [(name, places[value], reach.mean) for name, curve in curves.items() for value, reach in curve.items()]
     mark_clipped_intervals(
         axes, [(place, stats.mean, stats.spread, styles[name]["color"]) for name, place, stats in points]
@@ -111,31 +114,51 @@ def needs_log_scale(numbers: Collection[float]) -> bool:
     return 0 < _LOG_SCALE_RATIO * min(numbers, default=0) <= max(numbers, default=0)
 
 
-def _draw_curve(axes: Axes, curve: Mapping[float, SettingResult], name: str, style: Mapping[str, Any]) -> None:
+def _draw_curve(
+    axes: Axes, curve: Mapping[float, SettingResult], name: str, style: Mapping[str, Any], shift: float
+) -> None:
+    """Draw a curve with its intervals, `shift` points to the right so that it covers no other's intervals."""
+    from matplotlib.transforms import ScaledTranslation
+
     means = [reach.mean.mean for reach in curve.values()]
     spreads = [reach.mean.spread for reach in curve.values()]
-    axes.plot([*curve], means, label=setting_label(name), **style)
-    axes.errorbar([*curve], means, spreads, capsize=3, fmt="none", ecolor=style["color"], elinewidth=1, alpha=0.5)
+    lines = axes.plot([*curve], means, label=setting_label(name), **style)
+    bars = axes.errorbar(
+        [*curve], means, spreads, capsize=2, fmt="none", ecolor=style["color"], elinewidth=1, alpha=0.6
+    )
+    if any(spread > 0 for spread in spreads):
+        offset = ScaledTranslation(shift / 72, 0, axes.figure.dpi_scale_trans)
+        for artist in (*lines, *bars.get_children()):
+            artist.set_transform(axes.transData + offset)
     late = [(place, time) for place, reach in curve.items() for time in reach.ended]
     axes.plot(
         [place for place, _ in late], [time for _, time in late], marker="^", color=style["color"], **MISSED_STYLE
     )
 
 
-def _set_scales(axes: Axes, places: Mapping[str, float], numbers: Sequence[float]) -> None:
-    """Use log scales for wide ranges. The limits ignore error bars, which may be huge with few seeds."""
+def _set_x_scale(axes: Axes, places: Mapping[str, float]) -> None:
+    """Use a log scale for a wide range, with room for a value of 0 at its left end."""
+    positive = [place for place in places.values() if place > 0]
     if needs_log_scale(places.values()):
         axes.set_xscale("log")
+    elif min(places.values()) == 0 and needs_log_scale(positive):
+        axes.set_xscale("symlog", linthresh=min(positive), linscale=0.45)
     size = "small" if len(places) > _MAX_LARGE_TICKS else None
     axes.set_xticks([*places.values()], [escape_label(value) for value in places], fontsize=size)
     axes.set_xticks([], minor=True)
-    low, high = min(numbers, default=0), max(numbers, default=0)
+
+
+def _set_y_scale(axes: Axes, results: Sequence[SettingResult]) -> None:
+    """Use a log scale for a wide range. The limits include all intervals, as far as these are above 0."""
+    numbers = [number for result in results for number in result.numbers]
+    ends = [result.mean.mean + sign * result.mean.spread for result in results for sign in (-1, 1)]
+    shown = [*numbers, *(end for end in ends if end > 0)]
     if needs_log_scale(numbers):
         axes.set_yscale("log")
-        axes.set_ylim(low / 1.5, high * 1.5)
+        axes.set_ylim(min(shown) / 1.3, max(shown) * 1.3)
         label_logarithmic(axes.yaxis)
     else:
-        axes.set_ylim(0, 1.2 * high or None)
+        axes.set_ylim(0, 1.1 * max(shown, default=0) or None)
 
 
 def _setting_value(run: LabelledRun, key: str) -> str:
