@@ -9,6 +9,7 @@ from typing import Any, Final, SupportsFloat
 from psgdsim import scenario
 from psgdsim.base import units
 from psgdsim.base.errors import ScenarioError, first_line, name_hint, value_errors_as
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.core.metrics.base import STANDARD_GOALS, MetricCriterion, metrics
 from psgdsim.planning.axis import PlanAxis, read_axis
 from psgdsim.planning.large_models import check_trainable
@@ -132,6 +133,7 @@ def common_changes(
         every = math.ceil(steps / NUM_EVALUATIONS)
         common["evaluate.max_rows"] = str(rows := base.evaluate.max_rows or EVALUATED_ROWS)
         interval = f"{every} steps" if every > 1 else "step"
-        notes.append(f"evaluated every {interval} on up to {rows:,} samples; evaluate.every changes that")
+        evaluations = f"evaluated every {interval} on up to {rows:,} samples; evaluate.every changes that"
+        notes.append(Diagnostic("plan-detail", evaluations))
     common |= {"evaluate.every": f"{every} steps", "epochs": "null", "max_steps": str(steps)}
     return common, MetricCriterion(metric, goals[metric]), experiment

@@ -16,7 +16,7 @@ from typing import Any, Final
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import dicts_to_csv
-from psgdsim.base.output.diagnostics import Diagnostic, with_code
+from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.wording import is_command_line
 from psgdsim.models.base import Model
 from psgdsim.planning import arguments, figure, text
@@ -165,7 +165,7 @@ def plan(
         trials.set_target(_default_target(search, baseline, notes) if target is None else target)
         _run_search(search, candidates, seeds)
         result = _build_plan(search, base, folder)
-        notes[:0] = _collect_notes(result, search, candidates, base, second)
+        notes = [*_collect_notes(result, search, candidates, base, second), *with_code("plan-answer", notes)]
     notes += remarks.effort_notes(search, time.monotonic() - started)
     diagnostics = with_code(text.DETAIL_CODE, notes)
     result = replace(result, notes=tuple(diagnostics), samples=trials.runs.samples)
@@ -224,7 +224,7 @@ def _default_target(search: MethodSearch, baseline: MethodVariant, notes: list[s
     if not math.isfinite(merit):
         why = trials.errors.get(trial, f"it has no finite {trials.criterion.metric}")
         raise PsgdsimError(f"expected a target, because {baseline.method} reaches none: {why}")
-    notes.append(Diagnostic("plan-answer", f"the target is what {baseline.method} reaches in {until} steps {how}"))
+    notes.append(f"the target is what {baseline.method} reaches in {until} steps {how}")
     tuning.horizon *= 1 if trials.has_decay(baseline) else 2
     is_max = trials.criterion.goal == "max"
     return float(Context(3, ROUND_FLOOR if is_max else ROUND_CEILING).create_decimal(merit if is_max else -merit))

@@ -1,4 +1,4 @@
-"""The table of strategies against faults in docs/details/failures.md says what scenarios accept."""
+"""The table of strategies against faults in docs/faults.md says what scenarios accept."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from psgdsim import scenario
 from psgdsim.errors import ScenarioError
 from psgdsim.strategies.base import strategies
 
-PAGE = (Path(__file__).parents[2] / "docs" / "details" / "failures.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "faults.md").read_text(encoding="utf-8")
 ROWS = {
     name: cells
     for names, *cells in re.findall(r"^\| (`.*`) \| (.*) \| (yes|no) \| (.*) \|$", PAGE, re.MULTILINE)

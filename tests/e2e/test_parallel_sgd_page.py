@@ -1,4 +1,4 @@
-"""docs/details/parallel_sgd.md: every scenario on it, and every part of one, runs."""
+"""docs/parallel_sgd.md: every scenario on it, and every part of one, runs."""
 
 from __future__ import annotations
 

@@ -33,5 +33,5 @@ def test_the_tested_versions_lie_within_the_declared_ranges():
 def test_each_extra_for_users_has_a_trial_and_is_in_the_manual():
     names = {name for name, libraries in EXTRAS.items() if libraries} - {"dev", "docs", "test"}
     assert set(runpy.run_path(str(ROOT / ".ci/extra_features.py"))["FEATURES"]) == names
-    page = (ROOT / "docs/details/install.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/install.md").read_text(encoding="utf-8")
     assert [name for name in names if f"`{name}`" not in page] == []

@@ -21,9 +21,9 @@ from psgdsim.report.explain import what_if
 from psgdsim.runs.results.identity import compute_identity
 from psgdsim.runs.results.provenance import psgdsim_versions
 from psgdsim.runs.sweeps import load_sweep
+from psgdsim.runs.sweeps.arguments import _yaml_values
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.reuse import match_finished_runs
-from psgdsim.runs.sweeps.run import _yaml_values
 from psgdsim.runs.sweeps.table import SweepRecord, SweepTableWriter
 from psgdsim.scenario.examples import examples
 from psgdsim.scenario.non_defaults import non_default_settings

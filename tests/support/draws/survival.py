@@ -1,4 +1,4 @@
-"""Whether a scenario may fail from a lost rank, by the rules of docs/details/failures.md.
+"""Whether a scenario may fail from a lost rank, by the rules of docs/faults.md and docs/elastic.md.
 
 The rules are written down here a second time, from the scenario's keys, so that the simulator is not its own judge.
 """
