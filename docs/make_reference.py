@@ -14,6 +14,7 @@ from python_reference import escape, python_page
 
 from psgdsim.base.output.diagnostic_codes import NOTE_CODES, WARNING_CODES
 from psgdsim.scenario.catalogue import ParameterRow, PartRow, catalogue_rows, key_rows
+from psgdsim.sim.fast_paths import FAST_PATHS
 
 FOLDER = Path(__file__).parent / "reference"
 
@@ -82,6 +83,7 @@ def pages() -> dict[str, str]:
     others = {
         "keys.md": _keys_page(),
         "warnings.md": _warnings_page(),
+        "engines.md": _engines_page(),
         "names.md": names_page(),
         "commands.md": commands_page(),
     }
@@ -98,6 +100,22 @@ def _warnings_page() -> str:
         lines += ["", f"## {title}", "", "| code | usual key | meaning |", "|---|---|---|"]
         lines += [f"| `{code}` | {key} | {meaning} |" for code, (key, meaning) in codes.items()]
     return "\n".join([*lines, ""])
+
+
+def _engines_page() -> str:
+    lines = [
+        "# Engines and shortcuts",
+        "",
+        "A simulation takes each of these fast paths if all of its conditions hold; see [execution](../execution.md).",
+    ]
+    for path in FAST_PATHS:
+        lines += ["", f"## {path.name}", "", f"{_sentence(path.purpose)} Its conditions:", ""]
+        lines += [f"- {_sentence(condition.text)}" for condition in path.conditions]
+    return "\n".join([*lines, ""])
+
+
+def _sentence(text: str) -> str:
+    return f"{text[0].upper()}{text[1:].removesuffix('.')}."
 
 
 def _keys_page() -> str:
@@ -121,7 +139,7 @@ def _index(lists: dict[str, list[PartRow]]) -> str:
         "# Parts",
         "",
         "Every part that a scenario can name. `psgdsim list NAME` explains one in the terminal.",
-        "The [codes of warnings](warnings.md) have their own page.",
+        "The [codes of warnings](warnings.md) and the [simulator's engines](engines.md) have their own pages.",
         "",
     ]
     lines += ["| page | parts |", "|---|---|"]

@@ -1,4 +1,4 @@
-"""Rerun the notebooks, save their outputs, and copy the first plot of each to docs/images.
+"""Rerun the notebooks, save their outputs, and renew the first plots that docs/images has.
 
 python notebooks/run.py [--folder FOLDER] [NAME...]
 
@@ -92,7 +92,8 @@ def main() -> None:
             notebook = execute(path, folder)
         shrink(notebook)
         nbformat.write(notebook, path)
-        (IMAGES / f"{path.stem}.png").write_bytes(pictures(notebook)[0])
+        if (image := IMAGES / f"{path.stem}.png").exists():
+            image.write_bytes(pictures(notebook)[0])
 
 
 if __name__ == "__main__":

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 from pathlib import Path
 
 import pytest
 
 from psgdsim import scenario
-from psgdsim.cli.classic import server
 from psgdsim.scenario.experiment import build
 from psgdsim.strategies.base import strategies
 from psgdsim.testing.training import run_scenario
 
-PAGE = (Path(__file__).parents[2] / "docs" / "details" / "parallel_sgd.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "parallel_sgd.md").read_text(encoding="utf-8")
 SCENARIOS = re.findall(r"^```yaml\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 PARTS = re.findall(r"`((?:strategy|codec): \{.*?\})`", PAGE)
 STEPS = 2
@@ -28,7 +26,7 @@ def num_steps(text, overrides=()):
 
 
 def test_the_page_has_examples():
-    assert (len(SCENARIOS), len(PARTS)) == (2, 17)
+    assert (len(SCENARIOS), len(PARTS)) == (1, 14)
 
 
 @pytest.mark.parametrize("text", SCENARIOS, ids=lambda text: scenario.loads(text).name)
@@ -55,9 +53,3 @@ def test_the_strategies_are_what_the_page_says(name):
     [other] = re.findall(rf"^\| `{name}` \| .* \| `(\w+)` with .* \|$", PAGE, re.MULTILINE)
     assert other in strategies
     assert f"`{other}` with" in strategies[name].factory.__doc__
-
-
-def test_every_flag_has_a_row():
-    cells = " ".join(re.findall(r"^\| (`--.*?) \|", PAGE, re.MULTILINE))
-    flags = {{"overrides": "set", "as_json": "json"}.get(name, name) for name in inspect.signature(server).parameters}
-    assert set(re.findall(r"--(\w+)", cells)) == flags

@@ -34,13 +34,17 @@ from psgdsim import scenario
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 GUIDES = sorted(DOCS.glob("*.md"))
-LOOK_UP = [page for folder in ("details", "formats", "evidence") for page in sorted(DOCS.glob(f"{folder}/*.md"))]
+LOOK_UP = [page for folder in ("formats", "evidence") for page in sorted(DOCS.glob(f"{folder}/*.md"))]
 README = ROOT / "README.md"
 PAGES = [README, *GUIDES, *LOOK_UP]
 SUBPAGES = sorted(set(DOCS.glob("*/*.md")) - set(LOOK_UP))
-TEXTS = [*PAGES, *SUBPAGES, ROOT / "CONTRIBUTING.md", ROOT / "tests/README.md", ROOT / "benchmarks/README.md"]
+BESIDE_THE_CODE = ["CONTRIBUTING.md", "SECURITY.md", "tests/README.md", "benchmarks/README.md"]
+BESIDE_THE_CODE += ["psgdsim/sim/README.md", "psgdsim/real/README.md"]
+TEXTS = [*PAGES, *SUBPAGES, *(ROOT / name for name in BESIDE_THE_CODE)]
 TIMEOUT = 600
 """For a run of eight processes, each with its own compilation, on a machine with other work to do [s]."""
+
+MAX_WORDS = 50_000
 
 READ_ONLY = {"console", "json", "text"}
 
@@ -194,8 +198,11 @@ def test_every_page_is_in_one_group_of_at_most_seven() -> None:
     assert set(pages) >= {*GUIDES, *LOOK_UP} - {DOCS / "index.md"}
 
 
-def test_the_guides_stay_short() -> None:
-    assert sum(len(page.read_text(encoding="utf-8").split()) for page in GUIDES) <= 30_000
+def test_the_manual_stays_short() -> None:
+    """Examples count; the marks of tables and lists do not."""
+    written = [page for page in (*GUIDES, *LOOK_UP) if page != DOCS / "evidence/checks.md"]
+    words = [word for page in written for word in page.read_text(encoding="utf-8").split()]
+    assert sum(any(map(str.isalnum, word)) for word in words) <= MAX_WORDS
 
 
 def test_pages_that_the_package_names_exist() -> None:

@@ -68,5 +68,5 @@ def test_list_command_omits_legacy_keys(capsys):
 
 @pytest.mark.parametrize("name", sorted(NAMES))
 def test_legacy_keys_appear_only_on_the_checkpoint_format_page(name):
-    pages = [page for page in DOCS.rglob("*.md") if page.parent.name != "internals"]
+    pages = list(DOCS.rglob("*.md"))
     assert [page for page in pages if name in page.read_text(encoding="utf-8")] == [DOCS / "checkpoints.md"]

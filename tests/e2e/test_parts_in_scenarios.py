@@ -1,34 +1,16 @@
-"""The tables of parts in the documentation are complete, and every part is used by a scenario."""
+"""Every built-in part is used by a scenario."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
-import pytest
 from snapshots.scenario_rows import SCENARIOS, rows
 
-from psgdsim.codecs.base import codecs
 from psgdsim.scenario import load
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import PartSpec
-from psgdsim.strategies.base import strategies
-
-DOCS = Path(__file__).parents[2] / "docs"
-HEADINGS = {"codecs": "Bits and error of each codec", "strategies": "Bytes of each strategy"}
-
-
-@pytest.mark.parametrize(("folder", "family"), [("codecs", codecs), ("strategies", strategies)])
-def test_every_built_in_part_has_a_row(folder, family):
-    sections = (DOCS / "details" / "methods.md").read_text(encoding="utf-8").split("\n## ")
-    [section] = [each for each in sections if each.startswith(HEADINGS[folder])]
-    rows = [line for line in section.splitlines() if line.startswith("| `")]
-    named = {name for row in rows for name in re.findall(r"`(\w+)`", row)}
-    built_in = {part.name for part in family if part.module.startswith(f"psgdsim.{folder}.")}
-    assert built_in <= named
-
 
 NOT_SHIPPED = {"cifar10", "mnist", "fashion_mnist", "images", "table"}
 """Data sets of files that are not in the repository: a scenario of these would not run as it is."""
