@@ -93,8 +93,8 @@ def fidelity(
 
 
 def _is_sweep(file: Path, overrides: Sequence[str]) -> bool:
+    from psgdsim.runs.sweeps.arguments import parse_axes
     from psgdsim.runs.sweeps.plan import is_sweep
-    from psgdsim.runs.sweeps.run import parse_axes
     from psgdsim.scenario.sweep import read_assignments
 
     return is_sweep(file, parse_axes(read_assignments(overrides), ()))

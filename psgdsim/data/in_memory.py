@@ -26,7 +26,10 @@ _DIGEST_LENGTH: Final = 16
 
 def is_in_memory(data: object) -> bool:
     """Whether an argument `data=` is meant as arrays or a data frame."""
-    return isinstance(data, tuple | list) or _is_frame(data) or hasattr(data, "__array__")
+    if isinstance(data, tuple):
+        bases = (base for item in data for base in type(item).__mro__)
+        return not any(base.__module__.startswith("torch.utils.data") for base in bases)
+    return _is_frame(data) or hasattr(data, "__array__")
 
 
 def save_samples(data: Any) -> dict[str, Any]:
@@ -38,6 +41,8 @@ def save_samples(data: Any) -> dict[str, Any]:
         ScenarioError: the argument has none of the forms, or the file cannot be written.
     """
     train, *test = _split_pairs(data)
+    if test and _is_frame(train[0]) != _is_frame(test[0][0]):
+        raise ScenarioError("data: expected data frames for both training and testing, or for neither")
     if _is_frame(train[0]):
         return _save_frames([_frame_with_target(*pair) for pair in (train, *test)])
     arrays = _named_arrays(train, "_train") | _named_arrays(test[0], "_test") if test else _named_arrays(train, "")
@@ -53,15 +58,15 @@ def _is_frame(value: object) -> bool:
 
 
 def _is_pair(value: object) -> bool:
-    return isinstance(value, tuple | list) and len(value) == 2
+    return isinstance(value, tuple) and len(value) == 2
 
 
 def _split_pairs(data: Any) -> list[Any]:
     """Return the inputs and targets for training, and those for testing if there are any."""
     if not _is_pair(data):
-        got = f"{len(data)} items" if isinstance(data, tuple | list) else f"a {type(data).__name__} without a target"
+        got = f"{len(data)} items" if isinstance(data, tuple) else f"a {type(data).__name__} without a target"
         raise ScenarioError(f"data: expected {FORMS}; got {got}")
-    return list(data) if all(isinstance(pair, tuple) and _is_pair(pair) for pair in data) else [data]
+    return list(data) if all(map(_is_pair, data)) else [data]
 
 
 # --- arrays ---------------------------------------------------------------------------------------------------

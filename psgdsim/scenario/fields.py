@@ -397,7 +397,7 @@ class ScenarioFields(Section):
     """The top-level keys of a scenario, each valid by itself."""
 
     name: Annotated[str, BeforeValidator(_read_name), _NAME_SCHEMA] = key(
-        "nothing", "names the folders of results, with dashes for blanks; optional in Python"
+        "nothing", "name of the run's folder; optional in Python"
     )
     seed: Annotated[int, Field(ge=0, le=MAX_SEED)] = key(
         "values", "determines all random numbers", default=0, is_planned=True

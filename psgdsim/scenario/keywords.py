@@ -41,6 +41,8 @@ def meaning_in_scenarios(name: str, value: object = None) -> KeyMeaning:
             meaning(AliasInput(value, {}, {}, is_override=True))
         except AliasError as error:
             meaning = error.args[0]
+            if meaning.is_exact and (key := _nested_key(name)):  # its line would replace the caller's whole part
+                return KeyMeaning(key)
     if isinstance(meaning, RejectedAlias):
         return KeyMeaning(refusal=format_key_refusal(meaning, value))
     if meaning is None:
@@ -96,5 +98,10 @@ def _keyword_advice(name: str, value: Any, keywords: list[str]) -> str:
     valid = f"valid: {', '.join(keywords)}"
     if "overrides" in keywords and meaning.refusal:
         return f"in a scenario, {meaning.refusal} ({valid})"
-    similar = [keyword for keyword in keywords if name.endswith(keyword) or closest_name(keyword, [name])]
+    similar = [keyword for keyword in keywords if _is_part_of(keyword, name)]
     return f"did you mean {similar[0]}={shown}? ({valid})" if len(similar) == 1 else valid
+
+
+def _is_part_of(keyword: str, name: str) -> bool:
+    """Whether a name contains a keyword, as `target_accuracy` does `target`, and `groupby` does `by`."""
+    return len(keyword) > 1 and (name.endswith(keyword) or closest_name(keyword, [name]) is not None)

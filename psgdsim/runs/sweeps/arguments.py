@@ -18,8 +18,8 @@ def parse_axes(settings: Settings | None, overrides: Overrides, grid: Grid | Non
     """Return the values of each key. An override is an axis with one value, and so are all named settings together.
 
     Example:
-        >>> parse_axes({"method": [{"name": "ring"}], "lr": [0.1, 1]}, ())
-        {'sweep.settings': ['{method: [{name: ring}]}'], 'lr': ['0.1', '1']}
+        >>> parse_axes({"method": [{"name": "mine"}], "lr": [0.1, 1]}, ())
+        {'sweep.settings': ['{method: [{name: mine}]}'], 'lr': ['0.1', '1']}
     """
     swept = _merge_grids(settings, grid)
     lists = {key: values for key, values in swept.items() if is_named_list(key, values)}

@@ -11,10 +11,13 @@ import pytest
 import psgdsim
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.core.metrics.base import MetricCriterion
+from psgdsim.planning import text
 from psgdsim.planning.answer import Plan
 from psgdsim.planning.axis import PlanAxis, read_axis
 from psgdsim.planning.candidates import PlanVariants
+from psgdsim.planning.factors import extra_csv_columns
 from psgdsim.planning.methods import MethodVariant, neighbour_rate, sweep_variants
 from psgdsim.planning.notes import UNSTEADY_WARNING, realism_warnings
 from psgdsim.planning.search import MethodSearch, StepRatioBand
@@ -490,9 +493,18 @@ def test_the_best_method_in_a_library_is_named_beside_the_winner():
     plan = plan_of({"new": (1,), "all-reduce": (8,)}, {"new": (1,), "all-reduce": (2,)}, {"new": (1,)})
     for points in plan.points[:2]:
         points["all-reduce"] = points["all-reduce"]._replace(library="DDP")
-    assert str(plan).splitlines()[-3:-1] == [
-        "best library method at 1 Mbit/s, 10 Mbit/s: all-reduce (DDP), with 2 to 8 times the winner's time",
-        "best library method at 100 Mbit/s: none reaches the target",
+    own = "best library method at 1 Mbit/s, 10 Mbit/s: all-reduce (DDP), with 2 to 8 times the winner's time"
+    assert text.all_lines(plan)[-3:-1] == [own, "best library method at 100 Mbit/s: none reaches the target"]
+    assert [line for line in str(plan).splitlines() if "library" in line] == [own]
+
+
+def test_a_plan_prints_what_qualifies_its_answer_and_keeps_the_rest_in_its_file():
+    notes = Diagnostic("plan-detail", "effort: 9 runs"), Diagnostic("plan-answer", "left out: gossip")
+    plan = replace(plan_of({"new": (1,), "all-reduce": (8,)}), notes=notes)
+    assert ["effort" in str(plan), "left out" in str(plan), "effort: 9 runs" in text.all_lines(plan)] == [
+        False,
+        True,
+        True,
     ]
 
 
@@ -517,3 +529,10 @@ def test_the_plot_greys_the_losers_and_shades_a_close_crossover(second, is_close
     ]
     assert [text.get_text() for text in axes.texts] == ["≈ 9.2 Mbit/s" if is_close else "2.5 Mbit/s"]
     assert len(axes.patches) == is_close
+
+
+def test_the_csv_file_has_the_time_in_the_middle_of_a_band():
+    plan = timed_plan(1.0, None)
+    plan.points[0]["PowerSGD"] = plan.points[0]["PowerSGD"]._replace(band=StepRatioBand((1.0, 4.0), (100, 200)))
+    times = [extra_csv_columns(plan, method, 0)["estimated_time_s"] for method in ("PowerSGD", "all-reduce")]
+    assert times == pytest.approx([200, 310])

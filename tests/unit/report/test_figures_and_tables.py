@@ -95,7 +95,7 @@ def test_every_format_has_the_same_rows(grid):
     assert re.match(r"1 Gbit/s +a_1 +0\.3 +2 +3 to 3\.03 s", as_table(found).splitlines()[4])
     assert "| 1 Gbit/s | a_1 | 0.3 | 2 | 3 to 3.03 s |" in as_table(found, "markdown")
     latex = as_table(found, "latex")
-    assert r"10 Mbit/s & b\&c & 1.0 & 2 & 12 &" in latex
+    assert r"10 Mbit/s & b\&c & 1.0 & 2 & 12" in latex
     assert (latex.count(r"\midrule"), latex.count(r"a\_1"), latex.isascii()) == (2, 2, True)
     rows = list(csv.DictReader(as_table(found, "csv").splitlines()))
     assert [float(row[found.by]) for row in rows] == [row.measures[found.by].mean for row in found.rows]
@@ -272,11 +272,12 @@ def arrowheads(axes):
     return [tuple(line.get_xydata()[0]) for line in axes.lines if not line.get_clip_on()]
 
 
-def test_an_interval_that_is_cut_ends_in_an_arrowhead(tmp_path):
+def test_an_interval_is_whole_unless_it_passes_zero(tmp_path):
     paces = {"1 Mbit/s": (1, 2, 3), "2 Mbit/s": (1, 1.01, 1.02)}
     folders = [made(tmp_path, "a", i, paces[each][i], settings={BANDWIDTH: each}) for each in paces for i in range(3)]
     axes = plot(*folders, target=0.9, over=BANDWIDTH)
-    assert arrowheads(axes) == [(1e6, limit) for limit in axes.get_ylim()]
+    assert axes.get_ylim()[1] > 6 + 4.303 * 3 / 3**0.5  # the times are 3, 6 and 9 s
+    assert arrowheads(axes) == [(1e6, 0)]
     assert axes.get_legend().get_texts()[-1].get_text() == "interval continues"
     assert arrowheads(plot(*folders, target=0.9)) == [(0, 1)]
     assert arrowheads(plot(*folders[3:], target=0.9)) == []
@@ -296,7 +297,13 @@ def test_a_latex_column_has_one_unit_and_the_margin_is_explained(tmp_path):
     folders = [made(tmp_path, name, seed, pace) for name in paces for seed, pace in enumerate(paces[name])]
     latex = as_table(psgdsim.compare(*folders, target=0.9), "latex")
     column = [line.split(" & ")[2] for line in latex.splitlines() if " & " in line]
-    assert column == ["time to 0.9 {[}s]", "0.3", "3 to 3.3", r"9 $\pm$ 7.5", "150"]
+    assert column == [
+        "time to 0.9 {[}s]",
+        r"\phantom{15}0.300",
+        r"\phantom{15}3.00\phantom{0} to 3.30",
+        r"\phantom{15}9.00\phantom{0} $\pm$ 7.45",
+        "150",
+    ]
     assert r"95 \% confidence interval over seeds" in latex
     assert "the range of two seeds" in latex
     assert "seeds" not in as_table(psgdsim.compare(*folders[:6:2], target=0.9), "latex")
@@ -411,3 +418,54 @@ def test_runs_without_a_test_set_show_their_training_loss(tmp_path):
     folder = write_run(tmp_path / "run", final={"train_loss": 0.123, "test_loss": None, "test_accuracy": None})
     (folder / "evals.csv").write_text(rows_to_csv(EVAL_COLUMNS, [(3.1, 3, 0, 0.123, None, None)]))
     assert "0.123" in as_table(psgdsim.compare(folder))
+
+
+@pytest.fixture
+def delays(tmp_path):
+    """Method b is slower without a delay, as fast with a short one, and has no runs with the longest."""
+    paces = {
+        ("a", "0 ms"): (1, 1.1, 1.2), ("b", "0 ms"): (2, 2.1, 2.3),
+        ("a", "1 ms"): (5, 6, 7), ("b", "1 ms"): (7, 6, 5.5),
+        ("a", "2 ms"): (50, 51, 52), ("a", "300 ms"): (90, 91, 92),
+    }  # fmt: skip
+    return [
+        made(tmp_path, name, seed, pace, settings={"topology.latency": delay})
+        for (name, delay), values in paces.items()
+        for seed, pace in enumerate(values)
+    ]
+
+
+def test_a_grid_has_a_row_per_method_and_marks_the_best(delays):
+    comparison = psgdsim.compare(*delays, target=0.9, by="topology.latency")
+    grid = comparison.grid()
+    frame = grid.to_pandas()
+    assert frame.columns.tolist() == ["0 ms", "1 ms", "2 ms", "300 ms"]
+    assert frame.loc["a"].tolist() == pytest.approx([3.3, 18, 153, 273])
+    assert frame.loc["b"].isna().tolist() == [False, False, True, True]
+    rows = [line.split(" & ")[1:] for line in grid.to_latex().splitlines() if line.startswith(("a &", "b &"))]
+    assert [["fontseries" in cell for cell in row] for row in rows] == [
+        [True, True, False, False],
+        [False, True, False, False],
+    ]
+    assert "3.30 ± 0.75 +" in str(grid)
+    assert "fontseries" not in comparison.grid("time [s]").to_latex()
+    assert comparison.to_latex() == as_table(comparison, "latex")
+    with pytest.raises(PsgdsimError, match=r"expected by=.*differ in .*topology.latency"):
+        psgdsim.compare(*delays).grid()
+    with pytest.raises(PsgdsimError, match="did you mean 'test accuracy'"):
+        comparison.grid("accuracy")
+
+
+def test_a_grid_leaves_out_the_tuned_key(grid):
+    frame = psgdsim.compare(*grid, target=0.9, by=BANDWIDTH, best_of=RATE).grid().to_pandas()
+    assert sorted(frame.index) == ["a_1", "b&c"]
+    assert frame.notna().all(axis=None)
+
+
+def test_the_labels_of_a_papers_figure_are_whole_and_apart(delays):
+    axes = plot(*delays, target=0.9, over="topology.latency", size="column", xlabel="delay")
+    axes.figure.draw_without_rendering()
+    box = axes.yaxis.label.get_window_extent()
+    assert 0 <= box.y0 < box.y1 <= axes.figure.bbox.height
+    assert (axes.get_xlabel(), axes.get_xscale()) == ("delay", "symlog")
+    assert {label.get_rotation() for label in axes.get_xticklabels()} == {35}

@@ -28,7 +28,7 @@ def test_a_wheel_has_every_file_of_the_scenarios_in_its_folder():
         for file in ROOT.glob(pattern)
     }
     files = (file for file in (ROOT / "scenarios").rglob("*.*") if file.suffix not in (".pyc", ".md"))
-    assert shipped == {file.relative_to(ROOT) for file in files}
+    assert shipped == {file.relative_to(ROOT) for file in (*files, *ROOT.glob("notebooks/*.ipynb"))}
 
 
 def test_scenarios_in_folders_are_found_with_their_script():
