@@ -33,6 +33,9 @@ ACK_SHARE: Final = 0.05
 INITIAL_SEGMENTS: Final = 10
 """The initial congestion window in segments (RFC 6928)."""
 
+IDLE_TIMEOUT: Final = 0.2
+"""Linux's minimum timeout [s]: a connection restarts after being idle this long plus one round trip."""
+
 LINUX_WINDOW: Final = 3 * 2**20
 """The largest window with the Linux defaults [byte]."""
 
@@ -163,6 +166,20 @@ purpose: a run then does not warn about long links.
 """
 
 
+def ramp_up_window(nbits: float, rate: float, round_trip: float, window: float) -> tuple[float, float]:
+    """Return the time that a message loses while limited by the window [s], and the final window [bit].
+
+    Each window is sent at the full `rate` [bit/s]. The acknowledgements arrive one round trip after sending began, and
+    double the window.
+    """
+    lost = 0.0
+    while window < min(rate * round_trip, nbits):
+        lost += round_trip - window / rate
+        nbits -= window
+        window *= 2
+    return lost, window
+
+
 def _parse_tcp(value: object) -> object:
     """Validate a mapping as settings and anything else as a preset name, so that errors mention only that form."""
     if isinstance(value, Mapping):
@@ -236,6 +253,10 @@ class NetworkModel(Section):
     def tcp_model(self) -> TcpModel | None:
         """The TCP corrections, with a preset name resolved; None for plain max-min fairness."""
         return self.tcp if isinstance(self.tcp, TcpModel) else TCP_PRESETS[self.tcp]
+
+    def for_ring(self, *, has_tcp: bool) -> NetworkModel:
+        """Return the settings for a ring, without `tcp` if none of the ring's connections uses TCP."""
+        return self if has_tcp or self.tcp_model is None else self.model_copy(update={"tcp": "none"})
 
     def num_laps(self, part: float, chunk: float) -> float:
         """Return how many times in a row a ring runs through all phases, given the sizes of a part and a chunk."""

@@ -38,7 +38,7 @@ WAN_LATENCY: Final = 20e-3
 """One-way latencies [s]."""
 
 WARM_NCCL: Final = {"window": "3 MiB", "streams": 16, "mtu": 1500, "chunks_in_flight": 2}
-"""The preset `nccl` without slow start, which a scenario would apply to NVLink and RDMA as well."""
+"""The preset `nccl` without slow start, which a scenario would apply to RDMA within a site as well."""
 
 _BY_SITE: Final = ("gpus", "device", "tflops", "memory", "bandwidth")
 

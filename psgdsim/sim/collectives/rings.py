@@ -207,8 +207,10 @@ class AnalyticChunkedRing(_BaseAnalyticRing):
 
     def _critical_path(self, seconds: Floats) -> float:
         hosts = [self._run.nodes[rank].host for rank in self.exchange.ranks]
-        delays = np.array([self._network.path(*ends).delay for ends in itertools.pairwise([*hosts, hosts[0]])])
-        return float(streams_critical_path(self.exchange, self._network.model, self._sent_sizes[0], delays, seconds))
+        paths = list(itertools.starmap(self._network.path, itertools.pairwise([*hosts, hosts[0]])))
+        model = self._network.model.for_ring(has_tcp=any(path.is_tcp for path in paths))
+        delays = np.array([path.delay for path in paths])
+        return float(streams_critical_path(self.exchange, model, self._sent_sizes[0], delays, seconds))
 
     async def _wait_for_all(self, member: CollectiveMember) -> None:
         rank = member.node.rank

@@ -45,7 +45,8 @@ class GroupRouteCache:
         nbits = self._network.nbits(frames[:, 0])
         if exchange.chunk is None:
             return RingModel(routes, nbits, exchange.num_phases)
-        num_laps = self._network.model.num_laps(float(frames[:, 1].max()), exchange.chunk)
+        model = self._network.model.for_ring(has_tcp=any(path.is_tcp for path in routes.paths))
+        num_laps = model.num_laps(float(frames[:, 1].max()), exchange.chunk)
         return ChunkedRing(routes, nbits, 8.0 * exchange.chunk, num_laps)
 
     def nbits(self, stage: AllToAllStage) -> Floats:

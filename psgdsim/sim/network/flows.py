@@ -73,7 +73,7 @@ def simulate_flows(
 def _entry_times(network: Topology, flows: Iterable[FlowSpec], tcp: TcpModel | None) -> list[tuple[float, Flow]]:
     """Validate the flows and return the time at which each flow enters the network, after the latency."""
     bandwidth = [link.bandwidth for link in network.links]
-    paths = PathFactory(bandwidth, [link.latency for link in network.links], tcp)
+    paths = PathFactory(bandwidth, [link.latency for link in network.links], tcp, network)
     hosts = {name: i for i, name in enumerate(network.hosts)}
     arrivals = []
     for i, (src, dst, nbytes, start) in enumerate(flows):

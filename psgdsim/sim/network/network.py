@@ -66,7 +66,7 @@ class SimNetwork:
         self._env = env
         self.bandwidths = [link.bandwidth for link in topology.links]
         self.latencies = [link.latency for link in topology.links]
-        self._paths = PathFactory(self.bandwidths, self.latencies, self.model.tcp_model)
+        self._paths = PathFactory(self.bandwidths, self.latencies, self.model.tcp_model, topology)
         self.slow_start = SlowStart.for_tcp(self.model.tcp_model, self.bandwidths)
         self._path_cache: dict[tuple[int, int], FlowPath] = {}  # by (src, dst) host
         self._has_hops = self.model.model == "fifo"

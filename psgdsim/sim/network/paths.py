@@ -24,6 +24,7 @@ class FlowPath(NamedTuple):
         delay: the delay before the message enters the network [s].
         is_plain: whether sharing needs no corrections: each link carries the message once, and the rate has no bound.
         hops: the route as a tree of hops, for store and forward.
+        is_tcp: whether a TCP model applies to the message.
     """
 
     route: tuple[int, ...]
@@ -36,6 +37,7 @@ class FlowPath(NamedTuple):
     delay: float
     is_plain: bool
     hops: tuple[Hop, ...] = ()
+    is_tcp: bool = False
 
 
 class MessageRemainder(NamedTuple):
@@ -72,13 +74,29 @@ def hop_tree(routes: Iterable[Sequence[int]]) -> tuple[Hop, ...]:
     )
 
 
-class PathFactory:
-    """A factory of paths that uses the links' current bandwidths [bit/s] and latencies [s]."""
+def is_between_devices(topology: Topology, route: Sequence[int]) -> bool:
+    """Return whether a route has only the links of `hosts.loopback.per_rank`, which like NVLink carry no TCP."""
+    outer = topology.between_hosts
+    return outer is not None and min(route, default=-1) >= len(outer.links)
 
-    def __init__(self, bandwidth: Sequence[float], latency: Sequence[float], tcp: TcpModel | None = None) -> None:
+
+class PathFactory:
+    """A factory of paths that uses the links' current bandwidths [bit/s] and latencies [s].
+
+    `tcp` applies to all routes, except those between the devices of one host in `topology`.
+    """
+
+    def __init__(
+        self,
+        bandwidth: Sequence[float],
+        latency: Sequence[float],
+        tcp: TcpModel | None = None,
+        topology: Topology | None = None,
+    ) -> None:
         self._bandwidth = bandwidth
         self._latency = latency
         self._tcp = tcp
+        self._topology = topology
 
     def between(self, topology: Topology, src: int, dst: int) -> FlowPath:
         """Return the path of a message from host to host, by index."""
@@ -95,7 +113,7 @@ class PathFactory:
         route = tuple(route)
         if latency is None:
             latency = sum(self._latency[link] for link in route)
-        if self._tcp is None:
+        if self._tcp is None or (self._topology is not None and is_between_devices(self._topology, route)):
             return plain_path(route, latency)
         return self._tcp_path(self._tcp, route, reverse, latency)
 
@@ -129,6 +147,7 @@ class PathFactory:
             goodput=tcp.goodput,
             delay=latency * tcp.latency_factor,
             is_plain=False,
+            is_tcp=True,
         )
 
 

@@ -94,7 +94,8 @@ class ServerRoutes:
         ceilings = {min(topology.bandwidth(links), first.ceiling / first.penalty) for links in private}
         # Private links may differ if none is slower than the common ones, because they then limit no message.
         are_alike = len(ceilings) == 1 or min(ceilings) >= capacity
-        if not are_alike or len({(len(path.links), path.delay, path.penalty, path.ceiling) for path in paths}) > 1:
+        kinds = {(len(path.links), path.delay, path.penalty, path.ceiling, path.is_tcp) for path in paths}
+        if not are_alike or len(kinds) > 1:
             return None
         return ServerRoutes(
             delay=first.delay,
@@ -124,9 +125,8 @@ class ServerLinks:
             return None
         server = topology.host_of(num_workers)  # its rank follows those of the workers
         hosts = [topology.host_of(worker) for worker in range(num_workers)]
-        paths = PathFactory(
-            [link.bandwidth for link in topology.links], [link.latency for link in topology.links], model.tcp_model
-        )
+        bandwidths, latencies = [link.bandwidth for link in topology.links], [link.latency for link in topology.links]
+        paths = PathFactory(bandwidths, latencies, model.tcp_model, topology)
         up = ServerRoutes.for_paths(topology, [paths.between(topology, host, server) for host in hosts])
         down = ServerRoutes.for_paths(topology, [paths.between(topology, server, host) for host in hosts])
         if up is None or down is None or not up.links.isdisjoint(down.links):

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 import numpy as np
 
-from psgdsim.core.network_model import TcpModel
+from psgdsim.core.network_model import IDLE_TIMEOUT, TcpModel, ramp_up_window
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import FlowPath, uncontended_rate
-
-IDLE_TIMEOUT: Final = 0.2
-"""Linux's minimum timeout [s]: a connection restarts after being idle this long plus one round trip."""
 
 
 class SlowStart:
@@ -33,7 +29,7 @@ class SlowStart:
     def extra_delay(self, path: FlowPath, nbits: float, now: float) -> float:
         """Return the extra delay of a message due to slow start [s]."""
         rate = path.goodput * uncontended_rate(path, self._bandwidth)
-        if not rate:
+        if not (rate and path.is_tcp):
             return 0.0
         round_trip = 2 * path.delay
         window, used = self._windows.get(path.route, (self._initial_window, now))
@@ -48,17 +44,3 @@ class SlowStart:
         """Apply `extra_delay` to one message on each of several connections, given the message sizes [byte]."""
         messages = zip(paths, nbytes.tolist(), starts.tolist(), strict=True)
         return np.array([self.extra_delay(path, 8.0 * size, start) for path, size, start in messages], np.float64)
-
-
-def ramp_up_window(nbits: float, rate: float, round_trip: float, window: float) -> tuple[float, float]:
-    """Return the time that a message loses while limited by the window [s], and the final window [bit].
-
-    Each window is sent at the full `rate` [bit/s]. The acknowledgements arrive one round trip after sending began, and
-    double the window.
-    """
-    lost = 0.0
-    while window < min(rate * round_trip, nbits):
-        lost += round_trip - window / rate
-        nbits -= window
-        window *= 2
-    return lost, window

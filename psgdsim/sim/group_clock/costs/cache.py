@@ -152,7 +152,8 @@ class CostCache:
         tcp = self._network.model.tcp_model
         if tcp is not None and tcp.slow_start and key not in self._windows:
             flows = self._current.flows[key]
-            self._windows[key] = CongestionWindows(8.0 * tcp.first_window, src.shape, flows.cpu, flows.shared_routes())
+            first = np.where(flows.is_tcp, 8.0 * tcp.first_window, np.inf).reshape(src.shape)
+            self._windows[key] = CongestionWindows(first, flows.cpu, flows.shared_routes())
         return self._current.flows[key], self._windows.get(key)
 
     def _build_cost_model(self, exchange: CollectiveSpec, value: Payload) -> CollectiveCostModel:

@@ -202,13 +202,14 @@ class CoarseRing:
         near = np.take_along_axis(hops, rows, axis=0)
         latency = np.take_along_axis(self._flows.delay.reshape(hops.shape), rows, axis=0)
         drawn = delays.draw(np.take_along_axis(pools, rows[None], axis=1), self._num_strides)
-        added = self._sample_seconds(near, latency, drawn) - self._sample_seconds(near, latency, np.zeros_like(drawn))
+        sample_seconds = partial(self._sample_seconds, rows, near, latency)
+        added = sample_seconds(drawn) - sample_seconds(np.zeros_like(drawn))
         return np.maximum(added / self._num_strides, 0.0)
 
-    def _sample_seconds(self, hops: Floats, latency: Floats, drawn: Floats) -> Floats:
+    def _sample_seconds(self, rows: Ints, hops: Floats, latency: Floats, drawn: Floats) -> Floats:
         """Return the time of small rings [s]; a delay may leave connections idle, which then repeat the slow start."""
         message = self._nbits, latency, np.maximum(hops - latency, 0.0) / self._nbits
-        windows = self._windows and self._windows.warm_sample(*message)
+        windows = self._windows and self._windows.warm_sample(rows, *message)
         times = np.zeros_like(hops)
         for delay in drawn:
             arrivals = times + hops + delay + (windows.extra_delay(times + delay, *message) if windows else 0.0)

@@ -26,7 +26,8 @@ class FlowArrays:
     The `network` is in the given `state`.
 
     Attributes:
-        goodput: the payload per bit on a link.
+        is_tcp: whether the TCP model applies to each flow.
+        goodput: each flow's payload per bit on a link.
         cpu: the time that a message takes on the sender's and the receiver's CPUs [s].
         delay: `cpu` plus the time before each flow enters the links [s].
         penalty: each flow's share of a bottleneck is proportional to `1 / penalty`.
@@ -50,7 +51,8 @@ class FlowArrays:
         self.state = state
         self._bandwidth = state.bandwidth
         self._tcp = network.model.tcp_model
-        self.goodput = paths[0].goodput
+        self.is_tcp: Bools = np.array([path.is_tcp for path in paths])
+        self.goodput: Floats = np.array([path.goodput for path in paths])
         self.penalty = np.array([path.penalty for path in paths])
         self._ceiling = np.array([path.ceiling for path in paths])
         self._coefficient = _flatten(path.coefficients for path in paths)
@@ -112,7 +114,7 @@ class FlowArrays:
     def _shared_bit_time(self, is_live: Bools) -> Floats:
         weight = self._coefficient / self.penalty[self.flow]
         level = fair_levels(self._bandwidth, self.flow, self.link, weight, self._ceiling, is_live)
-        bit_time: Floats = self.penalty[is_live] / level[is_live] / self.goodput
+        bit_time: Floats = self.penalty[is_live] / level[is_live] / self.goodput[is_live]
         return bit_time
 
     def max_per_flow(self, per_entry: Floats, minimum: Floats) -> Floats:
@@ -130,11 +132,11 @@ class FlowArrays:
     def cost_in(self, state: NetworkState) -> Floats:
         """Return `cost` in another state of the links; infinite on a link that is down."""
         with np.errstate(divide="ignore"):
-            return self._coefficient / self.goodput / state.bandwidth[self.link]
+            return self._coefficient / self.goodput[self.flow] / state.bandwidth[self.link]
 
     def delay_in(self, state: NetworkState) -> Floats:
         """Return `delay` in another state of the links."""
-        factor = 1.0 if self._tcp is None else self._tcp.latency_factor
+        factor = 1.0 if self._tcp is None else np.where(self.is_tcp, self._tcp.latency_factor, 1.0)
         return self.delay + factor * self.sum_along_routes(state.latency - self.state.latency)
 
     def tcp_bit_time_in(self, state: NetworkState) -> Floats:
@@ -142,7 +144,7 @@ class FlowArrays:
         minimum = np.zeros(len(self.src))
         if (tcp := self._tcp) is None:
             return minimum
-        round_trip = 2 * (self.delay_in(state) - self.cpu) / tcp.latency_factor
+        round_trip = np.where(self.is_tcp, 2 * (self.delay_in(state) - self.cpu) / tcp.latency_factor, 0.0)
         if tcp.pause_every is not None:
             cost = self.cost_in(state)
             slowest = self.max_per_flow(np.where((self._coefficient >= 1) & (cost < np.inf), cost, 0.0), minimum)

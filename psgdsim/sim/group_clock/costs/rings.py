@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from psgdsim.core.fast_paths import CollectiveSpec
+from psgdsim.core.network_model import IDLE_TIMEOUT
 from psgdsim.sim.collectives.frames import ring_sent_sizes
 from psgdsim.sim.group_clock.conditions import CollectiveConditions
 from psgdsim.sim.group_clock.costs.base import CollectiveCostModel, CollectiveTiming, GroupLayout, LinkDemand
@@ -26,7 +27,6 @@ from psgdsim.sim.network.chunked_ring import chunked_phases, critical_path, stre
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.ring_model import Gaps, phase_gaps, phase_sizes, predecessor_values, transfer_between
-from psgdsim.sim.network.slow_start import IDLE_TIMEOUT
 
 PHASES_PER_PATH: Final = 8
 """One longest path costs about as much as this many phases of the recurrence."""
@@ -58,7 +58,7 @@ class _BaseRingCost(CollectiveCostModel):
         groups, flows, self._windows, self._is_precise = hops
         shape = groups.members.shape
         self._exchange = exchange
-        self._model = network.model
+        self._model = network.model.for_ring(has_tcp=bool(flows.is_tcp.any()))
         self._num_phases = exchange.num_phases
         self._frames = frames
         self._nbits = network.nbits(frames[..., 0])
@@ -333,7 +333,7 @@ class ChunkedRingCost(_RecurrenceRingCost):
         self._stay = self._nbits.mean(axis=0) * self._bit_time
         self._rest_of_part = max(0.0, 1 - 8.0 * exchange.chunk / float(self._nbits.mean()))
         self._min_duration = np.zeros(1)
-        if (num_laps := network.model.num_laps(float(frames[..., 1].max()), exchange.chunk)) > 1:
+        if (num_laps := self._model.num_laps(float(frames[..., 1].max()), exchange.chunk)) > 1:
             self._min_duration = critical_path(self._delay, self._chunk, longest, self._num_phases, num_laps)
         self.seconds = self._grouped_timing(np.zeros_like(self._delay)).ends.max(axis=0)
 
