@@ -251,7 +251,8 @@ class _AllReduceProgram:
 
     def _unsharded_mean(self, node: Node, task: Task) -> MeanGradient:
         contribution: GradientSource
-        if self.accumulation > 1:
+        # Only the task's own accumulation passes running means from one micro-batch to the next, as PyTorch does.
+        if self.accumulation > 1 and not task.model.has_shared_state:
             contribution = MicroBatchGradients(node, task, self.accumulation)
         else:
             contribution = BlockGradients(node, task, assign(self.assignment, node.world_size, self.redundancy))
