@@ -1,4 +1,4 @@
-"""Check that a user's `Symmetric` program makes the same first-round calls on a few ranks as on rank 0."""
+"""Check that a user's `Symmetric` program makes the same first-round calls on other ranks as on rank 0."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import math
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final, NamedTuple, NoReturn
 
+from psgdsim.base import rng
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.lazy import jax
 from psgdsim.base.output.log import logger
@@ -28,16 +29,20 @@ from psgdsim.strategies.symmetric import Symmetric
 MAX_CALLS: Final = 10_000
 """The most calls of a rank that are compared."""
 
+MAX_SAMPLED_RANKS: Final = 64
+"""Up to this many ranks, all are compared; above, this many random ones, the second, the middle and the last."""
+
 
 def check_symmetry(cluster: GroupClockCluster, costs: CostCache) -> None:
-    """Raise `EngineNotApplicable` if the second, the middle or the last rank calls anything else than rank 0."""
+    """Raise `EngineNotApplicable` if a compared rank calls anything else than rank 0."""
     program = cluster.experiment.strategy.worker
     num = cluster.experiment.world_size
     if not isinstance(program, Symmetric) or program.is_built_in or num == 1:
         return
     first = _DryRunNode(cluster, costs, 0, None)
     first.run()
-    for rank in sorted({1, num // 2, num - 1}):
+    sampled = rng.stream(cluster.experiment.scenario.seed, "symmetry").permutation(num)[:MAX_SAMPLED_RANKS].tolist()
+    for rank in dict.fromkeys([1, num // 2, num - 1, *sorted({*sampled} - {0})]):
         _DryRunNode(cluster, costs, rank, first.calls).run()
 
 

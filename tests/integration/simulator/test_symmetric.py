@@ -62,6 +62,11 @@ async def last_has_more_samples(node, vector, gradient, step):
     await gradient(2 if node.rank == 39 else 1)
 
 
+async def one_rank_sleeps(node, vector, gradient, step):
+    if node.rank == 5:
+        await node.sleep(1)
+
+
 async def rows_differ_in_payload(node, vector, gradient, step):
     part, _ = await node.compute(collectives.SPLIT, vector, 10 if node.rank < 8 else 500)
     await collectives.ring_all_reduce(node, part, tag=f"{step}", ranks=row_of(node))
@@ -86,6 +91,7 @@ async def late_in_the_round(node, vector, gradient, step):
         (leaders_compute, "kernel 'gradients?' for 1 samples on rank 0, but the end of step 1 on rank 1"),
         (sleeps_by_rank, r"its call 4 is a sleep of 0\.0 s on rank 0, but a sleep of 0\.1 s on rank 1"),
         (last_has_more_samples, "for 2 samples on rank 39"),
+        (one_rank_sleeps, r"a sleep of 1\.0 s on rank 5"),
         (rows_differ_in_payload, r"float32\[10\] on rank 0, but ring_all_reduce of 8 ranks with float32\[500\]"),
         (rows_differ_in_size, "but ring_all_reduce of 4 ranks .* on rank 20"),
         (job_sleeps_by_rank, r"a sleep of 2\.0 s on rank 1"),
