@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from psgdsim.base.units import BANDWIDTH, TIME
-from psgdsim.core.network_model import LINUX_WINDOW
+from psgdsim.base.units import BANDWIDTH, TIME, time_text
+from psgdsim.core.network_model import IDLE_TIMEOUT, LINUX_WINDOW, TcpModel, ramp_up_window
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment, placed_topology
 from psgdsim.scenario.schema import Scenario
@@ -42,6 +42,17 @@ class LongRoute(NamedTuple):
         """The rate of one connection [bit/s]."""
         return 8 * LINUX_WINDOW / self.round_trip
 
+    def window_seconds(self, nbytes: float) -> float:
+        """Return the time that the largest window would add to `nbytes` [s]."""
+        return 8 * nbytes * (1 / self.tcp_rate - 1 / self.bandwidth) if self.tcp_rate < self.bandwidth else 0.0
+
+    def slow_start_seconds(self, nbytes: float, pause: float) -> float:
+        """Return the time that slow start would add to `nbytes` that are sent after a `pause` [s]."""
+        if pause <= IDLE_TIMEOUT + self.round_trip:  # the window stays open
+            return 0.0
+        rate = min(self.bandwidth, self.tcp_rate)
+        return ramp_up_window(8 * nbytes, rate, self.round_trip, 8 * TcpModel().first_window)[0]
+
     @property
     def warning(self) -> str:
         """The warning that the TCP window is not simulated, with the setting that adds the window."""
@@ -69,15 +80,42 @@ def long_link_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     if not outcome.links:
         return None
     sent = {report.rank: report.sent_nbytes for report in outcome.reports}
+    carried = {
+        route: min(sent.get(route.src, 0), *(outcome.links[link].nbytes for link in route.links))
+        for route in _long_routes(experiment.scenario, experiment.topology)
+        if route.bandwidth < math.inf
+    }
+    worst = max(carried, key=lambda route: route.window_seconds(carried[route]), default=None)
+    if worst is not None and worst.window_seconds(carried[worst]) > MIN_ADDED_SHARE * outcome.time:
+        return worst.warning
+    return _slow_start_warning(experiment, outcome, carried)
+
+
+def count_rounds(experiment: Experiment, outcome: Outcome) -> int:
+    """Return how often the first worker has exchanged an update, at least 1."""
+    rows = outcome.reports[0].rows if outcome.reports else ()
+    return max(1, int(rows[-1]["step"]) // experiment.strategy.steps.period) if rows else 1
+
+
+def _slow_start_warning(experiment: Experiment, outcome: Outcome, carried: Mapping[LongRoute, int]) -> str | None:
+    """Warn if connections would fall idle between rounds, given the bytes that each route has carried."""
+    num_rounds = count_rounds(experiment, outcome) * experiment.strategy.updates.fragments
+    interval = outcome.time / num_rounds
 
     def added_seconds(route: LongRoute) -> float:
-        nbytes = min(sent.get(route.src, 0), *(outcome.links[link].nbytes for link in route.links))
-        return 8 * nbytes * (1 / route.tcp_rate - 1 / route.bandwidth)
+        nbytes = carried[route] / num_rounds
+        pause = interval - 8 * nbytes / route.bandwidth
+        if not experiment.strategy.num_servers:  # a collective keeps its connections busy while it waits for latencies
+            pause = min(pause, outcome.reports[0].seconds["compute"] / num_rounds)
+        return route.slow_start_seconds(nbytes, pause)
 
-    worst = max(_window_limited_routes(experiment.scenario, experiment.topology), key=added_seconds, default=None)
-    if worst is None or added_seconds(worst) <= MIN_ADDED_SHARE * outcome.time:
+    added = max(map(added_seconds, carried), default=0.0)
+    if added <= MIN_ADDED_SHARE * interval:
         return None
-    return worst.warning
+    return (
+        "network.tcp: times may be too short: connections are idle between rounds, so TCP's slow start would add "
+        f"about {time_text(added)} to a round of {time_text(interval)}; {REMEDY}"
+    )
 
 
 def _window_limited_routes(scenario: Scenario, part: TopologyPart) -> Iterator[LongRoute]:

@@ -47,6 +47,26 @@ def test_long_link_warning_appears_only_if_the_tcp_window_matters(override: str,
     assert bool(long_link_warning(experiment, run_sim(experiment))) == is_warned
 
 
+@pytest.mark.parametrize(
+    ("overrides", "is_warned"),
+    [
+        ([], True),
+        (["network.tcp=unlimited"], False),
+        (["compute.time=30 s"], False),
+        (["model.parameters=1000"], False),
+        (["compute.time=0.1 s", "strategy=all_reduce"], False),
+    ],
+)
+def test_a_run_names_slow_start_if_connections_fall_idle(overrides: list[str], *, is_warned: bool) -> None:
+    idle = sized_scenario(
+        world_size=2, parameters=250_000, strategy="parameter_server", topology=star("100 Mbit/s", "50 ms"),
+        compute={"kind": "constant", "time": "1 s"},
+    )  # fmt: skip
+    experiment = build(scenario.read(idle, overrides))
+    line = long_link_warning(experiment, run_sim(experiment)) or ""
+    assert ("slow start would add about 527 ms" in line) if is_warned else not line
+
+
 def test_one_far_host_is_found_among_many() -> None:
     sites = {
         "kind": "wan",
