@@ -15,6 +15,7 @@ from psgdsim.planning.estimates.arguments import argument_error, option_name, re
 from psgdsim.planning.estimates.job import EstimateJob, long_latency, read_with_keys
 from psgdsim.planning.estimates.micro_batches import StepSetting
 from psgdsim.planning.libraries import library_algorithms
+from psgdsim.scenario.building.device_memory import device_memory
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
@@ -199,7 +200,9 @@ class MethodShortlist:
         device = self._experiment.compute.device
         room = MAX_MEMORY_SHARE * (device.memory if device and device.memory else math.inf)
         sizes = (num for num in range(unit, self._workers, unit) if self._workers % num == 0)
-        return next((num for num in sizes if self._experiment.memory.total <= num * room), self._workers)
+        experiment = self._experiment  # an island has an optimizer, even if the scenario's own workers have none
+        state = device_memory(experiment.clock_task, experiment.strategy.models.shard, experiment.world_size)
+        return next((num for num in sizes if state.total <= num * room), self._workers)
 
     def _bucket_size(self) -> float:
         """Return DDP's default, or on long links the size at which overlap and latency balance [byte].

@@ -7,7 +7,7 @@ section 3.1 and figure 1.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax, jnp
@@ -21,6 +21,9 @@ from psgdsim.strategies.common.master_copies import (
     master_copy_nbytes,
     optimizer_moments,
 )
+
+_SERVER_OPTIMIZES: Final = frozenset({"parameter_server", "gradient_coding", "lag", "laq"})
+"""The strategies whose workers only compute gradients, except that `cached_reads` also applies them to a copy."""
 
 
 class DeviceMemory(NamedTuple):
@@ -56,6 +59,14 @@ def device_memory(task: Task, shard: Shard | None, world_size: int) -> DeviceMem
         _shard_nbytes(gradients, num) if shard.stage >= 2 else gradients,
         _shard_nbytes(optimizer, num),
     )
+
+
+def worker_memory(scenario: Scenario, task: Task) -> DeviceMemory:
+    """Return `device_memory` under a scenario's strategy, without the optimizer if only a server has one."""
+    strategy = scenario.strategy
+    memory = device_memory(task, strategy.build().models.shard, scenario.world_size)
+    is_on_server = strategy.kind in _SERVER_OPTIMIZES and not strategy.parameters.get("cached_reads")
+    return memory._replace(optimizer=0) if is_on_server else memory
 
 
 def _frozen_nbytes(task: Task, trained: Sequence[Array]) -> int:

@@ -1,11 +1,14 @@
-"""The warning that a what-if has changed the size of a batch, but not its compute time."""
+"""The warning that a what-if or a comparison has changed the size of a batch, but not its compute time."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.grouping import group_pairs
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.stored import scenario_data
 
 _BATCH_KEYS: Final = ("batch_size", "global_batch_size")
 
@@ -23,6 +26,29 @@ def unscaled_batch_warning(before: Mapping[str, Any], experiment: Experiment) ->
         f"compute: a worker's {rows:g} samples take the same time as its {rows_before:g} before; "
         f"to have the time scaled, also set compute.rows={round(rows_before)}"
     )
+
+
+def free_samples_warning(runs: Iterable[tuple[Path, Mapping[str, Any]]]) -> str | None:
+    """Warn if runs, given by folder and summary, have batches of different sizes that take the same time."""
+    documents = (scenario_data(folder) for folder, summary in runs if has_simulated_compute(summary))
+    pairs = (
+        (repr(compute), _rows_per_worker(data))
+        for data in documents
+        if (compute := data.get("compute")) and compute.get("rows") is None
+    )
+    sizes = next((sizes for sizes in group_pairs(pairs).values() if min(sizes) < max(sizes)), None)
+    if sizes is None:
+        return None
+    return (
+        f"compute: a worker's {max(sizes):g} samples take the same time as its {min(sizes):g}, which favours large "
+        "batches; to have the time scaled, set compute.rows to the samples that it was measured for"
+    )
+
+
+def has_simulated_compute(summary: Mapping[str, Any]) -> bool:
+    """Return whether a run is a strategy's simulation in which gradients took time."""
+    is_simulated = summary.get("mode") == "sim" and "script" not in summary
+    return is_simulated and bool((summary.get("seconds") or {}).get("compute"))
 
 
 def _rows_per_worker(data: Mapping[str, Any]) -> float:

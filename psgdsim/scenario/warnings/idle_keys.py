@@ -33,10 +33,14 @@ def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
 
 def changed_key_warnings(strategy: PartSpec, reasons: Mapping[str, str]) -> Iterator[Diagnostic]:
     """Yield a warning for each of a strategy's idle parameters that differs from its default."""
-    for name, reason in reasons.items():
-        field = parameters_model(strategy.part).model_fields.get(name)  # a user's strategy may wrap another
-        if field is not None and strategy.parameters[name] != field.default:
-            yield no_effect(f"strategy.{name}", reason)
+    changed = changed_keys(strategy)  # a user's strategy may wrap another, and so lack a parameter
+    yield from (no_effect(f"strategy.{name}", reason) for name, reason in reasons.items() if name in changed)
+
+
+def changed_keys(spec: PartSpec) -> list[str]:
+    """Return the parameters of a part that differ from their defaults."""
+    fields = parameters_model(spec.part).model_fields
+    return [name for name, value in spec.parameters.items() if name in fields and value != fields[name].default]
 
 
 def _host_kind_warnings(scenario: Scenario) -> Iterator[Diagnostic]:

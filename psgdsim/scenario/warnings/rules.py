@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from psgdsim.base.arrays import trees
-from psgdsim.base.errors import CodecError, ScenarioError
+from psgdsim.base.errors import CodecError, ScenarioError, join_with_and
 from psgdsim.base.lazy import np
 from psgdsim.base.output.diagnostics import Diagnostic, no_effect, with_code
 from psgdsim.base.output.wording import cli_or_python
@@ -37,10 +37,13 @@ from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings import own_code, recovery
 from psgdsim.scenario.warnings.early_model import early_model_warning
-from psgdsim.scenario.warnings.idle_keys import changed_key_warnings, idle_key_warnings
+from psgdsim.scenario.warnings.federated import epochs_as_rounds_warning, repeated_rounds_warning
+from psgdsim.scenario.warnings.idle_keys import changed_key_warnings, changed_keys, idle_key_warnings
 from psgdsim.scenario.warnings.learning import has_batches_of_one, no_learning_warning
 from psgdsim.scenario.warnings.long_links import long_link_warning
+from psgdsim.scenario.warnings.lossy_gossip import lossy_gossip_warning
 from psgdsim.scenario.warnings.missing_sites import missing_sites_warning
+from psgdsim.scenario.warnings.ring_latencies import lv08_warning, unchunked_ring_warning
 from psgdsim.scenario.warnings.skipped_faults import skipped_fault_warning
 from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast_warning
 from psgdsim.scenario.warnings.uncertain_times import uncertain_time_warning
@@ -67,18 +70,20 @@ def _ignored_sweep(experiment: Experiment) -> str | None:
 
 
 def _bypassed_optimizer(experiment: Experiment) -> str | None:
-    """Warn if a user's strategy reads only the learning rate, ignoring the optimizer's kind or schedule."""
-    scenario, optimizer = experiment.scenario, experiment.task.optimizer
-    if scenario.strategy.part.is_built_in or (optimizer.is_plain_sgd and optimizer.schedule is None):
+    """Warn if a user's strategy reads only the learning rate, ignoring the optimizer's kind or other keys."""
+    scenario = experiment.scenario
+    keys = changed_keys(scenario.optimizer) if experiment.task.optimizer.is_plain_sgd else ["kind"]
+    keys = [f"optimizer.{key}" for key in keys if key != "learning_rate"]
+    if scenario.strategy.part.is_built_in or not keys:
         return None
     _, functions = factory_digest((experiment.strategy.worker, experiment.strategy.server))
     names = {name for function in functions for name in code_names(function.__code__)}
     if "learning_rate" not in names or names & {"apply", "apply_sum", "OwnRounds", "factor", "transform"}:
         return None
-    key = "schedule" if optimizer.is_plain_sgd else "kind"
+    verb = "has" if len(keys) == 1 else "have"
     return Diagnostic(
         "no-effect",
-        f"optimizer.{key} has no effect: strategy {scenario.strategy.kind!r} never calls task.apply",
+        f"{join_with_and(keys)} {verb} no effect: strategy {scenario.strategy.kind!r} never calls task.apply",
         "optimizer",
     )
 
@@ -362,6 +367,8 @@ CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
     _divided_island: "divided-island",
     _without_personal_models: "personal-models",
     _rounded_period: "rounded-period",
+    lossy_gossip_warning: "not-learning",
+    epochs_as_rounds_warning: "replaced-setting",
     **own_code.CHECKS_BEFORE,
     **recovery.CHECKS_BEFORE,
 }
@@ -629,6 +636,9 @@ CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     skipped_fault_warning: "skipped-faults",
     long_link_warning: "long-links",
     uncertain_time_warning: "uncertain-time",
+    unchunked_ring_warning: "uncertain-time",
+    lv08_warning: "uncertain-time",
+    repeated_rounds_warning: "privacy",
     long_pause_warning: "out-of-time",
     _simultaneous_uploads: "constant-compute",
     _renamed_columns: "renamed-columns",
@@ -657,6 +667,8 @@ def timing_warnings(experiment: Experiment, outcome: Outcome) -> Iterator[Diagno
         skipped_fault_warning,
         long_link_warning,
         uncertain_time_warning,
+        unchunked_ring_warning,
+        lv08_warning,
         long_pause_warning,
     ):
         yield from with_code(CHECKS_AFTER[check], [check(experiment, outcome)])

@@ -114,9 +114,8 @@ def fedavg(
 
     Note:
         Between rounds a client keeps only c_k, its local parameters and its codec state, and a restart loses them. The
-        optimizer is reset, and learning-rate schedules count rounds. The scenario's `epochs` count a round as
-        `batch_size` samples per worker: use `max_steps` instead. With `on_peer_loss: drop` the server stores every c_k
-        in order to subtract the c_k of lost clients from c.
+        optimizer is reset, and learning-rate schedules count rounds. With `on_peer_loss: drop` the server stores
+        every c_k in order to subtract the c_k of lost clients from c.
 
     Args:
         client_fraction: share of the clients that takes part in a round, C.
@@ -192,7 +191,7 @@ def fedavg(
     return replace(
         federated_strategy(clients, server),
         check=check,
-        describe=partial(_describe, None if privacy else clients, server_optimizer),
+        describe=partial(_describe, None if privacy else clients, rounds),
         check_task=check_task if local_parameters or aggregation is not None or privacy else None,
         models=Models(
             averages_state=not (proximal or control_variates),
@@ -252,10 +251,21 @@ def _declare_steps(
     )
 
 
-def _describe(clients: ClientSettings | None, optimizer: Optimizer | None, _task: Task, world_size: int) -> str:
+def _describe(clients: ClientSettings | None, rounds: RoundSettings, task: Task, world_size: int) -> str:
     """Return a line for each choice in which implementations differ; private rounds have no fixed `clients`."""
-    notes = "" if clients is None else _cohort_note(clients, world_size), optimizer_note(optimizer)
-    return "\n".join(filter(None, notes))
+    cohort = "" if clients is None else _cohort_note(clients, world_size)
+    weights = "" if rounds.aggregation is None else _equal_weights_note(task)
+    return "\n".join(filter(None, [cohort, weights, optimizer_note(rounds.optimizer)]))
+
+
+def _equal_weights_note(task: Task) -> str:
+    """Return the note that a robust rule drops the weights of the mean; empty if the clients have equal shares."""
+    if not (task.partition.skews_sizes or task.dataset.sites):
+        return ""
+    return (
+        "strategy: the aggregation weights all clients equally, but the mean weights them by samples; to compare the "
+        "two, give the mean client_weights: equal"
+    )
 
 
 def optimizer_note(optimizer: Optimizer | None) -> str:

@@ -1,0 +1,153 @@
+"""Warnings and notes about valid settings whose results are easily misread."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from builders.scenarios import sized_scenario, small_scenario, star
+
+from psgdsim import scenario
+from psgdsim.core.trace import Outcome
+from psgdsim.scenario.building.device_memory import worker_memory
+from psgdsim.scenario.experiment import build
+from psgdsim.scenario.warnings.federated import repeated_rounds_warning
+from psgdsim.scenario.warnings.ring_latencies import emulated_chunk_warnings
+from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
+from psgdsim.sim.run import run_sim
+from psgdsim.strategies import Strategy, register_strategy
+
+TOP_K = {"kind": "top_k", "ratio": 0.1}
+SKEWED = {"kind": "quantity_skew", "alpha": 5.0}
+
+
+def said_before(job):
+    return " ".join(warnings_before(build(scenario.read(job))))
+
+
+def said_after(job, overrides=()):
+    experiment = build(scenario.read(job, overrides))
+    return " ".join(warnings_after(experiment, run_sim(experiment)))
+
+
+@pytest.mark.parametrize(
+    ("strategy", "codec", "kind"),
+    [
+        ("d_psgd", TOP_K, "top_k"),
+        ("sgp", {"kind": "error_feedback", "codec": "scaled_sign"}, "scaled_sign"),
+        ("d_psgd", {"kind": "block_quantize", "bits": 4}, "block_quantize"),
+        ("d_psgd", "block_quantize", None),
+        ("d_psgd", {"kind": "ef21", "codec": TOP_K}, None),
+        ("choco_sgd", TOP_K, None),
+    ],
+)
+def test_gossip_warns_of_a_codec_that_damages_the_parameters(strategy, codec, kind):
+    text = said_before(small_scenario(strategy=strategy, codec=codec))
+    assert (f"so {kind} damages the model" in text) if kind else not text
+
+
+def test_epochs_of_a_federated_run_are_named_as_rounds():
+    job = small_scenario(strategy="fedavg", batch_size=50, epochs=1, without=["max_steps"])
+    assert "epochs: 1 gives 9 rounds" in said_before(job)  # 1,437 samples / (3 * 50)
+    assert not said_before(job | {"max_steps": 2})
+    assert not said_before(job | {"strategy": "all_reduce"})
+
+
+@pytest.mark.parametrize(
+    ("aggregation", "partition", "is_noted"),
+    [("median", SKEWED, True), ("median", "iid", False), (None, SKEWED, False)],
+)
+def test_a_robust_rule_says_that_it_drops_the_weights(aggregation, partition, is_noted):
+    strategy = {"kind": "fedavg", "client_fraction": 1.0, "aggregation": aggregation}
+    job = small_scenario(strategy=strategy, data={"kind": "digits", "partition": partition})
+    assert ("give the mean client_weights: equal" in " ".join(build(scenario.read(job)).lines())) == is_noted
+
+
+def test_a_resumed_real_run_names_the_private_rounds_that_it_may_have_repeated():
+    private = {"kind": "fedavg", "client_fraction": 1.0, "privacy": {"clip": 1.0, "noise": 1.0, "delta": 1e-3}}
+    job = small_scenario(strategy=private)
+    untimed, timed = (build(scenario.read(job, keys)) for keys in ([], ["strategy.timeout=1 s"]))
+    real = Outcome(1.0, [], [], [])
+    simulated = replace(real, engine="events")
+
+    def is_warned(experiment, outcome):
+        return "has repeated" in (repeated_rounds_warning(experiment, outcome) or "")
+
+    assert is_warned(replace(timed, resumed=object()), real)
+    assert not is_warned(timed, real)
+    assert not is_warned(replace(timed, resumed=object()), simulated)
+    assert not is_warned(replace(untimed, resumed=object()), real)
+
+
+@register_strategy("steps_by_hand_for_test")
+def steps_by_hand() -> Strategy:
+    """Read only the learning rate."""
+
+    async def worker(node, task):
+        node.record(rate=task.optimizer.learning_rate)
+
+    return Strategy(worker)
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        ({"weight_decay": 0.5}, "optimizer.weight_decay has no effect"),
+        ({"weight_decay": 0.5, "clip_norm": 1.0}, "optimizer.weight_decay and optimizer.clip_norm have no effect"),
+        ({"groups": [{"params": ["*"], "weight_decay": 0.1}]}, "optimizer.groups has no effect"),
+        ({"weight_decay": 0.0}, ""),
+    ],
+)
+def test_keys_of_sgd_that_a_strategy_bypasses_are_named(keys, expected):
+    job = small_scenario(strategy="steps_by_hand_for_test", optimizer={"kind": "sgd", "learning_rate": 0.1, **keys})
+    assert said_before(job).partition(":")[0] == expected
+
+
+RING = sized_scenario(
+    world_size=4, parameters=10**8, max_steps=1, topology=star("100 Gbit/s", "400 us"), network={"tcp": "nccl"},
+    strategy={"kind": "all_reduce", "bucket_size": "25 MiB"},
+)  # fmt: skip
+RING["model"]["layers"] = 8
+
+
+@pytest.mark.parametrize(
+    ("overrides", "expected"),
+    [
+        ([], "add {channels: 2, chunk: 1 MiB}"),
+        (["network.tcp=none", "strategy=fsdp"], "add {channels: 2, chunk: 1 MiB}"),
+        (["network.tcp=gloo", "model.parameters=4000000", "topology.latency=100 us"], "add {chunk: 1 MiB}"),
+        (["network.tcp=lv08"], "lv08 charges 13 latencies"),
+        (["network.tcp=lv08", "strategy=parameter_server"], None),
+        (["network.tcp=linux"], None),
+        (["strategy=fsdp", "hosts.ranks_per_host=2", "topology.latency=100 us"], None),
+        (["strategy.chunk=1 MiB"], None),
+        (["topology.latency=5 us"], None),
+        (["model.parameters=10000"], None),
+        (["compute={kind: constant, time: 1 s}"], None),
+    ],
+)
+def test_rings_warn_of_latencies_that_real_libraries_do_not_pay(overrides, expected):
+    text = said_after(RING, overrides)
+    assert (expected in text) if expected else not text
+
+
+def test_only_an_emulation_warns_of_chunk():
+    def codes(*overrides):
+        return [line.code for line in emulated_chunk_warnings(scenario.read(small_scenario(), overrides))]
+
+    assert codes("strategy.chunk=1 MiB", "real.emulate=user") == ["emulation-differs"]
+    assert codes("strategy.chunk=1 MiB") == codes("real.emulate=user") == []
+
+
+@pytest.mark.parametrize(
+    ("strategy", "per_parameter"),
+    [
+        ("parameter_server", 4),
+        ({"kind": "parameter_server", "sync": "ssp", "staleness_bound": 1, "cached_reads": True}, 16),
+        ("all_reduce", 16),
+    ],
+)
+def test_a_worker_holds_no_optimizer_if_the_server_applies_the_updates(strategy, per_parameter):
+    model = {"kind": "sized", "parameters": 1000, "dtype": "bfloat16"}
+    experiment = build(scenario.read(sized_scenario(model=model, strategy=strategy, without=["optimizer"])))
+    assert worker_memory(experiment.scenario, experiment.task).total == 1000 * per_parameter
