@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from psgdsim import scenario
 from psgdsim._version import LAST_CORRECTION
@@ -71,6 +71,9 @@ from psgdsim.scenario.site_keys import with_implied_sites
 from psgdsim.scenario.stored import AS_WRITTEN, legacy_override_notes, resume_obstacle, scenario_data
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, write
+
+_LIMIT_KEYS: Final = ("max_steps", "epochs", "max_time")
+"""The stop rules that a program can foresee, unlike a target."""
 
 
 @pins_digests
@@ -157,6 +160,7 @@ def _resume(
     how = "no checkpoint; the run starts from the beginning" if state is None else f"resumes after step {state.step}"
     logger.info(f"{path}: {how}")
     spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
+    prepared, start = _mark_short_round(before, state, prepared, start)
     start = start._replace(totals=_earlier_totals(before, _saved_step(state)))
     if mode == "real":
         loss = describe_interruption(before.summary["status"], state, reached, resolved.num_ranks)
@@ -277,6 +281,40 @@ def _starting_state(
         while last is not None and is_final_checkpoint(last, schedule, is_real=prepared.workload.mode == "real"):
             last = last_checkpoint(run.folder, before=last.step)
     return last
+
+
+def _keeps_short_round(run: StoredRun, state: RunState, prepared: PreparedRun) -> bool:
+    """Whether a run continues from an old limit, at which the workers have ended their round of local steps early."""
+    experiment = prepared.experiment
+    strategy = experiment.strategy
+    if not (strategy.is_lock_step and strategy.steps.period > 1 and experiment.task.model.facts.has_values):
+        return False
+    if prepared.workload.mode == "real":
+        is_old_limit = state.step == run.summary["steps"] and run.summary.get("ended_by") in _LIMIT_KEYS
+    else:
+        from psgdsim.sim.recovery.resuming import continues_from_limit
+
+        is_old_limit = continues_from_limit(state, experiment)
+    if not is_old_limit or is_final_checkpoint(state, experiment.task.schedule, is_real=False):
+        return False
+    num_local_steps = max(0, state.step - experiment.scenario.strategy.parameters.get("post_local", 0))
+    return strategy.updates.fragments > 1 or num_local_steps % strategy.steps.period > 0  # fragments are staggered
+
+
+def _mark_short_round(
+    run: StoredRun, state: RunState | None, prepared: PreparedRun, start: RunStart
+) -> tuple[PreparedRun, RunStart]:
+    """Warn of a short round, and add it to the run's identity, so that the run is never reused as a new one."""
+    if state is None or not _keeps_short_round(run, state, prepared):
+        return prepared, start
+    step = state.step
+    inputs = {**prepared.identity.inputs, f"a round cut short at step {step}": ""}
+    text = (
+        f"the old limit has cut a round short at step {step}, so the result differs from a new run of this length; "
+        "start a new run to compare it with others"
+    )
+    warnings = (*start.warnings, Diagnostic("changed-schedule", text, "strategy.period"))
+    return prepared._replace(identity=replace(prepared.identity, inputs=inputs)), start._replace(warnings=warnings)
 
 
 def _is_past_end(state: RunState, schedule: Schedule) -> bool:

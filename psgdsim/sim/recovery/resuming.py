@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from psgdsim.base.errors import ResumeMismatchError, ScenarioError
 from psgdsim.base.lazy import jax
-from psgdsim.compat.checkpoints import CURRENT_CALLS_KEY, CURRENT_COLLECTIVES_KEY, TIMELINE_BUDGET_KEY
+from psgdsim.compat.checkpoints import CURRENT_CALLS_KEY, CURRENT_COLLECTIVES_KEY, TIMELINE_BUDGET_KEY, has_former_calls
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog, RunJournal
 from psgdsim.scenario.disturbances.changes import PacketLoss
@@ -92,6 +92,13 @@ def empty_checkpoint(step: int) -> RunState:
 def previous_end_steps(saved: RunState) -> list[int]:
     """Return the steps at which a run ended before being extended."""
     return list(saved.ranks[0]["ends"])
+
+
+def continues_from_limit(saved: RunState, experiment: Experiment) -> bool:
+    """Return whether a simulation keeps the values of a checkpoint at which a limit had ended the run."""
+    if no_replay_reason(saved) or has_former_calls(saved.ranks[0]) or has_different_timing(saved, experiment):
+        return False
+    return saved.step in previous_end_steps(saved)
 
 
 def is_vectorized_checkpoint(saved: RunState) -> bool:
@@ -189,6 +196,8 @@ class ResumeManager:
     def end_step(self, step: int, evals: Callable[[], Sequence[dict[str, Any]]], *, is_end: bool) -> None:
         """Save a checkpoint if one is due, after the counting rank has ended a step, possibly the last."""
         if not self.is_due(step, is_end=is_end):
+            return
+        if not (is_end or self.has_caught_up):  # with local steps, a slower rank may still be before the checkpoint
             return
         self.check_caught_up()
         reasons = (values.no_replay_reason for values in self._backends.values())
