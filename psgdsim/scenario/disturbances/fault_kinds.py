@@ -294,13 +294,14 @@ def join(rank: Rank, at: Duration | None = None, at_step: Step | None = None) ->
 
 @dataclass(frozen=True)
 class AvailabilityFault(Fault):
-    """Workers go down at the times in a file; `load` reads the times into `rows`."""
+    """Workers go down at the times in a file; `load` reads the times into `rows`, and the trace's `end` [s]."""
 
     kind = "availability"
     down: FaultEffect
     reading: AvailabilityOptions
     rows: Outages | None = None
     report: tuple[str, ...] = ()
+    end: float = math.inf
 
     @property
     @override
@@ -314,8 +315,8 @@ class AvailabilityFault(Fault):
 
     @override
     def load(self, world_size: int) -> Fault:
-        rows, report = read_outages(self.reading, world_size)
-        return replace(self, rows=rows, report=tuple(report))
+        trace = read_outages(self.reading, world_size)
+        return replace(self, rows=trace.outages, report=tuple(trace.notes), end=trace.end)
 
     @override
     def lines(self) -> list[str]:
@@ -341,7 +342,7 @@ def availability(
     """Take workers down and up again as a file says, such as a log of spot machines or of federated clients.
 
     The file has counts of machines over time, or the events or outages of single machines. With counts, the highest
-    ranks leave first. The last state holds after the file's end.
+    ranks leave first. The last state holds after the file's end, and a run that lasts much longer warns.
     The run prints how the file was read. With `columns`, a table or a JSON list of objects has one of three sets of
     columns: `node`, `start` and `end`; `time`, `node` and `state`; or `time` and `count`.
 

@@ -28,7 +28,7 @@ def read(tmp_path, monkeypatch):
 
     def read(text, world_size=2, **keys):
         (tmp_path / "trace").write_text(text)
-        return read_outages(AvailabilityOptions("trace", **keys), world_size)
+        return read_outages(AvailabilityOptions("trace", **keys), world_size)[:2]
 
     return read
 
@@ -93,8 +93,8 @@ def test_the_report_has_the_rule_and_the_figures(read):
     assert read(TICKS, 6)[1] == [
         "availability: trace: SkyPilot's counts, one every 10 s; 60 s long",
         "availability: up to 5 machines, for 6 in the run; the highest ranks leave first",
-        "availability: 1.833 of 6 workers are up on average; periods with none up: 1, 20 s in all; "
-        "up for good after the trace's end: 3",
+        "availability: until the trace's end, 1.833 of 6 workers are up on average; periods with none up: 1, 20 s in "
+        "all; up for good after the trace's end: 3",
         "availability: 1 of 6 workers are never up; see world_size and workers_per_machine",
     ]
 

@@ -31,7 +31,7 @@ def read(tmp_path, monkeypatch):
         (tmp_path / "trace").write_text(text)
         return read_outages(
             AvailabilityOptions("trace", selection=TraceSelection.from_settings(columns or {}, where or {}), **keys), 2
-        )
+        )[:2]
 
     return read
 

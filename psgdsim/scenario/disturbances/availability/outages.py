@@ -43,8 +43,16 @@ class AvailabilityOptions(NamedTuple):
     selection: TraceSelection = TraceSelection()
 
 
-def read_outages(options: AvailabilityOptions, world_size: int) -> tuple[Outages, list[str]]:
-    """Return the outages in a file, whose rows may come in any order, and notes on how the file was read.
+class LoadedTrace(NamedTuple):
+    """The outages in a trace, notes on how the file was read, and the run's time at which the trace ends [s]."""
+
+    outages: Outages
+    notes: list[str]
+    end: float
+
+
+def read_outages(options: AvailabilityOptions, world_size: int) -> LoadedTrace:
+    """Read a trace, whose rows may come in any order.
 
     Raises:
         ValueError: the file cannot be read or is not valid, or ends before the offset; the message begins with the key.
@@ -79,7 +87,8 @@ def read_outages(options: AvailabilityOptions, world_size: int) -> tuple[Outages
     outages = {
         rank: [Outage(a, _seconds_since(a, b)) for a, b in periods] for rank, periods in enumerate(spans) if periods
     }
-    return outages, [f"availability: {options.path}: {lines[0]}", *(f"availability: {line}" for line in lines[1:])]
+    notes = [f"availability: {options.path}: {lines[0]}", *(f"availability: {line}" for line in lines[1:])]
+    return LoadedTrace(outages, notes, since(offset, end))
 
 
 def _map_to_slots(
@@ -134,7 +143,8 @@ def _statistics_lines(spans: Sequence[Sequence[tuple[float, float]]], length: fl
             gaps.append(until - time)
     empty = f"periods with none up: {len(gaps)}" + (f", {time_text(sum(gaps))} in all" if gaps else "")
     mean = work / length if length else up
-    lines = [f"{mean:.4g} of {len(spans)} workers are up on average; {empty}; up for good after the trace's end: {up}"]
+    average = f"until the trace's end, {mean:.4g} of {len(spans)} workers are up on average"
+    lines = [f"{average}; {empty}; up for good after the trace's end: {up}"]
     if absent := sum(periods[:1] == [(0.0, math.inf)] for periods in spans):
         lines.append(f"{absent} of {len(spans)} workers are never up; see world_size and workers_per_machine")
     return lines
