@@ -187,11 +187,13 @@ class ProcessReady(ControlMessage):
         arithmetic: tells apart machines whose results differ in the last bits.
         device: the device that a worker computes on.
         warnings: advice for the user about the worker's devices.
+        num_threads: the size of XLA's thread pool, which decides how a long sum is split; 0 if that is irrelevant.
     """
 
     arithmetic: str = ""
     device: str = ""
     warnings: tuple[str, ...] = ()
+    num_threads: int = 0
 
 
 class StartTraining(ControlMessage):
@@ -349,12 +351,14 @@ class ProgramFinished(ControlMessage):
         lost: the peers that the worker has lost, each with the cause.
         num_engine_calls: the number of the worker's collectives that went through torch.distributed.
         last_step: the step of the models that the worker has; 0 if it has none.
+        evaluation_seconds: how long evaluations have held up the rank while the clock ran [s].
     """
 
     time: float
     lost: dict[int, str] = {}
     num_engine_calls: int = 0
     last_step: int = 0
+    evaluation_seconds: float = 0.0
 
 
 class CollectResults(ControlMessage):

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping, Sequence
+from typing import Final
 
 from psgdsim.base.errors import RankFailed, StrategyError
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import warn
+from psgdsim.base.system import pools
+from psgdsim.base.units import time_text
 from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.node import check_together
 from psgdsim.core.stop_rules import EvaluationTimer, ServerVerdict, TargetScore
@@ -25,6 +28,10 @@ from psgdsim.real.fingerprint import can_resync_replicas
 from psgdsim.real.inputs import InputDigests
 from psgdsim.scenario.cluster.quorum import start_quorum
 from psgdsim.scenario.experiment import Experiment
+
+MAX_EVALUATION_SHARE: Final = 0.05
+MAX_EVALUATION_SECONDS: Final = 0.1
+"""A run warns if the evaluations on its clock exceed both this share of the time and these seconds."""
 
 
 class TrainingController:
@@ -65,11 +72,12 @@ class TrainingController:
         self._deadline = DeadlineCoordinator(self._membership)
         self._timer = EvaluationTimer(self._schedule)
         self.has_begun = False
-        self.time = 0.0
+        self.time = self._begin_time = 0.0
         self._clock = TrainingClock()
         self.is_exact = True
         self._resyncs_replicas = self._rounding_differs = False
         self._first_arithmetic: tuple[Member, str] | None = None
+        self._pool_sizes: set[int] = set()
         self.downtimes = DowntimeLog()
         self.views: ViewManager | None = None
         if (elasticity := experiment.strategy.recovery.elasticity) is not None:
@@ -120,6 +128,7 @@ class TrainingController:
                 self._early_events.append(event)
             elif isinstance(event.message, messages.ProcessReady):
                 ready[event.member] = event.message.arithmetic
+                self._pool_sizes.add(event.message.num_threads)
                 _warn_of_devices(event.message)
             elif isinstance(event.message, messages.BarrierReached):
                 arrived[event.member] = event.message.step
@@ -166,6 +175,8 @@ class TrainingController:
         text = f"{mismatch}; replicas of the parameters differ in their last digits"
         if self._resyncs_replicas:
             text += f", and adopt those of rank 0 every {settings.adopt_every} steps (real.adopt_every)"
+        elif len(self._strategy.replicas(self._experiment.world_size)) > 1:
+            text += ", and may drift apart, because this strategy ignores real.adopt_every; use machines that are alike"
         self._membership.warn("different-replicas", text)
 
     def _compare_newcomer(self, member: Member, arithmetic: str) -> None:
@@ -176,17 +187,24 @@ class TrainingController:
                 self._compare_rounding({first: expected, member: arithmetic})
 
     def compare_replicas(self) -> None:
-        """Warn if replicas end with different parameters although their GPUs rounded alike in the warm-up."""
-        if self.is_exact or self._rounding_differs:
+        """Warn if replicas end with different parameters although their machines rounded alike in the warm-up."""
+        sizes = sorted(self._pool_sizes - {0})
+        if (self.is_exact and len(sizes) < 2) or self._rounding_differs:
             return
         replicas = set(self._strategy.replicas(self._experiment.world_size)).intersection(self.counting_ranks)
         reports = [member.report for member in self._membership.present if member.rank in replicas]
-        if len({report.digest for report in reports if report is not None}) > 1:
-            self._membership.warn(
-                "different-replicas",
-                "replicas of the parameters differ at the end, as GPU kernels may round differently from call to "
-                "call; real.replicas: exact asks for deterministic kernels",
+        if len({report.digest for report in reports if report is not None}) < 2:
+            return
+        cause = (
+            "GPU kernels may round differently from call to call; real.replicas: exact asks for deterministic kernels"
+        )
+        if len(sizes) > 1:
+            cause = (
+                f"the ranks split long sums among {sizes[0]} to {sizes[-1]} threads; set {pools.SIZE_ENV_VAR} to the "
+                "same number on all machines"
             )
+            self.is_exact = self._experiment.scenario.real.replicas == "exact"  # which then fails the run
+        self._membership.warn("different-replicas", f"replicas of the parameters differ at the end, as {cause}")
 
     async def run(self, begin: float | None = None, down: Collection[int] = ()) -> None:
         """Coordinate the training steps until all programs have ended.
@@ -259,6 +277,7 @@ class TrainingController:
             begin = 0.0 if saved is None else saved.time
         membership.send_all(initial, messages.StartTraining(begin, self._resyncs_replicas, self.evaluations.since_best))
         self._clock.start(begin)
+        self._begin_time = begin
         self.downtimes.record_restart(begin)
         self._timer = EvaluationTimer(self._schedule, begin)
         self.has_begun = True
@@ -304,6 +323,7 @@ class TrainingController:
             self._finish_times[rank] = message.time
             self._last_steps[rank] = message.last_step
             self._num_engine_calls += message.num_engine_calls
+            self._warn_of_timed_evaluations(event.member, message)
             self._warn_of_partitions(event.member, message.lost if self.views is None else {})
         elif isinstance(message, messages.QuorumQuery) and self.views is not None:
             self.views.on_request(event.member, message)
@@ -332,10 +352,21 @@ class TrainingController:
         member.stage = "training"
         self.downtimes.record_return(member.rank, self._clock())
         self._compare_newcomer(member, ready.arithmetic)
+        self._pool_sizes.add(ready.num_threads)
         start = messages.StartTraining(
             self._clock(), since_best=self.evaluations.since_best, is_late=self._deadline.is_late
         )
         self._membership.send_all([member], start)
+
+    def _warn_of_timed_evaluations(self, member: Member, finished: messages.ProgramFinished) -> None:
+        """Warn of evaluations for which the clock could not pause, because other ranks were training."""
+        seconds, total = finished.evaluation_seconds, finished.time - self._begin_time
+        if seconds > max(MAX_EVALUATION_SECONDS, MAX_EVALUATION_SHARE * total):
+            text = (
+                f"evaluations have held up {member.name} for {time_text(seconds)} of {time_text(total)}, which counts "
+                "as training time, unlike in a synchronous run; raise evaluate.every before you compare times"
+            )
+            self._membership.warnings.append(Diagnostic("uncertain-time", text, "evaluate.every"))
 
     def _warn_of_partitions(self, member: Member, lost: Mapping[int, str]) -> None:
         """Warn about live ranks that lost their connection to each other while the run continued."""

@@ -159,6 +159,7 @@ class AsyncStop:
     Attributes:
         must_end: whether another rank's models have reached the target.
         since_best: `Schedule.since_best` of the run so far.
+        evaluation_seconds: how long evaluations have held up the following steps [s].
     """
 
     def __init__(
@@ -171,6 +172,7 @@ class AsyncStop:
         self._deferred = deferred
         self._wait_at_barrier = wait_at_barrier
         self.must_end = False
+        self.evaluation_seconds = 0.0
         self.since_best: list[EvaluationRow] = []
         self._timer = EvaluationTimer(schedule)
 
@@ -191,11 +193,14 @@ class AsyncStop:
         score = None
         is_end = self.must_end or schedule.is_end(step, now, None)
         if self._deferred is not None and (is_end or self._timer.is_due(step, now)):
+            start = node.now
             with node.busy():
                 rows = await self._deferred.submit(PendingEvalSnapshot(step, now, node.models))
             new = [{"step": step, **row} for row in rows]
             self.since_best = schedule.since_best([*self.since_best, *new])
             score = schedule.score(rows, self.since_best)
+            if rows and not (is_end or schedule.is_reached(score)):
+                self.evaluation_seconds += node.now - start
         is_reached = schedule.is_reached(score)
         if not (is_end or is_reached):
             return True
@@ -228,6 +233,11 @@ class ServerBarrier:
         self._is_lead_known = False  # to the coordinator
         # All ranks must agree on the step with which `max_time` ends the run, so the barrier names it.
         self._local_stop = AsyncStop(replace(schedule, max_time=None), deferred, None)
+
+    @property
+    def evaluation_seconds(self) -> float:
+        """See `AsyncStop`."""
+        return self._local_stop.evaluation_seconds
 
     def begin(self, time: float, since_best: list[EvaluationRow]) -> None:
         """Start or resume training; see `AsyncStop.begin`."""

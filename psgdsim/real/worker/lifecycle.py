@@ -412,7 +412,11 @@ class RankSession:
         """Tell the coordinator that the program has ended, and send the results on request."""
         assert self._mesh is not None
         step = node.log.rows[-1]["step"] if node.models and node.log.rows else 0
-        await self._channel.send(messages.ProgramFinished(self._clock(), self._mesh.lost, node.num_engine_calls, step))
+        decider = self._stop_decider
+        evaluating = decider.evaluation_seconds if isinstance(decider, AsyncStop | ServerBarrier) else 0.0
+        await self._channel.send(
+            messages.ProgramFinished(self._clock(), self._mesh.lost, node.num_engine_calls, step, evaluating)
+        )
         self._stage = "reporting"
         message = await self._inbox.get()
         if isinstance(message, messages.EndInPause):
@@ -455,8 +459,9 @@ class RankSession:
                 and self._active_node is not None
                 and self._active_node.log.has_skipped_workers
             )
-        task = experiment.task
-        return self._deferred is not None and task.schedule.has_target and not task.measures.needs_replicas
+        schedule = experiment.task.schedule
+        is_urgent = schedule.has_target or (schedule.is_saved and schedule.evaluate_every is not None)
+        return self._deferred is not None and is_urgent and not experiment.task.measures.needs_replicas
 
     def _deferred_evaluations(self, experiment: Experiment) -> DeferredEvaluations:
         schedule = experiment.task.schedule

@@ -16,7 +16,7 @@ from typing import Any, Final
 from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.output.log import logger
-from psgdsim.base.system import budget, event_loop, lifetime
+from psgdsim.base.system import budget, event_loop, lifetime, pools
 from psgdsim.base.xla.buffer_pool import BUFFER_POOL, compute_in_calling_thread
 from psgdsim.base.xla.heap import LARGE_MODEL_NBYTES, keep_freed_memory
 from psgdsim.data.sites.agreement import SiteAgreement
@@ -142,7 +142,8 @@ async def _run_session(
         with start_up:  # once the clock runs, no rank waits for another one's compiler
             model = built.pop().task.model
             ready = _describe_device(model.host, is_alone=is_alone)
-            return messages.ProcessReady(ready.arithmetic, ready.device, tuple(devices.mixed_device_warnings(model)))
+            warnings = tuple(devices.mixed_device_warnings(model))
+            return messages.ProcessReady(ready.arithmetic, ready.device, warnings, ready.num_threads)
 
     participant = RankSession(channel, listener, secret, build_in_turns, describe, site)
     channel.heartbeat = participant.heartbeat
@@ -193,7 +194,8 @@ def _describe_device(host: HostExecutor | None, *, is_alone: bool) -> messages.P
         devices.check(backend)
     if is_alone and backend == "cpu":
         return messages.ProcessReady(backend, fingerprint.device())
-    return messages.ProcessReady(fingerprint.rounding_fingerprint(), fingerprint.device())
+    num_threads = pools.size() if backend == "cpu" else 0
+    return messages.ProcessReady(fingerprint.rounding_fingerprint(), fingerprint.device(), num_threads=num_threads)
 
 
 def _exit_code(error: PsgdsimError, *, is_child: bool) -> int:

@@ -120,3 +120,19 @@ def test_async_ranks_report_at_the_final_barrier_if_they_hit_the_target():
     second.must_end = True
     assert decide(second, 3) == (False, ["meeting"])
     assert met == [(2, True), (3, False)]
+
+
+@pytest.mark.parametrize(("step", "is_urgent", "seconds"), [(2, True, 1.0), (2, False, 0.0), (6, True, 0.0)])
+def test_only_evaluations_that_hold_up_another_step_count_as_training_time(step, is_urgent, seconds):
+    node = Node()
+
+    async def evaluate(_step, _models):
+        node.now += 1.0
+        return [{"test_accuracy": 0.5}]
+
+    async def ignore(*_):
+        pass
+
+    stop = AsyncStop(schedule(evaluate_every=2), DeferredEvaluations(evaluate, ignore, is_urgent=is_urgent), None)
+    asyncio.run(stop.should_continue(node, step))
+    assert stop.evaluation_seconds == seconds

@@ -16,17 +16,17 @@ from psgdsim.real.coordinator.members import MessageReceived
 from psgdsim.real.fingerprint import rounding_fingerprint
 from psgdsim.scenario.fields import RealMode
 from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.capabilities import Recovery
 
 UNLIKE = "rank 2 at 10.0.0.2 (m2) rounds differently from rank 0 at 10.0.0.0 (m0): different CPUs"
 
 
-def warm_up(*arithmetics, replicas="close", **traits):
+def warm_up(*arithmetics, replicas="close", threads=(0, 0, 0), digests="", **traits):
     async def main():
         group = quiet_group.group(len(arithmetics))
         for rank, arithmetic in enumerate(arithmetics):
-            group.membership.events.put_nowait(
-                MessageReceived(group.membership.workers[rank], messages.ProcessReady(arithmetic))
-            )
+            ready = messages.ProcessReady(arithmetic, num_threads=threads[rank])
+            group.membership.events.put_nowait(MessageReceived(group.membership.workers[rank], ready))
         experiment = SimpleNamespace(
             task=SimpleNamespace(schedule=Schedule(1, last_step=1)),
             strategy=Strategy(None, **traits),
@@ -37,6 +37,9 @@ def warm_up(*arithmetics, replicas="close", **traits):
         )
         training = TrainingController(experiment, group.supervisor)
         await training.warm_up()
+        for rank, digest in enumerate(digests):
+            group.membership.workers[rank].report = SimpleNamespace(digest=digest)
+        training.compare_replicas()
         return training.is_exact, group.membership.warnings
 
     return asyncio.run(main())
@@ -70,3 +73,17 @@ def test_replicas_are_kept_close_unless_they_are_to_be_exact():
     assert warm_up("gpu a", "gpu a", replicas="exact") == (True, [])
     with pytest.raises(StrategyError, match=r"rank 2 .* use machines that are alike, or real.replicas: close"):
         warm_up("cpu a", "cpu a", "gpu b", replicas="exact")
+
+
+def test_replicas_that_nothing_keeps_close_may_drift_apart():
+    [warning] = warm_up("cpu a", "cpu a", "cpu b", recovery=Recovery(survives_loss=True))[1]
+    assert "may drift apart, because this strategy ignores real.adopt_every" in warning
+
+
+def test_thread_pools_of_different_sizes_explain_different_replicas():
+    is_exact, [warning] = warm_up("cpu a", "cpu a", threads=(8, 2), digests="xy")
+    assert not is_exact
+    assert "among 2 to 8 threads; set PJRT_NPROC" in warning
+    assert warm_up("cpu a", "cpu a", threads=(8, 2), digests="xy", replicas="exact") == (True, [warning])
+    assert warm_up("cpu a", "cpu a", threads=(8, 2), digests="xx") == (True, [])
+    assert warm_up("cpu a", "cpu a", threads=(2, 2), digests="xy") == (True, [])  # an error of the strategy
