@@ -6,11 +6,18 @@ import contextlib
 import os
 import time
 from pathlib import Path
+from typing import Final
 
 import typer
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.output.log import logger
 from psgdsim.cli.launched import refuse_launched_script
+
+OPEN_PORTS_WARNING: Final = (
+    "--distributed: jax opens ports on all interfaces, without authentication or encryption; use it only in a trusted "
+    "network"
+)
 
 
 def join(file: Path, mode: str, changes: list[str], out: Path | None, stack: contextlib.ExitStack) -> None:
@@ -32,6 +39,8 @@ def join(file: Path, mode: str, changes: list[str], out: Path | None, stack: con
     refuse_launched_script(file, group.launcher)
     resolved = scenario.load(file, changes)
     preflight.check(resolved, "sim", out)  # fail early, before other processes wait for this one
+    if group.rank == 0 and not group.is_local:
+        logger.warning(OPEN_PORTS_WARNING)
     prepare(resolved, is_real=False)
     own_gpu = [group.local_rank] if 1 < group.local_size <= len(usable_gpus()) else None
     stack.enter_context(

@@ -617,6 +617,7 @@ class Outcome:
         downtimes: the absences of lost ranks; superseded by `membership`, if present.
         earlier_rows: for each process of earlier attempts that this attempt has not continued, the rows up to the
             checkpoint.
+        triggered_faults: the indices of the faults with `at_step` that have happened; None if none was injected.
     """
 
     time: float
@@ -648,6 +649,7 @@ class Outcome:
     relay: str | None = None
     downtimes: list[WorkerDowntime] = field(default_factory=list)
     earlier_rows: Sequence[Sequence[dict[str, Any]]] = ()
+    triggered_faults: frozenset[int] | None = None
 
     @property
     def rows(self) -> Sequence[dict[str, Any]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
+from typing import Final
 
 from psgdsim.base.output.log import logger
 from psgdsim.real.control import messages
@@ -18,7 +19,12 @@ from psgdsim.real.coordinator.supervisor import Supervisor
 from psgdsim.real.engine.backends import RendezvousStore
 from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.reboots import KnownMachines
+from psgdsim.real.net import tls
 from psgdsim.real.net.tcp import TcpListener, is_loopback
+
+NO_TOKEN_NOTE: Final = (
+    f"any user of this machine can join the run; to prevent that, set {launch.TOKEN_VARIABLE} here and for the workers"
+)
 
 
 class ProcessGroup:
@@ -71,6 +77,8 @@ class ProcessGroup:
             num_servers = layout.num_servers - len(layout.local_servers)
             sites = layout.sites if layout.needs_site_names else ()
             logger.info(launch.join_instructions(layout.world_size, host, listener.port, num_servers, sites))
+            if not self._token and tls.load_context(is_acceptor=True) is None:
+                logger.info(NO_TOKEN_NOTE)
             if layout.local_servers:
                 logger.info("the parameter server starts on this machine, and needs no client")
             if listener.is_local and not is_loopback(host):
@@ -88,6 +96,11 @@ class ProcessGroup:
     def store_port(self) -> int:
         """The port of the store for `real.collectives`; 0 if there is none."""
         return 0 if self._store is None else self._store.port
+
+    @property
+    def triggered_faults(self) -> frozenset[int] | None:
+        """See `Outcome.triggered_faults`."""
+        return None
 
     async def _choose_host(self) -> str:
         return await self.processes.choose_host()

@@ -426,5 +426,6 @@ class Coordinator:
             lost_nbytes={member.rank: member.lost_nbytes for member in workers},
             membership=None if self._training.views is None else self._training.views.quorum.history,
             downtimes=list(self._training.downtimes),
+            triggered_faults=self._group.triggered_faults,
             personal=next((member.personal for member in workers if member.models), {}),
         )

@@ -48,7 +48,8 @@ class _ScheduledAction(NamedTuple):
 class SimFaultInjector:
     """The injector of a run's faults. Overlapping faults all apply: a rank is back when the last has ended.
 
-    No fault stops a rank once the final model exists. `num_events` grows when a fault begins or ends.
+    No fault stops a rank once the final model exists. `num_events` grows when a fault begins or ends, and
+    `triggered` has the indices of the faults that a step has triggered.
     """
 
     def __init__(self, cluster: SimCluster, programs: _ProgramControl) -> None:
@@ -67,6 +68,7 @@ class SimFaultInjector:
         self._step_triggers: dict[int, list[tuple[int, int]]] = defaultdict(list)  # (fault, target), by step
         self._startup_time = self._cluster.experiment.scenario.real.startup_time
         self.num_events = 0
+        self.triggered: set[int] = set()
         self._back_at: dict[int, float] = {}  # when each rank that is down returns [s]
         self._frozen: dict[int, Outage] = {}
         self._evicted: set[int] = set()
@@ -136,6 +138,7 @@ class SimFaultInjector:
         for i, target in list(triggers):
             if target in (rank, LINK_TARGET):
                 triggers.remove((i, target))
+                self.triggered.add(i)
                 # The rank's program is running right now, so the fault takes effect at its next await.
                 fire = partial(self._apply_fault, i, target, self._faults[i].when.length)
                 self._env.call_soon(self._track_action(self._env.now, fire, is_loss=True))
