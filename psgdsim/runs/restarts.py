@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_series import chain_rows
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system import shell
@@ -33,6 +34,11 @@ if TYPE_CHECKING:
 
 INTERRUPTIONS_FILE: Final = Path(run_checkpoints.FOLDER, "resumed.json")
 """The file in which a real run records the work lost to each interruption; a simulation loses nothing."""
+
+LATE_RESTART_WARNING: Final = Diagnostic(
+    "out-of-time",
+    "max_time has passed while the run waited for workers; it has made one more step, and its time includes that wait",
+)
 
 
 class RestartLoop:
@@ -79,6 +85,8 @@ class RestartLoop:
             last = attempt(self._experiment, restarts)
             outcome = self._add_earlier_totals(last) if restarts.has_trained else replace(outcome, error=last.error)
         if outcome.error is None:
+            if self._has_restarted_late:
+                outcome.warnings.append(LATE_RESTART_WARNING)
             for path in last_steps.rank_files(folder):
                 path.unlink()
         elif outcome.membership is not None:  # the workers that have left took their evaluations with them
@@ -86,6 +94,12 @@ class RestartLoop:
             if saved := run_checkpoints.saved_steps(folder):
                 logger.info(f"step {saved[-1]} is saved; {resume_command(folder)} continues the run")
         return outcome
+
+    @property
+    def _has_restarted_late(self) -> bool:
+        """Whether training has resumed only after `max_time`."""
+        limit = self._experiment.task.schedule.max_time
+        return limit is not None and any(restart.time + restart.wait_s >= limit for restart in self._restarts)
 
     def summary(self) -> dict[str, Any]:
         """Return the summary's entries about interruptions, if there were any."""

@@ -19,6 +19,7 @@ from psgdsim.base.output.log import logger, warn
 from psgdsim.base.output.wording import cli_or_python, setting_advice, sim_mode_advice
 from psgdsim.base.system.platforms import require_unix
 from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
+from psgdsim.core.network_model import NetworkModel, TcpModel
 from psgdsim.core.timeline_budget import EXPLAINED_EVENTS
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import example_lines
@@ -144,6 +145,8 @@ class StrategyWorkload(Workload):
             yield Diagnostic("modelled-bytes", ENGINE_WARNING.format(engine=real.collectives))
         if real.emulate != "none" and checkpoint and (checkpoint.write_rate or checkpoint.read_rate):
             yield Diagnostic("no-effect", DISK_RATE_WARNING, "checkpoint")
+        if real.emulate == "kernel":
+            yield from _kernel_network_warnings(self.scenario.network)
 
     def train(self, run: ActiveRun) -> Outcome:
         """Take the values of an earlier run if possible; otherwise run the mode's driver."""
@@ -181,6 +184,16 @@ class StrategyWorkload(Workload):
     def value_settings(self) -> dict[str, Any]:
         """Return all settings except the timing keys."""
         return untimed_settings(self.scenario)
+
+
+def _kernel_network_warnings(network: NetworkModel) -> Iterator[Diagnostic]:
+    """Yield a warning if `network` has other values than its defaults and the packet size of the kernel's links."""
+    from psgdsim.runs.emulation.kernel_links import MTU
+
+    followed = NetworkModel(tcp=network.tcp if network.tcp_model in (None, TcpModel(mtu=MTU)) else "none")
+    if keys := [f"network.{key}" for key, value in network if value != getattr(followed, key)]:
+        text = f"the kernel's TCP replaces {format_list(keys)}, which only a simulation and real.emulate: user follow"
+        yield Diagnostic("emulation-differs", text, "network")
 
 
 def _computes_here(resolved: Scenario, mode: Mode) -> bool:

@@ -71,3 +71,18 @@ def test_a_calibration_finds_no_faster_machines_than_there_are(tiny):
     assert min(found.batch.median, found.timings.gradient_alone.median) > 0.09
     assert found.timings.round_trip.median > 0.07
     assert found.timings.send_alone.median > 0.09
+
+
+def test_a_kernel_link_that_this_machine_cannot_fill_warns(tiny, tmp_path):
+    if missing := namespaces.missing_requirement():
+        pytest.skip(f"needs {missing}")
+    changes = {"model": {"kind": "quadratic", "dim": 4_000_000}, "topology": star("10 Tbit/s", "0 s"), "max_steps": 1}
+    run = psgdsim.run(tiny | SMALL | changes, mode="real", out=tmp_path / "run", overrides="real.emulate=kernel")
+    assert "Gbit/s instead of 10 Tbit/s" in (run.folder / "log.txt").read_text(encoding="utf-8")
+
+
+def test_a_restart_after_max_time_warns(tiny, tmp_path):
+    crash = {"kind": "crash", "rank": 1, "at_step": 3, "restart_after": "1 min"}
+    changes = {"faults": [crash], "checkpoint": {"every": "1 step"}, "max_time": "30 s"}
+    run = psgdsim.run(tiny | SMALL | changes, mode="real", out=tmp_path / "run", overrides="real.emulate=user")
+    assert "out-of-time" in run.summary["remark_codes"]

@@ -117,6 +117,10 @@ class MachineCalibration:
             f"# with scenario {resolved.name}: {parts}.",
             "# Medians, and quartiles in brackets.",
         ]
+        if self.cluster is None:
+            head.insert(
+                2, f"# They hold only for world_size: {resolved.world_size}; calibrate with --hosts for others."
+            )
         return "\n".join([*head, "", *self._compute_lines(), "", *self._network_lines(), ""])
 
     def _compute_lines(self) -> Iterator[str]:

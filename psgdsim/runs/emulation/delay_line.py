@@ -10,7 +10,7 @@ import select
 import struct
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from ipaddress import IPv4Address
 from typing import Final
 
@@ -47,11 +47,21 @@ class DelayLine:
         self._packets: list[tuple[float, int, bytes]] = []  # a heap, ordered by due time
         self._numbers = itertools.count()
         self._lag, self._is_open = LagMonitor(on_late), True
+        self._is_bypassed = False
         self._thread = threading.Thread(target=self._forward_loop, name="delay line", daemon=True)
 
     def start(self) -> None:
         """Start serving; the device must be up."""
         self._thread.start()
+
+    @contextlib.contextmanager
+    def bypassed(self) -> Iterator[None]:
+        """Forward packets without their latency in a block."""
+        self._is_bypassed = True
+        try:
+            yield
+        finally:
+            self._is_bypassed = False
 
     def _forward_loop(self) -> None:
         packets, start = self._packets, time.perf_counter()
@@ -68,7 +78,9 @@ class DelayLine:
     def _read_packets(self) -> None:
         with contextlib.suppress(BlockingIOError):
             while packet := os.read(self._device, _MAX_PACKET):
-                if (latency := self._latencies.get(packet[_ADDRESSES])) is not None:
+                if self._is_bypassed:
+                    os.write(self._device, packet)
+                elif (latency := self._latencies.get(packet[_ADDRESSES])) is not None:
                     heapq.heappush(self._packets, (time.perf_counter() + latency, next(self._numbers), packet))
 
     def close(self) -> None:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
+from psgdsim.base.units import BANDWIDTH
 from psgdsim.real.control import emulation, messages
 from psgdsim.real.coordinator.group import ProcessGroup
 from psgdsim.real.coordinator.launching import LaunchCommands
@@ -17,13 +18,20 @@ from psgdsim.real.coordinator.members import Member
 from psgdsim.real.coordinator.membership import ProcessLayout
 from psgdsim.real.net.tcp import TcpListener
 from psgdsim.runs.emulation.cluster import SimulatedCluster
+from psgdsim.runs.emulation.delay_line import LATENESS_TOLERANCE
 from psgdsim.runs.emulation.faults import FaultInjector
-from psgdsim.runs.emulation.kernel_links import COORDINATOR_ADDRESS, KernelLinks
+from psgdsim.runs.emulation.kernel_links import COORDINATOR_ADDRESS, KernelLinks, fastest_route
 from psgdsim.runs.emulation.pacer import RealTimePacer
 
 TOO_SLOW_ADVICE: Final = (
     "its seconds are too long: ask for fewer ranks, a smaller model, slower links or a longer compute time"
 )
+
+MIN_PROBED_BANDWIDTH: Final = 5e8
+"""Slower links are taken to be filled without a measurement [bit/s]."""
+
+MIN_FILLED_SHARE: Final = 0.8
+"""A link counts as filled if one connection gets this share of the bandwidth."""
 
 
 class EmulatedGroup(ProcessGroup):
@@ -42,6 +50,11 @@ class EmulatedGroup(ProcessGroup):
     def _make_supervisor(self, on_heartbeat: Callable[[Member], None]) -> FaultInjector:
         return FaultInjector(self._cluster, self._pacer, self.membership, self.processes, self._proxies, on_heartbeat)
 
+    @property
+    def triggered_faults(self) -> frozenset[int]:
+        """See `Outcome.triggered_faults`; the cluster of a restarted run repeats those of the earlier attempts."""
+        return frozenset(self._cluster.faults.triggered)
+
     # --- the network of the kernel ----------------------------------------------------------------------------
 
     async def start(self, commands: LaunchCommands, on_wait: Callable[[int], None] = lambda _: None) -> None:
@@ -54,12 +67,25 @@ class EmulatedGroup(ProcessGroup):
 
             self._links = KernelLinks(self._cluster.cluster.topology, self._layout.num_ranks, self._exit_stack, on_late)
             self.processes.variables = self._links.variables
+            self._check_fastest_route(self._links)
             if self._cluster.cluster.topology.multicast == "native":
                 self.membership.warn(
                     "emulation-differs",
                     "the kernel's links copy nothing: multicasts, if any, went as with multicast: relay",
                 )
         await super().start(commands, on_wait)
+
+    def _check_fastest_route(self, links: KernelLinks) -> None:
+        """Warn if this machine cannot fill a route, unless the model is too small for that to matter."""
+        bandwidth, src, dst = fastest_route(self._cluster.cluster.topology, self._layout.num_ranks)
+        if bandwidth < MIN_PROBED_BANDWIDTH:
+            return
+        num_bits = 8 * sum(self._cluster.experiment.task.backward.leaf_nbytes)
+        if num_bits / MIN_PROBED_BANDWIDTH < LATENESS_TOLERANCE:
+            return
+        rate = links.measure_rate(src, dst)
+        if rate < MIN_FILLED_SHARE * bandwidth and num_bits * (1 / rate - 1 / bandwidth) > LATENESS_TOLERANCE:
+            self._warn_too_slow("the links carry", f"{rate / 1e9:.2g} Gbit/s instead of {BANDWIDTH.format(bandwidth)}")
 
     async def _choose_host(self) -> str:
         return await super()._choose_host() if self._links is None else COORDINATOR_ADDRESS

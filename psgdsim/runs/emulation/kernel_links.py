@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import contextlib
 import math
+import socket
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address
 from itertools import permutations
@@ -34,6 +36,10 @@ BURST: Final = 1e-3
 QUEUE_NBYTES: Final = 2**26
 """The queue size of a link, large enough that no packet is dropped [byte]."""
 
+PROBE_SECONDS: Final = 0.2
+"""How long `KernelLinks.measure_rate` sends [s]."""
+
+_PROBE_BLOCK = 2**18
 _DELAY = "delay"
 _FIRST_TABLE = 1000
 # Without ARP a device sends to its own hardware address, so all have the same.
@@ -97,6 +103,28 @@ def _veth_command(name: str, peer: str) -> str:
     return f"link add {name} {_DEVICE} type veth peer name {peer} {_DEVICE}"
 
 
+def _stream_rate(sender: socket.socket, receiver: socket.socket) -> float:
+    """Send for `PROBE_SECONDS`, and return the rate [bit/s]."""
+    block = bytearray(_PROBE_BLOCK)
+    nbytes, start = 0, time.perf_counter()
+    sender.setblocking(False)
+    while (seconds := time.perf_counter() - start) < PROBE_SECONDS:
+        with contextlib.suppress(BlockingIOError):
+            sender.send(block)
+        nbytes += receiver.recv_into(block)
+    return 8 * nbytes / seconds
+
+
+def fastest_route(topology: Topology, num_ranks: int) -> tuple[float, int, int]:
+    """Return the highest finite bandwidth between two ranks [bit/s], and these ranks; zeros if there is none."""
+    rates = (
+        (min((topology.links[link].bandwidth for link in route), default=math.inf), src, dst)
+        for (src, dst), route in process_routes(topology, num_ranks).items()
+        if max(src, dst) < num_ranks
+    )
+    return max((entry for entry in rates if entry[0] < math.inf), default=(0.0, 0, 0))
+
+
 class KernelLinks:
     """The namespaces and links of one run, which `closing` tears down; a thread calls `on_late` if packets are late.
 
@@ -127,6 +155,7 @@ class KernelLinks:
                 "ip", ["link set lo up", "link set eth0 arp off up", add_address, "route add default dev eth0"]
             )
         self.set_bandwidths([link.bandwidth for link in topology.links])
+        self._delay_line = line
         line.start()
 
     def _device_commands(self) -> Iterator[str]:
@@ -144,6 +173,16 @@ class KernelLinks:
     def variables(self, number: int) -> dict[str, str]:
         """Return the environment variables that put a process into its namespace."""
         return {NAMESPACE_VARIABLE: self._namespaces[number].path}
+
+    def measure_rate(self, src: int, dst: int) -> float:
+        """Return the rate of one connection between two ranks, without the latency of their route [bit/s]."""
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self._delay_line.bypassed())
+            with self._namespaces[dst].entered():
+                server = stack.enter_context(socket.create_server((str(process_address(dst)), 0)))
+            with self._namespaces[src].entered():
+                sender = stack.enter_context(socket.create_connection(server.getsockname()))
+            return _stream_rate(sender, stack.enter_context(server.accept()[0]))
 
     def set_bandwidths(self, bandwidths: Sequence[float]) -> None:
         """Set each link's bandwidth [bit/s]; a link with bandwidth 0 drops all packets."""

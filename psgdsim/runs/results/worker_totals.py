@@ -13,12 +13,20 @@ from typing import Final
 
 import msgspec
 
+from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, RankReport
 from psgdsim.runs.results import write_text
 from psgdsim.scenario.experiment import Experiment
 
 FILE: Final = Path(run_checkpoints.FOLDER, "workers.json")
+
+ESTIMATE_WARNING: Final = Diagnostic(
+    "missing-results",
+    "the workers' samples, bytes, seconds and staleness up to the checkpoint are estimated, because only the server "
+    "is saved",
+    "checkpoint",
+)
 
 _COUNTER_NAMES: Final = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remote_nbytes", "num_replaced", "samples")
 
@@ -43,6 +51,7 @@ class _SavedCounts(msgspec.Struct):
 
     step: int = 0
     ranks: dict[int, _WorkerCounts] = {}
+    is_estimated: bool = False
 
 
 def carry_over(folder: Path, experiment: Experiment, outcome: Outcome) -> None:
@@ -55,6 +64,9 @@ def carry_over(folder: Path, experiment: Experiment, outcome: Outcome) -> None:
     known = _read(folder)
     known_share = min(1.0, first / known.step) if known.step else 0.0
     unknown_share = max(0, first - known.step) / (last - first) if last > first else 0.0
+    is_estimated = bool(first) and (known.is_estimated or known.step != first)
+    if is_estimated:
+        outcome.warnings.append(ESTIMATE_WARNING)
     sums = {}
     for rank, current in _attempt_counts(outcome, ranks).items():
         earlier = _WorkerCounts().plus(known.ranks.get(rank, _WorkerCounts()), known_share).plus(current, unknown_share)
@@ -62,7 +74,7 @@ def carry_over(folder: Path, experiment: Experiment, outcome: Outcome) -> None:
         if first:
             _add_to_outcome(outcome, rank, earlier)
     if last > first:
-        _write(folder, _SavedCounts(last, sums))
+        _write(folder, _SavedCounts(last, sums, is_estimated))
 
 
 def _attempt_counts(outcome: Outcome, ranks: set[int]) -> dict[int, _WorkerCounts]:

@@ -90,6 +90,7 @@ def test_the_file_has_the_network_that_explains_the_timings(tiny, tmp_path):
     (tmp_path / "machine.yaml").write_text(text, encoding="utf-8")
     found = scenario.from_dict(tiny | {"include": tmp_path / "machine.yaml"})
     assert "one alone: 1 Gbit/s" in text
+    assert f"hold only for world_size: {found.world_size};" in text
     assert found.topology.document() == star("500 Mbit/s", "2 ms", multicast="relay", uplink=None)
     assert found.compute.document() == {
         "kind": "lognormal",

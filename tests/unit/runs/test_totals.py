@@ -31,7 +31,7 @@ def test_the_workers_of_the_checkpoint_stand_in_for_unknown_views():
     assert ViewHistory.resumed(3, 14, VIEWS[-1:], [0, 2]).samples([1, 1, 1]) == 10 * 2 + 4 * 3
 
 
-def attempt(folder, first, last, nbytes_per_step):
+def attempt(folder, first, last, nbytes_per_step, *, is_estimated=False):
     """Return the bytes of a server's one worker, after an attempt."""
     experiment = SimpleNamespace(
         world_size=1,
@@ -41,7 +41,9 @@ def attempt(folder, first, last, nbytes_per_step):
         num_steps=lambda _: last,
     )
     report = RankReport(0, [], [], 0, {"wait": 1.0}, (last - first) * nbytes_per_step, 0, 0, "", 0, {1: last - first})
-    worker_totals.carry_over(folder, experiment, Outcome(1.0, [report], [], []))
+    outcome = Outcome(1.0, [report], [], [])
+    worker_totals.carry_over(folder, experiment, outcome)
+    assert (worker_totals.ESTIMATE_WARNING in outcome.warnings) == is_estimated
     assert report.staleness == {1: last}
     return report.sent_nbytes
 
@@ -49,5 +51,7 @@ def attempt(folder, first, last, nbytes_per_step):
 def test_workers_keep_their_counts_in_proportion_to_the_steps(tmp_path):
     assert attempt(tmp_path, 0, 10, 100) == 1000
     assert attempt(tmp_path, 10, 20, 300) == 4000
-    assert attempt(tmp_path, 15, 25, 100) == 3000 + 1000
-    assert attempt(tmp_path, 30, 40, 10) == 4000 + 50 + 100  # a killed coordinator has not recorded steps 26 to 30
+    assert attempt(tmp_path, 15, 25, 100, is_estimated=True) == 3000 + 1000
+    # A killed coordinator has not recorded steps 26 to 30.
+    assert attempt(tmp_path, 30, 40, 10, is_estimated=True) == 4000 + 50 + 100
+    assert attempt(tmp_path, 40, 50, 10, is_estimated=True) == 4150 + 100
