@@ -8,7 +8,7 @@ from typing import Final
 from psgdsim.base.errors import format_list, plural
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.runs.script_runs.clock import TimedRecord
-from psgdsim.runs.script_runs.stop_rules import unknown_target_warning
+from psgdsim.runs.script_runs.stop_rules import interval_warnings, unknown_target_warning
 from psgdsim.runs.script_runs.timing_notes import timing_notes
 from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
@@ -44,6 +44,7 @@ def run_notes(scenario: Scenario, record: ScriptRecord, timed: TimedRecord, mode
             "script-recording", "psgdsim.log: test_accuracy is above 1; the tools expect 0 to 1, not a percentage"
         )
     yield from with_code("renamed-columns", _metric_name_notes(record))
+    yield from interval_warnings(scenario, record)
     if warning := unknown_target_warning(scenario, timed.outcome.evals):
         yield Diagnostic("suspect-target", warning)
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from psgdsim.base.errors import name_hint
+from psgdsim.base.output.diagnostics import Diagnostic, no_effect
 from psgdsim.core.metrics.base import MetricCriterion
 from psgdsim.core.stop_rules import Schedule, StopTarget
 from psgdsim.runs.script_runs import clock
@@ -35,10 +36,30 @@ def _stop_target(scenario: Scenario) -> StopTarget | None:
 
 def eval_interval(scenario: Scenario) -> int | None:
     """Return the steps between two rows of `evals.csv`; None leaves that to the script, whose epochs are unknown."""
+    return _written_steps(scenario) or (1 if _has_loss_target(scenario) else None)
+
+
+def _written_steps(scenario: Scenario) -> int | None:
     every = scenario.evaluate.every
-    if isinstance(every, Interval) and every.unit == "step":
-        return every.count
-    return 1 if scenario.target is not None and scenario.target.metric == "train_loss" else None
+    return every.count if isinstance(every, Interval) and every.unit == "step" else None
+
+
+def _has_loss_target(scenario: Scenario) -> bool:
+    return scenario.target is not None and scenario.target.metric == "train_loss"
+
+
+def interval_warnings(scenario: Scenario, record: ScriptRecord) -> Iterator[Diagnostic]:
+    """Warn if `evaluate.every` is ignored, or if the loss of a single step decides a target."""
+    every, advice = scenario.evaluate.every, "set evaluate.every to a number of steps, such as '50 steps'"
+    if _written_steps(scenario):
+        return
+    if _has_loss_target(scenario) and "train_loss" not in tables.logged_names(record):
+        yield Diagnostic(
+            "suspect-target",
+            f"target: a script's train_loss is that of one step, so one lucky batch can decide; for a mean, {advice}",
+        )
+    elif isinstance(every, Interval) and every.count != 1:  # one epoch is the default
+        yield no_effect("evaluate.every", f"with a script, whose epochs are unknown; {advice}")
 
 
 def find_end(scenario: Scenario, record: ScriptRecord, mode: Mode) -> RunEnd:

@@ -184,3 +184,17 @@ def test_a_script_gets_the_common_warnings_but_none_about_its_stand_in_model(rec
 def test_a_killed_script_is_not_advised_to_resume(record, tmp_path):
     folder = run_record(record, tmp_path / "run").folder
     assert suggest_next_command({"status": "killed"}, folder, has_free_gradients=False) is None
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({"target": {"metric": "train_loss", "value": 0.4}}, ["target: a script's train_loss is that of one step"]),
+        ({"target": {"metric": "train_loss", "value": 0.4}, "evaluate": {"every": "2 steps"}}, []),
+        ({"evaluate": {"every": "2 epochs"}}, ["evaluate.every has no effect with a script"]),
+        ({}, []),
+    ],
+)
+def test_an_interval_that_is_not_in_steps_gets_a_warning_if_it_matters(changes, expected, record, tmp_path):
+    remarks = run_record(record, tmp_path / "run", **changes).summary["remarks"]
+    assert [remark.partition(",")[0] for remark in remarks if "evaluate.every" in remark] == expected
