@@ -19,6 +19,9 @@ from psgdsim.base.xla.jaxprs import describe_jaxpr
 PROBE_COUNTS: Final = (-1, 0, 10**9 + 7)
 """Values that are tried in place of a count: two around the start of every period, and one beyond any warm-up."""
 
+PROBE_LENGTH: Final = 10_007
+"""The entries that are added to a growing list, to see whether its length matters in later calls."""
+
 COMPILED_ONCE: Final = "but jax compiles it, so that happens once for all ranks and steps"
 
 Behaviour = Callable[[], Any]
@@ -97,9 +100,13 @@ def _clear_jit_caches() -> None:
 
 
 def _compare_with_first(root: object, behaviour: Behaviour, first: str, start: ReachableState) -> CodeImpurity | None:
-    def is_read(count: ReachableVariable, probe: int) -> bool:
-        with count.set_to(probe):
-            return _digest_or_none(behaviour) != first
+    def is_read(variable: ReachableVariable) -> bool:
+        changes = [variable.set_to(probe) for probe in PROBE_COUNTS if type(variable.value) in (int, float)]
+        for change in [*changes, *([variable.repeated(PROBE_LENGTH)] if variable.is_in_list else [])]:
+            with change:
+                if _digest_or_none(behaviour) != first:
+                    return True
+        return False
 
     current = ReachableState(root)
     draws, second = current.generator_digests(), _digest_or_none(behaviour)
@@ -108,8 +115,7 @@ def _compare_with_first(root: object, behaviour: Behaviour, first: str, start: R
     if second != first:
         changed = next(start.changed_variables(), None)
     else:
-        counts = [variable for variable in current.changed_variables() if type(variable.value) in (int, float)]
-        changed = next((count for count in counts if any(is_read(count, probe) for probe in PROBE_COUNTS)), None)
+        changed = next(filter(is_read, list(current.changed_variables())), None)
     if changed is not None:
         return CodeImpurity(f"changes the Python variable {changed.name!r}", is_draw=False)
     if second != first and (name := start.changed_array()) is not None:

@@ -74,6 +74,23 @@ class ReachableVariable(NamedTuple):
         finally:
             _set_entry(self.holder.value, self.key, before)
 
+    @property
+    def is_in_list(self) -> bool:
+        """Whether the variable is an entry of a list or deque."""
+        return isinstance(self.holder.value, list | deque)
+
+    @contextmanager
+    def repeated(self, times: int) -> Iterator[None]:
+        """Append copies of the variable to its list for the duration of a `with` block."""
+        items = self.holder.value
+        before = list(items)
+        items.extend([self.value] * times)
+        try:
+            yield
+        finally:
+            items.clear()
+            items.extend(before)
+
 
 class ReachableState:
     """A snapshot of the variables and random generators that the functions in `root` can reach.

@@ -124,3 +124,10 @@ def test_a_codec_on_the_host_must_not_share_state(body, fault):
 )
 def test_purity_check_allows_caches_seeded_draws_and_unread_counters(make, body):
     assert check_purity(make(body), UPDATE) is None
+
+
+def test_a_list_whose_length_matters_later_is_refused_and_a_log_is_not():
+    append = "log = MEMORY.setdefault('log', [])\nlog.append(x)\n"
+    check_purity(flat(on_host(own(append + "return x"))), UPDATE)
+    with pytest.raises(CodecError, match="changes the Python variable 'MEMORY'"):
+        check_purity(flat(on_host(own(append + "return x * (len(log) > 10)"))), UPDATE)
