@@ -27,6 +27,7 @@ class DataProvenance:
         filled: column -> the number of cells that were missing, and have been filled in.
         class_counts: the training and the test samples of each class, if they were counted.
         derived: a key of the data -> the facts that were taken from the samples, because the scenario lacks that key.
+        is_shuffled: whether a table's samples are in a fixed random order, instead of the file's.
     """
 
     files: dict[str, list[str]] = field(default_factory=dict)
@@ -43,6 +44,7 @@ class DataProvenance:
     filled: dict[str, int] = field(default_factory=dict, metadata=HASHED_IF_SET)
     class_counts: list[list[int]] = field(default_factory=list, metadata=NOT_HASHED)
     derived: dict[str, str] = field(default_factory=dict, metadata=NOT_HASHED)
+    is_shuffled: bool = field(default=False, metadata=NOT_HASHED)
 
     def derive(self, key: str, facts: str) -> None:
         """Record facts that were taken from the samples, although the scenario's `key` could give them."""

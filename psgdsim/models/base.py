@@ -286,6 +286,8 @@ class PreparedModelInfo:
         classes: the data's classes in the order of the saved model's outputs, if the model defines an order.
         formats_with_units: the formats whose models undo the scale of the data's target.
         server_rule: the user's code that replaces a federated server's mean.
+        unused_parameters: `() -> names` of the trained parameters that a trial pass of PyTorch does not use.
+        has_random_passes: `() -> bool`, whether PyTorch, which always gets a seed, really draws random numbers.
     """
 
     num_trained: int
@@ -307,6 +309,8 @@ class PreparedModelInfo:
     classes: tuple[str, ...] = ()
     formats_with_units: tuple[str, ...] = ()
     server_rule: ServerRule | None = None
+    unused_parameters: Callable[[], list[str]] = list
+    has_random_passes: Callable[[], bool] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
+from psgdsim.base.output.log import warn
 from psgdsim.models.hub import CONFIG
 from psgdsim.models.weights import Shapes
 
@@ -40,6 +41,9 @@ _FIXED_SETTINGS: Final = {
     "scale_attn_by_inverse_layer_idx": False,
 }
 """The settings of GPT-2 that `transformer` cannot change."""
+
+_HEAD_WIDTH: Final = 64
+"""The width of an attention head in all published sizes of GPT-2."""
 
 
 def from_gpt2(settings: dict[str, int], arrays: dict[str, Any], shapes: Shapes, folder: Path) -> dict[str, Any]:
@@ -83,6 +87,12 @@ def _convert_name(name: str) -> str:
 def _check_config(file: Path, settings: dict[str, int]) -> None:
     """Compare the settings; the number of heads does not show in any shape."""
     if not file.exists():
+        if settings["width"] != _HEAD_WIDTH * settings["heads"]:
+            warn(
+                "weights-mismatch",
+                f"model.heads: without a {CONFIG}, {settings['heads']} heads cannot be checked, but GPT-2 has one for "
+                f"every {_HEAD_WIDTH} of its width; correct it, or put the checkpoint's {CONFIG} beside the weights",
+            )
         return
     try:
         config = dict(json.loads(file.read_bytes()))

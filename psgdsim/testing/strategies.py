@@ -48,7 +48,8 @@ def check_strategy(
     `psgdsim.testing.schedules`), the run must terminate with no message lost or unread, and with `is_replicated` all
     counting ranks must end with the same bits. A run cancelled at a random time must leave nothing running. In lock
     step, timing must not change the result. A strategy that passes a state to `Node.checkpoint` must resume from
-    that state as in real mode; in lock step the resumed run must reach the same bits, also with a stateful optimizer.
+    that state as in real mode; in lock step the resumed run must reach the same bits, also with a stateful optimizer
+    or codec.
 
     Args:
         strategy: the strategy's name, or a spec with parameters such as `{"kind": "my_strategy", "fan_out": 2}`.
@@ -77,6 +78,7 @@ def check_strategy(
     if schedules.experiment.strategy.is_lock_step:
         _check_timing_invariance(schedules)
     _check_resume(schedules)
+    _check_resume_with_codec(strategy, world_size)
     if alone is not None:
         _check_single_worker(alone)
     if is_symmetric:
@@ -125,6 +127,17 @@ def _check_resume(schedules: RandomSchedules) -> None:
     if flaw is not None and find_resume_problem(with_momentum, ()) is not None:  # it rejects stateful optimizers
         flaw = find_resume_problem(experiment, (2, 3))
     _assert_law(flaw is None, "it resumes from the state that it saves", flaw)
+
+
+def _check_resume_with_codec(strategy: Spec, world_size: int) -> None:
+    codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.5}}
+    try:
+        experiment = RandomSchedules.of(strategy, world_size, codec=codec, max_steps=5).experiment
+    except PsgdsimError:  # it refuses this codec
+        return
+    flaw = find_resume_problem(experiment, (2, 3))
+    if flaw is not None and find_resume_problem(experiment, ()) is None:  # else it cannot run with this codec at all
+        _assert_law(False, "it saves its codec's state", f"with error feedback and {flaw}")
 
 
 @functools.cache

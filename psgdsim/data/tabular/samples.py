@@ -36,10 +36,11 @@ def choose_samples(encoded: EncodedTable, test_share: float, window: int | None,
     encoded.source.drop(no_target_reason(encoded.target), len(encoded.matrix) - len(kept))
     kept = _sort_by_time(encoded, kept, may_sort=window is not None) if is_series else kept
     groups, is_held_out = _row_groups(encoded)[kept], kept >= encoded.num_train
+    encoded.source.is_shuffled = not (window or is_series or is_held_out.any())
     if window:
         order, sources = _window_samples(2 * groups + is_held_out, window)
     else:
-        order, sources = _single_row_samples(len(kept), in_order=is_series or bool(is_held_out.any()))
+        order, sources = _single_row_samples(len(kept), in_order=not encoded.source.is_shuffled)
     train, test = _split_train_test(order, is_held_out, test_share)
     if not len(train):
         rows = f"more than {window} rows" if window else "rows"

@@ -24,7 +24,7 @@ from psgdsim.base.xla import plugins
 from psgdsim.models.base import Facts, Model, ModelContext, PreparedModelInfo, Setup, StateMode
 from psgdsim.models.host import HostExecutor, is_only_checking
 from psgdsim.models.modules import Predict, loss_and_accuracy
-from psgdsim.models.pytorch import calls, cpu_redirect, devices, losses
+from psgdsim.models.pytorch import calls, cpu_redirect, devices, losses, trial_passes
 from psgdsim.models.pytorch.bridge import JaxTorchBridge, abstract_array
 from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.direct import make_direct_calls
@@ -104,7 +104,7 @@ def _build_model(
                 model = fit(model, network)
                 _check_outputs(model, network)
             if code.optimizer is not None:
-                create_optimizers(code.optimizer, network.module, 1.0)
+                network.warnings += create_optimizers(code.optimizer, network.module, 1.0).mode_warnings()
         host = _make_executor(network)
     except PsgdsimError:
         raise
@@ -276,6 +276,10 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
         with device_context(), torch_scope(0, network.device), network.use_tensors({}):
             return count_multiplications(network.module, network.trained, lambda: network.probe(is_training=False))
 
+    def run_trial(trial: Callable[[TorchNetwork], Any]) -> Any:
+        with device_context():
+            return trial(network)
+
     trained, total = (sum(param.numel() for param in group.values()) for group in (network.trained, network.parameters))
     notes = (*network.notes, _device_line(network, host))
     writers = {name: writer(write) for name, write in network.writers().items()}
@@ -283,7 +287,12 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
         trained, total - trained, notes, writers, is_opaque=True, module=module, host=host, work=work
     )
     return replace(
-        info, frozen=network.frozen_arrays, classes=network.classes, formats_with_units=network.formats_with_units
+        info,
+        frozen=network.frozen_arrays,
+        classes=network.classes,
+        formats_with_units=network.formats_with_units,
+        unused_parameters=functools.partial(run_trial, trial_passes.unused_parameters),
+        has_random_passes=functools.partial(run_trial, trial_passes.has_random_passes),
     )
 
 

@@ -37,6 +37,15 @@ class UserOptimizers(NamedTuple):
             raise ValueError(f"expected one optimizer and at most one scheduler; got {got}")
         return self.optimizers[0], next(iter(self.schedulers), None)
 
+    def mode_warnings(self) -> list[str]:
+        """Return a warning for each optimizer that has a mode for evaluations, as schedule-free ones have."""
+        return [
+            f"{type(optimizer).__name__}.eval() is never called, so a schedule-free optimizer is not evaluated at its "
+            "average; the scenario's optimizer schedule_free is"
+            for optimizer in self.optimizers
+            if callable(getattr(optimizer, "eval", None))
+        ]
+
     def step(self, backward: Callable[[], Tensor]) -> Tensor:
         """Step all optimizers, given a function that computes the gradient; return the loss."""
         first, *others = self.optimizers

@@ -15,6 +15,9 @@ from psgdsim.models.pytorch.tensors import Tensor, channels_first, to_tensor, to
 _BILINEAR: Final = 2
 """Pillow's number for this filter."""
 
+_OVERSHOOT: Final = 0.2
+"""How far bicubic resizing may take a pixel beyond 0 or 1."""
+
 
 class ImagePreprocessor:
     """Brings images into the form that a checkpoint was trained on; the whole image is resized, never cropped."""
@@ -35,6 +38,20 @@ class ImagePreprocessor:
         if len(self._moments) == 2:
             steps.append("normalised from [0, 1]")
         self.notes = [f"images are {' and '.join(steps)}; preprocess: false leaves them as they are"] if steps else []
+
+    def scale_warnings(self, problem: ModelContext) -> list[str]:
+        """Return a warning if the checkpoint's normalisation gets pixels that are not from 0 to 1."""
+        if len(self._moments) != 2:
+            return []
+        (shift, scale), pixels = problem.pixel_moments, np.asarray(problem.inputs)
+        is_standardized = np.any(shift) or np.any(np.not_equal(scale, 1))
+        is_made_up = problem.first_trial_id > 0
+        if not is_standardized and (is_made_up or np.allclose(pixels, pixels.clip(0, 1), atol=_OVERSHOOT)):
+            return []
+        return [
+            "the checkpoint's normalisation expects pixels from 0 to 1, but the data has scaled them otherwise; remove "
+            "that scaling, such as data.standardize, or set model.preprocess: false"
+        ]
 
     def preprocess(self, images: Tensor) -> Tensor:
         """Convert `(samples, channels, height, width)`; grey images are repeated in each channel."""

@@ -1,0 +1,106 @@
+"""Warnings about users' codecs, strategies, tables and checkpoints; each has a case that stays silent."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from builders.scenarios import small_scenario
+
+from psgdsim.base.output.log import messages_to
+from psgdsim.codecs import Codec, register_codec
+from psgdsim.models.gpt2 import from_gpt2
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
+from psgdsim.scenario.warnings.rules import warnings_before
+from psgdsim.strategies import Strategy, register_strategy
+from psgdsim.testing import check_strategy
+
+
+def said(**changes):
+    return " ".join(warnings_before(build(from_dict(small_scenario(**changes)))))
+
+
+@register_codec("warned_wrapper")
+def _wrapper(codec: Codec, *, keeps: bool = False) -> Codec:
+    def encode(update, state, key):
+        return codec.encode(update, state, key)
+
+    return replace(codec, encode=encode) if keeps else Codec(codec.init, encode, codec.decode)
+
+
+@pytest.mark.parametrize(
+    ("inner", "keeps", "lost"),
+    [
+        ({"kind": "top_k", "index_coding": "auto"}, False, "pack=inner.pack, unpack=inner.unpack"),
+        ({"kind": "power_sgd"}, False, "is_structured=inner.is_structured, is_oriented=inner.is_oriented"),
+        ({"kind": "top_k", "index_coding": "auto"}, True, ""),
+        ({"kind": "top_k"}, False, ""),
+    ],
+)
+def test_a_wrapper_that_drops_properties_of_its_inner_codec_gets_a_warning(inner, keeps, lost):
+    codec = {"kind": "warned_wrapper", "codec": inner, "keeps": keeps}
+    text = said(codec=codec, strategy={"kind": "all_reduce", "algorithm": "broadcast"})
+    assert text.partition("Codec(..., ")[2].removesuffix(")") == lost
+
+
+@register_strategy("warned_masks")
+def _masks(*, has_draws: bool = False) -> Strategy:
+    async def fresh(node, task):
+        await node.compute(task.gradients, [], [task.blocks(3).ids(1, 0)], *task.draws(1))
+
+    async def fixed(node, task):
+        await node.compute(task.gradients, [], [task.blocks(3).ids(1, 0)])
+
+    return Strategy(fresh if has_draws else fixed)
+
+
+@pytest.mark.parametrize(
+    ("dropout", "batch_size", "has_draws", "is_said"),
+    [(0.5, 1, False, True), (0.5, 1, True, False), (0.5, 16, False, False), (0.0, 1, False, False)],
+)
+def test_a_strategy_that_repeats_dropout_masks_gets_a_warning(dropout, batch_size, has_draws, is_said):
+    strategy = {"kind": "warned_masks", "has_draws": has_draws}
+    text = said(model={"kind": "mlp", "dropout": dropout}, batch_size=batch_size, strategy=strategy)
+    assert ("append *task.draws(step)" in text) == is_said
+
+
+@pytest.mark.parametrize("in_order", [False, True])
+def test_contiguous_blocks_of_a_shuffled_table_get_a_warning(in_order, tmp_path):
+    (tmp_path / "t.csv").write_text("x,y\n" + "".join(f"{i * i % 7 / 2},{i % 2}\n" for i in range(40)))
+    data = {"kind": "table", "path": str(tmp_path / "t.csv"), "target": "y", "in_order": in_order}
+    assert ("set data.in_order: true" in said(data=data | {"partition": {"kind": "contiguous"}})) != in_order
+    assert "in_order" not in said(data=data)
+
+
+@pytest.mark.parametrize(("heads", "is_said"), [(4, True), (12, False)])
+def test_unusual_heads_of_a_gpt2_without_a_configuration_get_a_warning(heads, is_said, tmp_path):
+    shapes, lines = {"blocks.0.attention.input_bias": (1,), "tokens": (2, 768)}, []
+    with messages_to(lines.append):
+        from_gpt2({"width": 768, "depth": 1, "heads": heads}, {"wte.weight": np.zeros((2, 768))}, shapes, tmp_path)
+    assert any("heads cannot be checked" in line for line in lines) == is_said
+
+
+@register_strategy("warned_codec_state")
+def _codec_state(*, saves: bool) -> Strategy:
+    async def worker(node, task):
+        state = await node.compute(task.init, 0, None)
+        encoder = decoder = await node.compute(task.init_codec, state.params)
+        state, saved = await node.restore((state, encoder))
+        encoder = saved if saves else encoder
+        for step in task.steps():
+            _, [gradient] = await node.compute(task.gradients, [state.params], [task.blocks(1).ids(step, 0)])
+            payload, encoder = await node.compute(task.encode, gradient, encoder, 0, step)
+            update, decoder = await node.compute(task.decode, payload, decoder, gradient)
+            state = await node.compute(task.apply, state, update)
+            if not await node.checkpoint(step, [state.params], (state, encoder)):
+                return
+
+    return Strategy(worker)
+
+
+def test_check_strategy_finds_a_forgotten_codec_state():
+    check_strategy({"kind": "warned_codec_state", "saves": True}, world_size=1, num_schedules=1)
+    with pytest.raises(AssertionError, match="it saves its codec's state"):
+        check_strategy({"kind": "warned_codec_state", "saves": False}, world_size=1, num_schedules=1)
