@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.output.log import logger
 
 
 def dashboard(
@@ -26,8 +27,10 @@ def dashboard(
     """
     if not folder.is_dir():
         raise PsgdsimError(f"{folder}: no such folder; expected one that runs are written to")
-    from psgdsim.report.html.server import DashboardServer
+    from psgdsim.report.html.server import DashboardServer, exposure_warning
 
     with DashboardServer(folder, host, port) as server:
+        if warning := exposure_warning(str(server.server_address[0])):
+            logger.warning(warning)
         typer.echo(server.address)
         server.serve_forever()

@@ -42,8 +42,9 @@ def table(plan: PlanStandings) -> list[list[str]]:
 def table_caption(plan: PlanStandings) -> str:
     """Return the caption of `table`."""
     return (
-        f"steps: guessed from small models, relative to those of {plan.baseline}; further columns: the simulated "
-        f"{plan.objective} of a step, and in brackets the relative steps at which the candidate breaks even"
+        f"steps: guessed from small models, relative to those of {plan.baseline}; rounds: one step each without a "
+        f"period; further columns: the simulated {plan.objective} of a step, and in brackets the relative steps at "
+        "which the candidate breaks even"
     )
 
 
@@ -106,4 +107,5 @@ def extra_csv_columns(plan: PlanStandings, method: str, index: int) -> dict[str,
         "break_even": plan.break_even(method, index) if has_baseline else None,
         "steps_ratio_low": low,
         "steps_ratio_high": high,
+        "estimated_time_s": plan.cost(plan.points[index][method], index, "time"),
     }

@@ -204,6 +204,16 @@ def metric_over(result: StoredRun, metric: str, x: Quantity) -> tuple[np.ndarray
     return progress.cumulative_bytes(result, steps, times) / 1e6, values
 
 
+def untraced_notes(results: Iterable[StoredRun]) -> list[str]:
+    """Return a note if `metric_over` has to estimate the bytes and samples of any of the runs."""
+    if all(_traced_rank_mask(result.steps) is None for result in results):
+        return []
+    return [
+        "with trace: off, the bytes and samples before a run's end are estimated from one rank's pace; "
+        "trace: steps counts them"
+    ]
+
+
 def _metric_vs_epsilon(result: StoredRun, steps: np.ndarray, values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the epsilon and the metric's value at each step that was evaluated with a finite epsilon."""
     evaluated, _, epsilons = _evaluation_series(result, EPSILON_COLUMN)

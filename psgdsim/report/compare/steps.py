@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from psgdsim.compat.summaries import former_step
@@ -18,6 +18,9 @@ STEADY_RATE: Final = "steady samples/s"
 
 NOTABLE_DIFFERENCE: Final = 1e-3
 """The relative difference between a steady step and a run's mean step that is worth a note."""
+
+NOTABLE_SHORTFALL: Final = 0.1
+"""The share of a run's steps that its last round must lack to be worth a note."""
 
 _UNSTEADY_REASONS: Final = {
     "disturbed": "with faults, changes or timed checkpoints; a longer run meets others",
@@ -65,6 +68,21 @@ def ranking_measure(runs: Sequence[StoredRun]) -> str:
     if len(sizes) <= 1:
         return STEP_TIME
     return STEADY_RATE if _has_steady_speedup(runs) else "rows/s"
+
+
+def short_round_notes(runs: Iterable[StoredRun]) -> Iterator[str]:
+    """Yield a note if a last round that `max_steps` cuts short adds much to a run's exchanges."""
+    for run in runs:
+        data, steps = scenario_data(run.folder), run.summary["steps"]
+        period = data.get("strategy", {}).get("period")
+        if not (isinstance(period, int) and steps and steps == data.get("max_steps")):
+            continue
+        if (rounds := math.ceil(steps / period)) * period > (1 + NOTABLE_SHORTFALL) * steps:
+            yield (
+                f"max_steps ({steps}) cuts the last round of strategy.period ({period}) short, but its exchange counts "
+                f"in full, so throughput and speed-up are too low; set max_steps={rounds * period}"
+            )
+            return
 
 
 def step_notes(runs: Sequence[StoredRun]) -> Iterator[str]:

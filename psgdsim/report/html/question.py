@@ -58,6 +58,7 @@ class ReportOptions(NamedTuple):
             yield f"The target is {whose} (--target)." if self.stops_runs(runs) else _DEFAULT_TARGET_NOTE
         if self.best_of:
             yield f"Each setting is shown at its best {self.best_of} (--best-of)."
+            yield "That choice uses the same seeds as the ranking, so confirm a narrow win with new seeds."
         if self.by:
             yield f"Settings are ranked within each {' and '.join(split_keys(self.by))} (--by)."
 

@@ -30,6 +30,16 @@ _HEADERS: Final = {
 }
 
 
+def exposure_warning(address: str) -> str | None:
+    """Return a warning if other machines can reach a server that is bound to an IP address."""
+    if ipaddress.ip_address(address).is_loopback:
+        return None
+    return (
+        f"--host: the connection to {address} is not encrypted, so anyone who can read the traffic sees the token; "
+        "prefer an ssh tunnel to 127.0.0.1"
+    )
+
+
 class DashboardServer(ThreadingTCPServer):
     """Serves the dashboard of a folder to any client that has the token; port 0 selects a free port.
 
