@@ -16,7 +16,7 @@ compute: {kind: constant, time: 1 s}
 faults:
   - {kind: crash, mtbf: 12 h, mttr: 20 min}     # or use a recorded trace: {kind: availability, path: us-east-2b_v100_1.json}
 checkpoint: {every: 10 min, write_rate: 200 MB/s, read_rate: 200 MB/s}
-real: {startup_time: 30 s}
+real: {startup_time: 30 s, join_timeout: 1 d}
 trace: "off"
 max_time: 6 h
 sweep:

@@ -38,6 +38,7 @@ from psgdsim.runs.sweeps.dask_tasks import RUNNING_FOLDER
 from psgdsim.runs.sweeps.executors import SweepExecutor, choose_executor, use_executor
 from psgdsim.runs.sweeps.fixed_seeds import fixed_seed_notes
 from psgdsim.runs.sweeps.host_groups import estimate_concurrency, next_job
+from psgdsim.runs.sweeps.ignored_axes import refuse_ignored_axes
 from psgdsim.runs.sweeps.machine_shares import assign_shares
 from psgdsim.runs.sweeps.plan import (
     ScenarioSource,
@@ -147,6 +148,7 @@ def sweep(
         full_source = SourceWithObjects.of_call(source, model, data)
         axes = parse_axes(settings, overrides, grid)
         planned, refused = plan(full_source, axes, seeds, mode, machines)
+        refuse_ignored_axes(planned, mode)
         folder = Path("runs") / f"{file_stem(planned[0].resolved.name)}-sweep" if out is None else Path(out)
         for setting, reason in refused:
             log_progress(f"left out: {outcome.format_setting(setting)}: {reason}")

@@ -98,6 +98,11 @@ class GroupClockCluster:
         for queue in self._fault_queues:
             queue.begin_step(step, ranks, times)
 
+    @property
+    def triggered_faults(self) -> frozenset[int]:
+        """See `Outcome.triggered_faults`."""
+        return frozenset(source for queue in self._fault_queues for source in queue.triggered)
+
     def next_fault_step(self, after: int) -> float:
         """Return the next step at whose start a fault is due."""
         return min(queue.next_step(after) for queue in self._fault_queues)

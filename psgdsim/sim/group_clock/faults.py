@@ -50,6 +50,7 @@ class _FaultQueue:
     def __init__(self, experiment: Experiment, is_relevant: Callable[[Fault], object]) -> None:
         self._faults = experiment.faults
         self._heap: list[_FaultOccurrence] = []
+        self.triggered: set[int] = set()  # the faults that a step has triggered
         self._upcoming: dict[tuple[int, int], Iterator[Outage]] = {}
         self._at_step: dict[int, list[tuple[int, int]]] = defaultdict(list)
         for source, fault in enumerate(self._faults):
@@ -89,6 +90,7 @@ class _FaultQueue:
     def begin_step(self, step: int, ranks: Ints, times: Floats) -> None:
         for occurrence in list(self.due_in(step, ranks, times)):
             self._at_step[step].remove((occurrence.source, occurrence.rank))
+            self.triggered.add(occurrence.source)
             heapq.heappush(self._heap, occurrence)
 
 

@@ -211,6 +211,7 @@ class GroupClockRun:
         outcome.dropped_network_events = cluster.links.event_log.num_dropped
         outcome.timeline_end = cluster.timeline.budget.timeline_end
         outcome.membership = self._members.history
+        outcome.triggered_faults = cluster.triggered_faults
         if self._servers:
             outcome.links, outcome.link_bins = self._servers[0].link_results()
         elif keeps_series:

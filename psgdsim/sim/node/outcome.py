@@ -46,6 +46,7 @@ def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
         timeline_end=run.cluster.timeline_budget.timeline_end,
         membership=run.members.history,
         downtimes=list(run.cluster.downtimes),
+        triggered_faults=frozenset(run.faults.triggered),
         ways=_fast_path_names(run),
     )
     models = run.members.leader.models

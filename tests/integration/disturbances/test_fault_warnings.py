@@ -20,8 +20,8 @@ def slow(rank, at_step):
     return {"kind": "slow", "rank": rank, "at_step": at_step, "factor": 2}
 
 
-def skipped(engine, strategy, faults):
-    given = scenario(strategy, faults=faults, max_steps=12, **SIZED)
+def skipped(engine, strategy, faults, **changes):
+    given = scenario(strategy, faults=faults, max_steps=12, **SIZED, **changes)
     lines = [line for line in warnings_after(build(from_dict(given)), engine(given)) if "never happened" in line]
     return [int(i) for i in re.findall(r"faults\.(\d+)", "".join(lines))]
 
@@ -46,3 +46,11 @@ def test_a_fault_of_a_worker_that_a_server_has_dropped_is_skipped():
 def test_one_group_of_all_ranks_cannot_survive_a_loss(settings, is_warned):
     lines = warnings_before(build(from_dict(scenario(spec("diloco", **settings), faults=[], **SIZED))))
     assert any("all 4 ranks form one group, so any loss ends the run" in line for line in lines) == is_warned
+
+
+@pytest.mark.parametrize("engine", [by_group_clock, by_messages])
+def test_a_fault_is_skipped_after_a_restart_or_a_timed_loss_in_its_round(engine):
+    crash = {"kind": "crash", "rank": 1, "at": "45 ms", "restart_after": "1 s"}
+    faults = [crash, slow(1, 4), slow(0, 4), slow(1, 1000)]
+    assert skipped(engine, {"kind": "all_reduce"}, faults, checkpoint={"every": "2 steps"}) == [3]
+    assert skipped(engine, spec("diloco", period=8), faults) == [1, 3]
