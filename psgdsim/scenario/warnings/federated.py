@@ -31,6 +31,6 @@ def repeated_rounds_warning(experiment: Experiment, outcome: Outcome) -> str | N
     if not (is_resumed_real or outcome.restarts):
         return None
     return (
-        "strategy.privacy: epsilon leaves out the rounds after a checkpoint that the run has repeated, with the same "
-        "noise but perhaps other clients; it holds only if the models of the first attempt stay secret"
+        "strategy.privacy: if the run has repeated rounds after its checkpoint, they had the same noise but perhaps "
+        "other clients; epsilon then holds only if those rounds' earlier models stay secret"
     )
