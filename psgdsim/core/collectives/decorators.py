@@ -6,7 +6,9 @@ import functools
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar, cast
 
+from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.output.log import warn
 from psgdsim.base.state.copies import frozen_copy, frozen_payload
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.core.collectives.base import FROM_VECTORS, VECTORS
@@ -17,15 +19,30 @@ Operation = TypeVar("Operation", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _LISTS_OF_RANKS: Final = ("ranks", "senders")
 
+_INT32_LIMIT: Final = 2**31
+
 
 def payload_collective(operation: Operation) -> Operation:
     """Decorate a collective that passes payloads on; a user's program gets copies, even of its own payload."""
     return _copy_user_arguments(operation, frozen_payload)
 
 
-def vector_collective(operation: Operation) -> Operation:
-    """Decorate a collective that cuts or adds vectors; the vector of a user's program is copied once."""
+def cutting_collective(operation: Operation) -> Operation:
+    """Decorate a collective that cuts a vector; the vector of a user's program is copied once."""
     return _copy_user_arguments(operation, _freeze_and_narrow)
+
+
+def vector_collective(operation: Operation) -> Operation:
+    """Like `cutting_collective`, for a collective that adds vectors."""
+    copying = cutting_collective(operation)
+
+    @functools.wraps(operation)
+    def call(node: Node, *arguments: Any, **settings: Any) -> Coroutine[Any, Any, Any]:
+        if type(node) is CopyingNode:
+            _warn_of_overflow(node.world_size, (arguments, settings.get("vector")))
+        return copying(node, *arguments, **settings)
+
+    return cast(Operation, call)
 
 
 def pytree_collective(operation: Operation) -> Operation:
@@ -68,7 +85,28 @@ def _narrow_dtype(leaf: Array) -> Array:
     if not isinstance(leaf, np.ndarray | np.generic | int | float):
         return leaf
     array = np.asarray(leaf)
-    return array.astype(jax.dtypes.canonicalize_dtype(array.dtype), copy=False)
+    narrow = array.astype(jax.dtypes.canonicalize_dtype(array.dtype), copy=False)
+    if array.dtype.kind in "iu" and narrow is not array and (wrapped := array[narrow != array]).size:
+        raise ProgramError(
+            f"this collective sends integers as {narrow.dtype}: expected values that fit; got {wrapped[0]}. Exchange "
+            "them with all_gather, which keeps 64 bits"
+        )
+    return narrow
+
+
+def _warn_of_overflow(world_size: int, tree: PyTree) -> None:
+    """Warn if the sum of a narrowed integer would wrap, were it as large on all ranks."""
+    for leaf in jax.tree.leaves(tree):
+        if not (isinstance(leaf, int) or str(getattr(leaf, "dtype", "")).endswith("int64")):
+            continue
+        largest = np.abs(np.asarray(frozen_copy(leaf), float)).max(initial=0)
+        if largest < _INT32_LIMIT <= largest * world_size:  # larger ones are refused
+            warn(
+                "replaced-setting",
+                "strategy: a collective sums 64-bit integers in 32 bits, and these are large enough to overflow; "
+                "exchange them with all_gather, and add them in numpy",
+                "strategy",
+            )
 
 
 def _copy_user_arguments(operation: Operation, freeze: Callable[[Payload], Payload]) -> Operation:

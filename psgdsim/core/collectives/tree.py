@@ -10,7 +10,7 @@ from typing import Any
 
 from psgdsim.base.types import Array, Payload
 from psgdsim.core.collectives.base import ADD, CUT, JOIN, CollectiveGroup, Ranks
-from psgdsim.core.collectives.decorators import payload_collective, unsplit_pytree_collective, vector_collective
+from psgdsim.core.collectives.decorators import cutting_collective, payload_collective, unsplit_pytree_collective
 from psgdsim.core.collectives.ring import ring_all_gather
 from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
@@ -76,7 +76,7 @@ async def broadcast(
     return payload
 
 
-@vector_collective
+@cutting_collective
 async def scatter_broadcast(
     node: Node, vector: Array, *, tag: str, root: int | None = None, ranks: Ranks | None = None
 ) -> Any:

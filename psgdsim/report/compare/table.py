@@ -23,7 +23,14 @@ from psgdsim.report.compare.resolution import is_unresolved, resolution_warnings
 from psgdsim.report.compare.speedup import baseline_warnings, baselines_by_mode, runs_in_mode, speedup_measure
 from psgdsim.report.compare.statistics import MEASURES, Interval, cost_to_target, mean_interval, summary_number
 from psgdsim.report.compare.step_sizes import step_size_warnings
-from psgdsim.report.compare.steps import STEP_MEASURES, STEP_TIME, UTILISATION, is_untrained, step_notes
+from psgdsim.report.compare.steps import (
+    STEP_MEASURES,
+    STEP_TIME,
+    UTILISATION,
+    is_untrained,
+    short_round_notes,
+    step_notes,
+)
 from psgdsim.report.large_models import metrics_owner, model_warnings
 from psgdsim.report.metrics import (
     LOSSES,
@@ -36,6 +43,7 @@ from psgdsim.report.metrics import (
     metric_value,
     require_metric,
     scenario_target,
+    untraced_notes,
 )
 from psgdsim.report.personal import default_metric, personal_warnings
 from psgdsim.runs.results import StoredRun
@@ -303,6 +311,10 @@ def _comparison_warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanki
         yield from with_code("no-baseline", baseline_warnings(runs))
     if ranking.metric is None and all(is_untrained(run.result) for run in runs):
         yield from with_code("comparison-method", step_notes([run.result for run in runs]))
+    elif ranking.target is None:
+        yield from with_code("comparison-method", short_round_notes(run.result for run in runs))
+    else:
+        yield from with_code("comparison-method", untraced_notes(run.result for run in runs))
     yield from with_code("personal-models", personal_warnings([run.result for run in runs], ranking.metric))
     yield from model_warnings(run.result.summary for run in runs)
     if ranking.target is None and len(ranking.ranked) > 1 and (stop := scenario_target(run.result for run in runs)):

@@ -29,6 +29,7 @@ from psgdsim.report.compare.groups import (
 from psgdsim.report.compare.plans import single_plan_listing
 from psgdsim.report.compare.ranking import GroupRanking, key_as_swept, split_groups
 from psgdsim.report.compare.speedup import baseline_warnings, is_scaling
+from psgdsim.report.compare.steps import short_round_notes
 from psgdsim.report.compare.table import parse_grouping_keys, resolve_options
 from psgdsim.report.personal import default_metric
 from psgdsim.report.plots import panels
@@ -149,6 +150,7 @@ def plot(
     with printed_messages():
         seed_groups = _select_best_groups(reading, tuned, metric, target) if tuned else group_runs(reading.runs)
         parts = split_groups(seed_groups, within)
+        _log_estimates(reading.runs, kind, x)
         if kind == "speedup":
             parts = _speedup_panels(parts, ungroup_runs(seed_groups, *tuned, *within))
     request = PlotOptions(
@@ -164,6 +166,16 @@ def plot(
     if out is not None:
         save_plot(axes, Path(out))
     return axes
+
+
+def _log_estimates(runs: Sequence[LabelledRun], kind: str, x: str | None) -> None:
+    """Log why the plotted numbers are not exact, if they are not."""
+    results = [run.result for run in runs]
+    notes = [*short_round_notes(results)] if kind in ("speedup", "throughput") else []
+    if (x or CURVE_KINDS.get(kind)) in ("bytes", "samples"):
+        notes += metrics.untraced_notes(results)
+    for note in with_code("comparison-method", notes):
+        logger.info(note)
 
 
 def _parse_until(until: float | str | None) -> float | None:

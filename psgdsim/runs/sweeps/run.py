@@ -205,6 +205,7 @@ class RunJobs:
         reusable = session.find_reusable(folder, mode, planned, is_quiet=is_silent)
         for line in session.reuse_lines(len(planned)) if reusable.reused else ():
             log(line)
+        session.warn_of_other_machines(self.hosts)
         missing = [job for job in reusable.jobs if job.name not in reusable.reused]
         workers = assign_shares(session.workers, missing, mode, log) if session.is_local else session.workers
         return _run_missing(mode, folder, workers, self.hosts, reusable, is_quiet=is_silent, on_done=self.on_done)
