@@ -7,6 +7,7 @@ from psgdsim.base.lazy import jax, np
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
+from psgdsim.scenario.warnings.lossy_gossip import lossy_gossip_kind
 from psgdsim.scenario.warnings.slow_broadcast import broadcast_may_be_slow
 
 
@@ -25,6 +26,7 @@ def is_needed(scenario: Scenario) -> bool:
         and not (scenario.target or evaluate.metrics or evaluate.per_worker or evaluate.keep_best)
         and not (strategy.check_task or strategy.needs.plain_ring or scenario.plugins or scenario.timed_as)
         and not scenario.strategy.parameters.get("drop_last")
+        and not (lossy_gossip_kind(scenario) or (strategy.steps.has_epochs and scenario.epochs))
         and all(spec.build().outages is None for spec in scenario.faults)
         and all(spec.part.is_built_in for spec in parts)
         and not (scenario.codec.build().is_structured or scenario.optimizer.build().is_structured)

@@ -44,6 +44,7 @@ from psgdsim.scenario.cluster.relay import relay_warnings
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.user_parts import with_all_plugins
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
+from psgdsim.scenario.warnings.ring_latencies import emulated_chunk_warnings
 from psgdsim.scenario.warnings.rules import warnings_before
 
 DISK_RATE_WARNING: Final = "checkpoint.write_rate and read_rate have no effect in emulation, which uses the real disk"
@@ -141,6 +142,7 @@ class StrategyWorkload(Workload):
             yield no_effect(key, f"in real mode: {NULL_IN_REAL_MODE[key]}")
         if self.scenario.strategy.build().models.shard is not None:
             yield Diagnostic("no-effect", SHARD_WARNING, "strategy.shard")
+        yield from emulated_chunk_warnings(self.scenario)
         if real.collectives != "tcp":
             yield Diagnostic("modelled-bytes", ENGINE_WARNING.format(engine=real.collectives))
         if real.emulate != "none" and checkpoint and (checkpoint.write_rate or checkpoint.read_rate):

@@ -41,7 +41,7 @@ from psgdsim.scenario.building.custom_training import (
     check_own_code,
     custom_training_lines,
 )
-from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
+from psgdsim.scenario.building.device_memory import DeviceMemory, worker_memory
 from psgdsim.scenario.building.flops import BatchTimeReason, resolve_flops_by_size
 from psgdsim.scenario.building.initial_metadata import task_metadata
 from psgdsim.scenario.building.memory import check_memory
@@ -144,7 +144,7 @@ class Experiment:
     @cached_property
     def memory(self) -> DeviceMemory:
         """The memory on a worker's device, for the model that sets the clock."""
-        return device_memory(self.clock_task, self.strategy.models.shard, self.world_size)
+        return worker_memory(self.scenario, self.clock_task)
 
     @property
     def has_stand_ins(self) -> bool:

@@ -16,6 +16,7 @@ from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.report.compare import groups
+from psgdsim.report.compare.free_work import free_work_remarks
 from psgdsim.report.compare.plans import PLAN_ORDER_NOTE
 from psgdsim.report.compare.privacy import has_different_budgets, spent_epsilon
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking, Measure, split_groups, varying_keys
@@ -317,6 +318,8 @@ def _comparison_warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanki
         yield from with_code("comparison-method", untraced_notes(run.result for run in runs))
     yield from with_code("personal-models", personal_warnings([run.result for run in runs], ranking.metric))
     yield from model_warnings(run.result.summary for run in runs)
+    if ranking.reading.plan is None:  # a plan states its own assumptions
+        yield from free_work_remarks([run.result for run in runs])
     if ranking.target is None and len(ranking.ranked) > 1 and (stop := scenario_target(run.result for run in runs)):
         metric, target = stop
         flags, arguments = f"--target {target:g}", f"target={target:g}"

@@ -20,6 +20,7 @@ from psgdsim.core.trace import TraceEvent
 from psgdsim.report.explain.segments import PathSegment, to_nanoseconds
 from psgdsim.scenario.disturbances.changes import PacketLoss
 from psgdsim.scenario.disturbances.link_rows import links_matching
+from psgdsim.sim.network.paths import is_between_devices
 from psgdsim.topologies.base import Topology, route_between_ranks
 
 Route = tuple[int, ...]
@@ -120,7 +121,8 @@ class TcpLimits:
 
     def _window_seconds(self, route: Route, nbytes: int, on_links: float) -> tuple[float, float]:
         """Return a message's time at the largest window, and the most that slow start can add [s]."""
-        tcp, latency = self._tcp, self._topology.latency(route)
+        tcp = TcpModel() if is_between_devices(self._topology, route) else self._tcp
+        latency = self._topology.latency(route)
         num_windows = nbytes / tcp.goodput / (tcp.largest_window or math.inf)
         num_pauses = nbytes / (tcp.pause_every or math.inf)
         num_doublings = math.log2(1 + nbytes / tcp.first_window) if tcp.slow_start else 0.0

@@ -9,7 +9,7 @@ from typing import Final
 
 from psgdsim.base.errors import format_list, join_with_and
 from psgdsim.base.grouping import group_pairs
-from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.parts.aliases import PartPreset
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.sweeps.outcome import format_setting
@@ -17,6 +17,7 @@ from psgdsim.runs.sweeps.plan import SweepJob
 from psgdsim.scenario.reading.presets import matching_presets
 from psgdsim.scenario.schema import TIME_KEYS
 from psgdsim.scenario.sweep import distinguishing_keys
+from psgdsim.scenario.warnings.changed_batch import free_samples_warning
 from psgdsim.strategies.base import strategies
 
 MAX_WARNINGS: Final = 3
@@ -26,7 +27,9 @@ MAX_WARNINGS: Final = 3
 def row_warnings(jobs: Sequence[SweepJob], folder: Path) -> list[Diagnostic]:
     """Return the warnings about a sweep's ended jobs."""
     kinds = _duplicate_rows(jobs, folder), _misnamed_rows(jobs)
-    return [Diagnostic("same-experiment", line) for lines in kinds for line in [*dict.fromkeys(lines)][:MAX_WARNINGS]]
+    same = [Diagnostic("same-experiment", line) for lines in kinds for line in [*dict.fromkeys(lines)][:MAX_WARNINGS]]
+    free_samples = free_samples_warning((folder / job.name, read_summary(folder / job.name)) for job in jobs)
+    return [*same, *with_code("unfair-comparison", [free_samples])]
 
 
 def _duplicate_rows(jobs: Sequence[SweepJob], folder: Path) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Warnings about faults, restarts and real runs."""
+"""Warnings about a run's restarts, waits and availability traces."""
 
 from __future__ import annotations
 
@@ -76,8 +76,6 @@ def _unlimited_waits(experiment: Experiment, outcome: Outcome) -> Iterator[float
             yield change.recover_s
         members = change.members
 
-
-CHECKS_BEFORE: Final[dict[Callable[[Experiment], str | None], str]] = {}
 
 CHECKS_AFTER: Final[dict[Callable[[Experiment, Outcome], str | None], str]] = {
     _free_restarts: "uncertain-time",

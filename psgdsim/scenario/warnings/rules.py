@@ -370,7 +370,6 @@ CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
     lossy_gossip_warning: "not-learning",
     epochs_as_rounds_warning: "replaced-setting",
     **own_code.CHECKS_BEFORE,
-    **recovery.CHECKS_BEFORE,
 }
 """Checks before a run, with their codes. Each returns a warning that names the key and the fix, or None."""
 
