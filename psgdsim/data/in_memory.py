@@ -15,6 +15,7 @@ from typing import Any, Final
 from psgdsim.base.errors import ScenarioError, explain_os_error, format_value, name_hint
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.lazy import np
+from psgdsim.base.tables.cells import MISSING_TEXT
 
 FOLDER: Final = Path("runs", "data")
 
@@ -29,7 +30,7 @@ def is_in_memory(data: object) -> bool:
     if isinstance(data, tuple):
         bases = (base for item in data for base in type(item).__mro__)
         return not any(base.__module__.startswith("torch.utils.data") for base in bases)
-    return _is_frame(data) or hasattr(data, "__array__")
+    return _is_frame(data) or hasattr(data, "__array__") or _is_bunch(data)
 
 
 def save_samples(data: Any) -> dict[str, Any]:
@@ -57,12 +58,19 @@ def _is_frame(value: object) -> bool:
     return hasattr(value, "columns") and hasattr(value, "dtypes")
 
 
+def _is_bunch(value: object) -> bool:
+    """Whether a value is a data set of scikit-learn, which is a dict too."""
+    return isinstance(value, dict) and hasattr(value, "target")
+
+
 def _is_pair(value: object) -> bool:
     return isinstance(value, tuple) and len(value) == 2
 
 
 def _split_pairs(data: Any) -> list[Any]:
     """Return the inputs and targets for training, and those for testing if there are any."""
+    if _is_bunch(data):
+        return [(data.data, data.target)]
     if not _is_pair(data):
         got = f"{len(data)} items" if isinstance(data, tuple) else f"a {type(data).__name__} without a target"
         raise ScenarioError(f"data: expected {FORMS}; got {got}")
@@ -137,22 +145,31 @@ def _frame_with_target(frame: Any, target: Any) -> tuple[Any, str]:
 
 def _save_frames(frames: list[tuple[Any, str]]) -> dict[str, Any]:
     train, target = frames[0]
-    paths = [
-        _save_file(frame.rename(columns={name: target}).to_csv(index=False, lineterminator="\n").encode(), ".csv")
-        for frame, name in frames
-    ]
+    paths = [_save_file(_as_csv(frame.rename(columns={name: target})), ".csv") for frame, name in frames]
     section = {"kind": "table", **dict(zip(("path", "test_path"), paths, strict=False))}
-    texts = [name for name, column in train.items() if _has_numeric_names(column)]
+    texts = [name for name, column in train.items() if _would_be_misread(column)]
     return section | {"target": target, "header": True} | ({"as_text": texts} if texts else {})
 
 
-def _has_numeric_names(column: Any) -> bool:
-    """Whether a column has categories or texts that a CSV file would turn into numbers, such as postcodes."""
+def _as_csv(frame: Any) -> bytes:
+    """Return a data frame as a CSV file, with durations in seconds."""
+    seconds = {name: column.dt.total_seconds() for name, column in frame.items() if column.dtype.kind == "m"}
+    text: str = frame.assign(**seconds).to_csv(index=False, lineterminator="\n")
+    return text.encode()
+
+
+def _would_be_misread(column: Any) -> bool:
+    """Whether a column has names that a CSV file would turn into numbers or gaps, such as postcodes or `NA`."""
     import pandas as pd
 
     values = column.dropna()
-    is_text = str(column.dtype) == "category" or pd.api.types.infer_dtype(values) == "string"
-    return is_text and bool(pd.to_numeric(values.astype(str), errors="coerce").notna().all())
+    if str(column.dtype) != "category" and pd.api.types.infer_dtype(values) != "string":
+        return False
+    names = pd.Series(values.unique()).astype(str)
+    is_gap = names.str.strip().str.lower().isin(MISSING_TEXT)
+    are_numbers = pd.to_numeric(names[~is_gap], errors="coerce").notna().all()
+    # Numbers are read as texts if a file marks their gaps with `?`, so such a column has no names.
+    return bool(not are_numbers if is_gap.any() else are_numbers)
 
 
 def _save_file(content: bytes, suffix: str) -> str:

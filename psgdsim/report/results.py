@@ -62,7 +62,7 @@ class RunResult(results.StoredRun, DisplayableResult):
             summary = vars(self).get("summary", {})
             values = {key: f".summary[{key!r}]" for key in summary}
             finals = {key: f".summary['final'][{key!r}]" for key in summary.get("final") or ()}
-            raise missing_attribute(self, name, finals | values)
+            raise missing_attribute(self, name, {"metrics": ".evals"} | finals | values)
 
 
 class SweepResult(sweeps.StoredSweep, DisplayableResult):

@@ -76,7 +76,8 @@ def explains_keywords(function: Callable[_Arguments, _Result]) -> Callable[_Argu
     def checked(*arguments: _Arguments.args, **given: _Arguments.kwargs) -> _Result:
         for name, value in given.items():
             if name not in keywords:
-                advice = _keyword_advice(name, value, keywords)
+                is_column = name == "target" and "data" in given and isinstance(value, str)
+                advice = f"write data=(frame, {value!r})" if is_column else _keyword_advice(name, value, keywords)
                 raise TypeError(f"{function.__name__}() got an unexpected keyword argument {name!r}; {advice}")
         return function(*arguments, **given)
 
@@ -89,8 +90,10 @@ def _keyword_advice(name: str, value: Any, keywords: list[str]) -> str:
     meaning = meaning_in_scenarios(name, plain)
     if name == "scenario" and "source" in keywords:
         return "the scenario is the first argument"
-    if keyword := correct_typo(name, keywords) or option_in_refusal(meaning, keywords):
+    if keyword := correct_typo(name, keywords):
         return f"write {keyword}={shown}"
+    if keyword := option_in_refusal(meaning, keywords):
+        return f"write {keyword}={'...' if isinstance(plain, bool) else shown}"  # `verbose=False` is `quiet=True`
     if "overrides" in keywords and meaning.key:
         several = next((keyword for keyword in ("grid", "over") if keyword in keywords), None)
         argument = several if several and isinstance(plain, list) else "overrides"

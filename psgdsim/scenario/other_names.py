@@ -228,9 +228,10 @@ _REFUSED: Final[dict[str, AliasTarget]] = {
     "label_smoothing label_smoothing_factor": RejectedAlias(
         "the model has its loss; a PyTorch model may bring any (docs/pytorch.md)"
     ),
-    "logging_steps log_every log_every_n_steps log_interval logging verbose": RejectedAlias(
+    "logging_steps log_every log_every_n_steps log_interval logging": RejectedAlias(
         "every step has a row in steps.csv; remove it"
     ),
+    "verbose": RejectedAlias("messages are an option of the command: --quiet"),
     "report_to wandb tensorboard mlflow logger": RejectedAlias("trackers are an option of the command: --track wandb"),
     "output_dir output out out_dir save_dir log_dir": RejectedAlias(
         "the folder is an option of the command: --out DIR"

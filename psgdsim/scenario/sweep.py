@@ -90,6 +90,27 @@ def combinations(sweep: Sweep, extra_axes: Mapping[str, Sequence[str]]) -> Itera
         extra_axes: further axes, key -> values, which override the grid's axes. An axis with a list's label selects
             from that list.
     """
+    lists, axes = _lists_and_axes(sweep, extra_axes)
+    for combination in itertools.product(*lists):
+        merged = {key: value for setting in combination for key, value in setting.items()}
+        for values in itertools.product(*axes.values()):
+            yield {**merged, **dict(zip(axes, values, strict=True))}
+
+
+def overruled_settings(sweep: Sweep, extra_axes: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    """Yield a warning for each value of a named setting that an axis with several values replaces."""
+    lists, axes = _lists_and_axes(sweep, extra_axes)
+    for setting in itertools.chain(*lists):
+        name = next(filter(None, map(setting.get, label_keys(sweep))), "a setting")
+        for key in setting:
+            if len(axes.get(key, ())) > 1:
+                yield f"{name} sets {key} to {setting[key]}, but runs with the grid's values instead"
+
+
+def _lists_and_axes(
+    sweep: Sweep, extra_axes: Mapping[str, Sequence[str]]
+) -> tuple[list[list[Setting]], dict[str, Sequence[str]]]:
+    """Return the chosen settings of each list, and the values of each axis."""
     sweep = _with_named_lists(sweep)
     grid = {
         key: split_values(values, f"sweep.grid.{key}") if isinstance(values, str) else list(map(as_yaml, values))
@@ -104,10 +125,7 @@ def combinations(sweep: Sweep, extra_axes: Mapping[str, Sequence[str]]) -> Itera
     settings = [_select_entries(label, entries, chosen.get(label)) for label, entries in by_label.items()]
     axes = {key: values for key, values in standard_axes({**grid, **extra_axes}, chosen).items() if key not in chosen}
     _refuse_common_keys(settings)
-    for combination in itertools.product(*settings):
-        merged = {key: value for setting in combination for key, value in setting.items()}
-        for values in itertools.product(*axes.values()):
-            yield {**merged, **dict(zip(axes, values, strict=True))}
+    return settings, axes
 
 
 def standard_axes(axes: Mapping[str, Sequence[str]], labels: Collection[str]) -> dict[str, Sequence[str]]:

@@ -6,6 +6,7 @@ Phantoms do the aligning, because journals' versions of siunitx differ, and it c
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -25,10 +26,19 @@ _NOTES: Final = {
 }
 """The notes below a table, each with a pattern that matches the explained cells."""
 
+
+def _greek_source(letter: str) -> str:
+    """Return the command for a Greek letter, which pdflatex does not read as text."""
+    name = unicodedata.name(letter).split()[-1].lower().replace("lamda", "lambda")
+    return f"$\\{name.capitalize() if letter.isupper() else name}$"
+
+
 _ESCAPES: Final = str.maketrans({
     **{character: f"\\{character}" for character in "&%$#_{}"},
     "\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "<": "$<$", ">": "$>$",
     "|": "$|$", "±": r"$\pm$", "[": "{[}", "*": "$^*$",
+    "≤": r"$\le$", "≥": r"$\ge$", "≈": r"$\approx$", "∞": r"$\infty$", "\u2212": "$-$",
+    **{letter: _greek_source(letter) for letter in "αβγδεζηθικλμνξπρστυφχψωΓΔΘΛΞΠΣΦΨΩ"},
 })  # fmt: skip
 
 

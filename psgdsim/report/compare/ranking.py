@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
-from psgdsim.base.errors import PsgdsimError, format_list, name_hint
+from psgdsim.base.errors import PsgdsimError, format_list, format_value, name_hint
 from psgdsim.base.grouping import group_pairs
+from psgdsim.base.parts.aliases import aliased_key
 from psgdsim.report.compare.differences import SEED
 from psgdsim.report.compare.groups import STATUS, LabelledRun, LoadedRuns, SeedGroup, group_runs, without_keys
 from psgdsim.report.compare.statistics import (
@@ -24,24 +25,43 @@ from psgdsim.report.compare.steps import STEADY_RATE, STEP_MEASURES, is_untraine
 from psgdsim.report.metrics import Quantity, best_value, is_minimised, metric_value
 from psgdsim.report.units import parse_magnitude
 from psgdsim.runs.results import StoredRun
+from psgdsim.scenario.reading.keys import schema_at_path
 from psgdsim.scenario.reading.spelling import standard_key
+from psgdsim.scenario.stored import scenario_data
 
 Measure = Callable[[StoredRun], float]
 
 LEARNING_RATE_KEY: Final = "optimizer.learning_rate"
 
 _MAX_NAMES: Final = 4
+_CLEAR_GAP: Final = 2
+"""A setting is behind if each of its runs costs this multiple of every run of the best: a t-test of two seeds
+misses even a factor of 90, because the spread grows with the cost."""
+
 _TIME: Final = MEASURES["time [s]"]
 _SENT: Final = MEASURES["sent [MB]"]
 
 
 def key_as_swept(name: str, runs: Sequence[LabelledRun]) -> str:
-    """Return `name` if the runs' settings use that spelling, else the standard spelling of the key."""
-    return name if any(name in run.settings for run in runs) else standard_key(name)
+    """Return a key as the runs' settings spell it; the standard spelling if they do not have it."""
+    swept = {key: run.result for run in runs for key in run.settings}
+    if name in swept:
+        return name
+    same = (key for key, run in swept.items() if _key_in_run(key, run) == _key_in_run(name, run))
+    return next(same, standard_key(name))
+
+
+def _key_in_run(key: str, run: StoredRun) -> str:
+    """Return the standard spelling of a key, whose last word depends on the run's parts."""
+    *section, last = standard_key(key).split(".")
+    meaning = schema_at_path(tuple(section), scenario_data(run.folder)).meaning_of(last) if section else None
+    return ".".join([*section, aliased_key(meaning) or last])
 
 
 def varying_keys(runs: Sequence[LabelledRun], option: str, text: str | None) -> tuple[str, ...]:
     """Return the comma-separated keys of an option; raise `PsgdsimError` unless the runs differ in each."""
+    if not isinstance(text, str | None):
+        raise PsgdsimError(f"{option}: expected keys in one text, such as 'world_size,lr'; got {format_value(text)}")
     known = dict.fromkeys(key for run in runs for key in run.settings if key != SEED)
     keys = () if text is None else tuple(key_as_swept(name.strip(), runs) for name in text.split(","))
     for key in keys:
@@ -165,13 +185,16 @@ class GroupRanking:
         return _group_p_value(group, best, self.measure)
 
     def is_behind(self, group: SeedGroup, best: SeedGroup) -> bool:
-        """Whether the seeds show that a setting is worse than the best one; by `p_value`, wherever that is defined."""
+        """Whether the seeds show that a setting is worse than the best one, by `p_value` or by a wide gap."""
         has_value, best_has_value = ([math.isfinite(self.measure(run)) for run in side.runs] for side in (group, best))
         if min(len(has_value), len(best_has_value)) < 2 or not all(best_has_value):
             return False
         cost = self._cost_lower_bound
-        is_worse = mean_interval(list(map(cost, group.runs))).mean > mean_interval(list(map(cost, best.runs))).mean
-        return not any(has_value) or (is_worse and is_significant(_group_p_value(group, best, cost)))
+        costs, best_costs = (list(map(cost, side.runs)) for side in (group, best))
+        if not any(has_value) or min(costs) > _CLEAR_GAP * max(best_costs) > 0:
+            return True
+        is_worse = mean_interval(costs).mean > mean_interval(best_costs).mean
+        return is_worse and is_significant(_group_p_value(group, best, cost))
 
     def _cost_lower_bound(self, run: StoredRun) -> float:
         """Return a run's cost; if the run missed the target, the total time or bytes as a lower bound."""

@@ -93,12 +93,21 @@ def _assign_styles(curves: Sequence[_Curve]) -> dict[_Curve, Style]:
     if is_single and _FIXED_COLOURS.keys().isdisjoint(methods.values()):  # each variant then gets its own colour
         methods = {curve: curve[1] for curve in curves} if len(curves) > 1 else methods
     places, styles, seen = _assign_palette_slots({*methods.values()}), {}, Counter[str]()
+    firsts = {method: curve_style(places[method]) for method in methods.values()}
     for curve, method in methods.items():
+        others = {_shape(style) for other, style in firsts.items() if other != method}
+        if seen[method] and _shape(curve_style(places[method], seen[method])) in others:
+            seen[method] += 1
         style = styles[curve] = curve_style(places[method], seen[method])
         if is_single:
             style["color"] = _shade_colour(style["color"], _SHADES[seen[method] % len(_SHADES)])
         seen[method] += 1
     return styles
+
+
+def _shape(style: Style) -> tuple[str, str]:
+    """Return what tells curves apart without colours."""
+    return style["marker"], style["linestyle"]
 
 
 def group_styles(seed_groups: Sequence[SeedGroup], among: Sequence[LabelledRun] = ()) -> dict[str, Style]:

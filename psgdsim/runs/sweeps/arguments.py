@@ -40,7 +40,7 @@ def _merge_grids(settings: Settings | None, grid: Grid | None) -> dict[str, Any]
     merged: dict[str, Any] = {}
     for argument, value in (("settings", settings), ("grid", grid)):
         if not isinstance(value, Mapping | None):
-            example = '{"world_size": [2, 4]}'
+            example = '{"world_size": [2, 4]}' + (', or [{"name": "a", "lr": 0.1}]' if argument == "settings" else "")
             raise ScenarioError(f"{argument}: expected a mapping such as {example}; got {format_value(value)}")
         if common := sorted(merged.keys() & (value or {}).keys()):
             raise ScenarioError(f"grid: expected other keys than those of settings; got {common[0]!r} in both")

@@ -170,12 +170,18 @@ def is_sweep(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> bool:
     return len(settings) > 1 or section != Sweep()
 
 
-def _expand_sweep(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> tuple[Sweep, list[Setting]]:
+def section_and_axes(
+    source: ScenarioSource, axes: Mapping[str, Sequence[str]]
+) -> tuple[Sweep, dict[str, Sequence[str]]]:
+    """Return a scenario's `sweep` section with the axes that belong to it applied, and the other axes."""
     section_axes = {key: [",".join(values)] for key, values in axes.items() if key.partition(".")[0] == "sweep"}
     section = _sweep_section(source, {**axes, **section_axes})
-    return section, list(
-        combinations(section, {key: values for key, values in axes.items() if key not in section_axes})
-    )
+    return section, {key: values for key, values in axes.items() if key not in section_axes}
+
+
+def _expand_sweep(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> tuple[Sweep, list[Setting]]:
+    section, other_axes = section_and_axes(source, axes)
+    return section, list(combinations(section, other_axes))
 
 
 def _read_variant(source: ScenarioSource, section: Sweep, setting: Setting) -> SweepVariant:

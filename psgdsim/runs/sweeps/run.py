@@ -48,6 +48,7 @@ from psgdsim.runs.sweeps.plan import (
     mode_in_key,
     name_jobs,
     plan,
+    section_and_axes,
 )
 from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.runs.sweeps.result import StoredSweep
@@ -70,6 +71,7 @@ from psgdsim.scenario.fields import file_stem
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import DataOrSamples, SourceWithObjects
 from psgdsim.scenario.reading.overrides import Overrides
+from psgdsim.scenario.sweep import overruled_settings
 
 LOCK_FILE: Final = ".lock"
 
@@ -149,6 +151,8 @@ def sweep(
         axes = parse_axes(settings, overrides, grid)
         planned, refused = plan(full_source, axes, seeds, mode, machines)
         refuse_ignored_axes(planned, mode)
+        for warning in with_code("same-experiment", overruled_settings(*section_and_axes(full_source, axes))):
+            logger.warning(warning)
         folder = Path("runs") / f"{file_stem(planned[0].resolved.name)}-sweep" if out is None else Path(out)
         for setting, reason in refused:
             log_progress(f"left out: {outcome.format_setting(setting)}: {reason}")

@@ -7,6 +7,7 @@ import pandas as pd
 import pytest
 from builders.scenarios import PATIENT, small_scenario
 from scipy import sparse
+from sklearn.datasets import load_iris
 from sklearn.preprocessing import OneHotEncoder, StandardScaler
 
 import psgdsim
@@ -111,3 +112,21 @@ def test_real_ranks_and_the_processes_of_a_sweep_read_the_same_samples():
     real = psgdsim.run(keys, data=(FRAME, "label"), mode="real")
     simulated = psgdsim.sweep(keys, {"seed": [0, 1]}, data=(FRAME, "label"), jobs=2)[0]
     assert real.summary["params_sha256"] == simulated.summary["params_sha256"]
+
+
+def test_a_data_frame_keeps_names_that_look_like_gaps_and_durations():
+    frame = pd.DataFrame({
+        "region": ["NA", "EU", None, "EU"] * 10,
+        "power": ["1", "?", "3", "2"] * 10,
+        "wait": pd.to_timedelta(np.arange(40), "min"),
+        "y": Y,
+    })  # fmt: skip
+    inputs = dataset(((frame, "y"), (frame[:4], "y"))).train_inputs
+    np.testing.assert_array_equal(inputs[:3, :2], [[0, 1], [1, 0], [0, 0]])
+    numbers = StandardScaler().fit_transform(np.c_[[1, np.nan, 3, 2] * 10, np.arange(40)])
+    np.testing.assert_allclose(inputs[:, 2:], np.nan_to_num(numbers), atol=1e-5)
+
+
+def test_a_data_set_of_scikit_learn_is_its_data_and_target():
+    iris = load_iris(as_frame=True)
+    assert resolved(iris).data == resolved((iris.data, iris.target)).data

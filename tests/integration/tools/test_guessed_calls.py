@@ -36,6 +36,8 @@ def run(tmp_path_factory):
         ("run", {"output_dir": "a"}, "write out='a'"),
         ("run", {"scenario": SIZED}, "the scenario is the first argument"),
         ("run", {"stragglers": 2}, "bernoulli_slowdown"),
+        ("run", {"verbose": False}, "write quiet=..."),
+        ("run", {"data": None, "target": "price"}, "write data=(frame, 'price')"),
         ("run", {"colour": 2}, "valid: source, model, data"),
         ("sweep", {"num_workers": [2, 4]}, "write grid={'world_size': [2, 4]}"),
         ("sweep", {"n_jobs": 2}, "write jobs=2"),
@@ -119,6 +121,22 @@ def test_named_settings_stand_beside_a_grid(arguments, label):
 def test_methods_that_only_name_strategies_are_still_strategies():
     runs = psgdsim.sweep(SIZED, {"method": [{"name": "all_reduce"}, {"name": "local_sgd", "period": 2}]}, jobs=1)
     assert [run.scenario.strategy.kind for run in runs] == ["all_reduce", "local_sgd"]
+
+
+def test_a_grid_that_overrules_a_named_setting_warns():
+    lines = []
+    methods = [{"name": "ring"}, {"name": "alone", "world_size": 1, "batch_size": 2}]
+    psgdsim.sweep(SIZED, methods, {"workers": [2, 4]}, jobs=1, baseline=False, announce=lines.append)
+    assert sum("alone sets world_size to 1, but runs with the grid's values" in line for line in lines) == 1
+
+
+@pytest.mark.parametrize("swept", ["optimizer.lr", "lr"])
+def test_a_swept_key_is_found_in_any_spelling(swept):
+    runs = psgdsim.sweep(SIZED, {swept: [0.1, 1]}, jobs=1)
+    for spelling in ("lr", "optimizer.lr", "optimizer.learning_rate"):
+        assert len(psgdsim.compare(runs, best_of=spelling).rows) == 1
+    with pytest.raises(PsgdsimError, match="by: expected keys in one text"):
+        psgdsim.compare(runs, by=["lr"])
 
 
 def test_a_key_is_swept_only_once():

@@ -456,6 +456,20 @@ def test_a_grid_has_a_row_per_method_and_marks_the_best(delays):
         comparison.grid("accuracy")
 
 
+def test_two_seeds_separate_methods_that_are_far_apart(tmp_path):
+    paces = {"τ ≤ 4": (0.2, 0.3), "near": (0.3, 0.7), "far": (17, 27)}
+    runs = [made(tmp_path, name, *run) for name, values in paces.items() for run in enumerate(values)]
+    comparison = psgdsim.compare(*runs, target=0.9)
+    assert comparison.rows[2].chance > 0.05
+    assert comparison.behind == (False, False, True)
+    assert r"$\tau$ $\le$ 4" in comparison.to_latex()
+
+
+def test_a_variant_differs_from_other_methods_without_colours():
+    styles = method_styles(["ssgd", "code, s = 1", "code, s = 2"]).values()
+    assert len({(style["marker"], style["linestyle"]) for style in styles}) == 3
+
+
 def test_a_grid_leaves_out_the_tuned_key(grid):
     frame = psgdsim.compare(*grid, target=0.9, by=BANDWIDTH, best_of=RATE).grid().to_pandas()
     assert sorted(frame.index) == ["a_1", "b&c"]
