@@ -201,6 +201,8 @@ def draw(runs: dict[str, list[Sample]], path: Path) -> None:
     figure = Figure(figsize=(5 * len(runs), 5), layout="constrained")
     panels = figure.subplots(2, len(runs), sharex="col", squeeze=False, height_ratios=(2, 1))
     for (mode, samples), (memory, progress) in zip(runs.items(), panels.T, strict=True):
+        if not samples:  # a very short run ends before the first sample
+            continue
         minutes = [(sample["at"] - samples[0]["at"]) / 60 for sample in samples]
         peaks = highest(samples, "mb")
         for name, style in zip(peaks, ("-", "-", "--"), strict=False):
@@ -211,7 +213,7 @@ def draw(runs: dict[str, list[Sample]], path: Path) -> None:
         for panel in (memory, progress):
             panel.axvline(killed_at, color="grey", linestyle=":", label="kill -9, resume")
         title = "real" if mode == "real" else "simulated"
-        memory.set(title=title, ylabel="resident memory [MB]", ylim=(0, 1.15 * max(peaks.values())))
+        memory.set(title=title, ylabel="resident memory [MB]", ylim=(0, 1.15 * max(peaks.values(), default=1)))
         memory.legend(loc="lower right")
         progress.set(xlabel="wall time [min]", ylabel="steps [thousands]")
     figure.savefig(path, dpi=110)
