@@ -128,7 +128,8 @@ def pattern_of(line: str) -> str:
 
 def assert_runs_completed(place: Path) -> None:
     """Find no run that failed or left nothing: what a shell starts in the background fails silently."""
-    folders = [each for each in place.glob("runs/*/") if "-estimate" not in each.name]  # those have only scenarios
+    # An estimate's folder has only scenarios, and `data` has the samples that were passed as arrays.
+    folders = [each for each in place.glob("runs/*/") if "-estimate" not in each.name and each.name != "data"]
     while folders:
         folder = folders.pop()
         if (folder / "sweep.csv").exists():  # its baseline is a sweep, too
