@@ -234,6 +234,13 @@ def test_a_new_test_from_a_faster_machine_is_added_in_the_seconds_of_the_record(
     assert not record.is_changed(new)
 
 
+@pytest.mark.parametrize(("seconds", "expected"), [(2.0, (1.5, "first")), (12.0, (0.5, "second"))])
+def test_a_new_record_has_the_seconds_of_the_slower_machine(seconds, expected):
+    old, new = (f"tests/unit/test_gate.py::{name}" for name in ("test_a_listed_name_must_match_a_test", "report"))
+    record = Durations.measured({old: 6.0}, [], "", "first").renewed({old: seconds, new: 0.5}, [], "", "second")
+    assert (record.seconds(new), record.machine) == expected
+
+
 @pytest.mark.parametrize(("table", "is_changed"), [("tool.importlinter", False), ("project", True)])
 def test_a_linter_setting_does_not_change_the_requirements(table, is_changed, tmp_path, monkeypatch):
     monkeypatch.setattr(durations, "ROOT", tmp_path)

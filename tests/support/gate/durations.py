@@ -56,11 +56,24 @@ class Durations:
     def extended(self, seconds: Mapping[str, float]) -> Durations:
         """Return the record with the new and changed functions of a run, in the seconds of the recorded machine."""
         changed = {split(test)[0] for test in seconds if self.is_changed(test)}
-        known = [test for test in seconds if split(test)[0] not in changed]
-        factor = sum(self.seconds(test) or 0.0 for test in known) / sum(seconds[test] for test in known)
+        factor = self._slowdown(seconds)
         scaled = {test: factor * seconds[test] for test in seconds if split(test)[0] in changed}
         tests = self.tests | self.measured(scaled, (), self.date, self.machine).tests
         return replace(self, tests=tests)
+
+    def renewed(self, seconds: Mapping[str, float], faulty: Iterable[str], date: str, machine: str) -> Durations:
+        """Return the record of a run of all tests, in the seconds of the slower machine, which must keep the budget."""
+        factor = self._slowdown(seconds)
+        if factor > 1 and machine != self.machine:
+            seconds, machine = {test: factor * each for test, each in seconds.items()}, self.machine
+        return self.measured(seconds, faulty, date, machine)
+
+    def _slowdown(self, seconds: Mapping[str, float]) -> float:
+        """Return how many times longer the unchanged tests of a run took on the recorded machine; 1 without any."""
+        changed = {split(test)[0] for test in seconds if self.is_changed(test)}
+        known = [test for test in seconds if split(test)[0] not in changed]
+        total = sum(seconds[test] for test in known)
+        return sum(self.seconds(test) or 0.0 for test in known) / total if total else 1.0
 
     def write(self, file: Path = FILE) -> None:
         """Write one line per test function, so that a diff can be read."""

@@ -108,7 +108,7 @@ def record(folder: str) -> int:
     seconds = {name: test["seconds"] for name, test in tests.items() if "::" in name}
     faulty = [name for name, test in tests.items() if test["outcome"] == "failed"]
     faulty += [name for name, each in _unlisted(tests).items() if each > MARGIN * LONG_SECONDS]
-    Durations.measured(seconds, faulty, datetime.date.today().isoformat(), _machine()).write()
+    Durations.read().renewed(seconds, faulty, datetime.date.today().isoformat(), _machine()).write()
     print(f"tests/durations.json has {len(seconds)} tests of {sum(seconds.values()):.0f} s together; commit it")
     return 0
 
