@@ -37,7 +37,7 @@ def estimate(
     local_bandwidth: Annotated[str | None, _typer_option("RATE", "With several sites, of each machine's link.")] = None,
     tcp: Annotated[str | None, _typer_option("PRESET", "linux, nccl, gloo, or unlimited for RDMA.")] = None,
     context: Annotated[int | None, _typer_option("N", "Tokens per sequence (default: 4096).")] = None,
-    batch_size: Annotated[int | None, _typer_option("N", "Sequences per GPU and step, in all micro-batches.")] = None,
+    batch_size: Annotated[int | None, _typer_option("N", "Sequences per GPU in a whole step.")] = None,
     global_batch_size: Annotated[int | None, _typer_option("N", "Sequences per step on all GPUs, instead.")] = None,
     accumulation: Annotated[
         int | None, _typer_option("N", "Micro-batches per step (default: fewest that fit).")

@@ -19,13 +19,19 @@ from psgdsim.report.units import bytes_text
 
 DETAIL_CODE: Final = "plan-detail"
 
+MAX_CLOSE_CALLS: Final = 4
+"""The most lines for close calls in a printed answer."""
+
 PLOT_FILES: Final = ("plan.svg", "plan.pdf")
 
 
 def brief_blocks(plan: PlanStandings) -> list[DisplayBlock]:
     """Return the answer and what qualifies it. How the plan worked, and other values' libraries, are in `plan.txt`."""
     notes = [note for note in plan.notes if getattr(note, "code", "") != DETAIL_CODE]
-    details = [*_close_calls(plan), *_library_lines(plan, only=plan.own), *_band_blocks(plan), *notes]
+    close = list(_close_calls(plan))
+    if len(close) > MAX_CLOSE_CALLS:
+        close[MAX_CLOSE_CALLS - 1 :] = [f"{len(close) - MAX_CLOSE_CALLS + 1} more close calls are in {ANSWER_FILE}"]
+    details = [*close, *_library_lines(plan, only=plan.own), *_band_blocks(plan), *notes]
     return [*_answer_blocks(plan), *details, _files_line(plan)]
 
 

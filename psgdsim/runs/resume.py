@@ -160,7 +160,8 @@ def _resume(
     how = "no checkpoint; the run starts from the beginning" if state is None else f"resumes after step {state.step}"
     logger.info(f"{path}: {how}")
     spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
-    prepared, start = _mark_short_round(before, state, prepared, start)
+    extended_from = state if _has_new_stop_rules(stored, resolved) else None
+    prepared, start = _mark_short_round(before, extended_from, prepared, start)
     start = start._replace(totals=_earlier_totals(before, _saved_step(state)))
     if mode == "real":
         loss = describe_interruption(before.summary["status"], state, reached, resolved.num_ranks)

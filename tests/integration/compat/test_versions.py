@@ -156,7 +156,8 @@ def test_a_plan_warns_and_recomputes_and_continues_no_outdated_run(monkeypatch):
 def test_compare_names_a_mix_once_and_keeps_its_output_parseable(capsys):
     forms = ["--json", *(f"--format={form}" for form in ("csv", "text", "markdown", "latex"))]
     outputs = [command(capsys, "compare", "runs", form) for form in forms]
-    assert [(each.err.count(MIX), MIX in each.out) for each in outputs] == [(1, False)] * len(forms)
+    assert [each.err.count(MIX) for each in outputs] == [1] * len(forms)
+    assert all(line.startswith("% ") for each in outputs for line in each.out.splitlines() if MIX in line)
     assert json.loads(outputs[0].out)[0]["runs"] == 2
     assert [row["runs"] for row in csv.DictReader(outputs[1].out.splitlines())] == ["2"]
 

@@ -166,7 +166,7 @@ def test_an_extension_keeps_its_limit_when_it_is_killed_again(tmp_path: Path) ->
 def test_a_run_without_checkpoints_starts_again(tmp_path: Path) -> None:
     killed, said = killed_at_the_end({**SCENARIO, "checkpoint": None}, tmp_path / "run"), list[str]()
     with pytest.raises(PsgdsimError, match=r"psgdsim.resume\(.*\) completes its run if that was killed"):
-        psgdsim.run(SCENARIO, out=killed)
+        psgdsim.run(SCENARIO, out=killed, reuse=False)
     psgdsim.resume(killed, announce=said.append)
     assert said[0].endswith("no checkpoint; the run starts from the beginning")
     assert results(killed) == results(tmp_path / "run")

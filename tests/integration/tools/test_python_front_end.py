@@ -53,7 +53,7 @@ def test_an_extension_can_be_repeated_and_an_earlier_result_says_that_it_is_old(
 
 
 def test_a_sweep_keeps_its_names_when_one_of_its_runs_is_extended(tiny, tmp_path):
-    settings = [{"name": "plain", "max_steps": 4}, {"name": "half", "max_steps": 4, "codec": {"kind": "cast"}}]
+    settings = [{"name": "plain", "max_steps": 4}, {"name": "half", "max_steps": 4, "lr": 0.05}]
     runs = psgdsim.sweep(tiny | {"checkpoint": {"every": "2 steps"}}, settings, out=tmp_path, jobs=1)
     assert "resumed" not in str(runs)
     psgdsim.resume(runs[0], overrides={"max_steps": 6})

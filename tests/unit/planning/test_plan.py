@@ -378,10 +378,10 @@ def test_seeds_are_paired_to_tell_a_rival_from_the_winner(other, is_close):
     assert plan_of({"first": (10, 20, 30), "other": other}).rivals(0) == ["other"] * is_close
 
 
-def test_the_answer_has_no_room_for_many_notes_and_names_values_without_a_winner():
+def test_the_answer_has_no_room_for_many_close_calls_and_names_values_without_a_winner():
     plan = plan_of({}, *({f"method {i}": (1,), "close": (1,)} for i in range(12)))
     lines = str(plan).splitlines()
-    assert (str(plan).count("too close to call"), lines[-2]) == (2, f"more in {Path('runs/plan.txt')}")
+    assert (str(plan).count("too close to call"), lines[-2]) == (3, "9 more close calls are in plan.txt")
     assert "no method reaches the target" in lines[2]
 
 
