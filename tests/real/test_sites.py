@@ -8,6 +8,7 @@ import pytest
 from builders.scenarios import PATIENT
 from builders.site_files import DATA, FEDAVG, MARKER, SEXES, SITES, SPECIES, edit_site, scenario, set_cell, write_sites
 from clusters.site_deployment import TIMEOUT, Deployment
+from rank_plugins import slow_warm_up
 
 import psgdsim
 
@@ -46,6 +47,11 @@ def scores(run):
     return {
         name: column.tolist() for name, column in run.evals.items() if name.startswith(("t", "f1")) and name != "time"
     }
+
+
+def test_a_site_that_is_still_warming_up_scores_the_initial_model(sites):
+    keys = scenario(strategy=FEDAVG, evaluate={"at_start": True}, plugins=[slow_warm_up.__name__], **PATIENT)
+    assert psgdsim.run(keys, mode="real").evals["step"][0] == 0
 
 
 @pytest.mark.parametrize(

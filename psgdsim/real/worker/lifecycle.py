@@ -321,11 +321,12 @@ class RankSession:
         if experiment.scenario.real.record is not None:
             recording = RecordingNode(node, experiment, self._channel.post)
 
+        side_node = self._side_node(experiment)  # a faster rank may ask for scores while this one warms up
         if welcome.incarnation == 1 or experiment.strategy.recovery.elasticity is not None:
             await self._warm_up(experiment)
         else:
             self._rejoin(node)
-        initial = await self._get_ready(welcome, experiment, node)
+        initial = await self._get_ready(welcome, experiment, node, side_node)
 
         async with self._checkpoints.saving_on_exit(welcome, node.log, self._views.give_notice):
             if initial is not None:
@@ -363,6 +364,12 @@ class RankSession:
         device = await self._run_in_thread(backend.exclusive_device)
         return ProcessGroupPool(backend, self._mesh, grace=2 * welcome.heartbeat_timeout, exclusive_device=device)
 
+    def _side_node(self, experiment: Experiment) -> RealNode:
+        """Return a node for the messages that are not the program's; until then, they are dropped."""
+        assert self._mesh is not None
+        schedule = experiment.task.schedule
+        return RealNode(self._mesh, self._executor, multicast="unicast", schedule=schedule, phase=OUT_OF_BAND)
+
     def _rejoin(self, node: RealNode) -> None:
         """Replace a lost process without a warm-up, because the other ranks are already training."""
         assert self._mesh is not None
@@ -370,12 +377,13 @@ class RankSession:
         node.on_first_message = lambda: self._channel.post(self.heartbeat())
         self._mesh.start_reading()
 
-    async def _get_ready(self, welcome: messages.Welcome, experiment: Experiment, node: RealNode) -> EvalRows | None:
+    async def _get_ready(
+        self, welcome: messages.Welcome, experiment: Experiment, node: RealNode, side_node: RealNode
+    ) -> EvalRows | None:
         """Report ready, wait for `StartTraining`, start the clock; return this rank's initial evaluation, if any."""
         assert self._mesh is not None
         assert self._checkpoints is not None
         schedule = experiment.task.schedule
-        side_node = RealNode(self._mesh, self._executor, multicast="unicast", schedule=schedule, phase=OUT_OF_BAND)
         self._evaluations = RankEvaluations(experiment, node, side_node, self._parcels, self._executor, self._site)
         initial = None
         is_fresh = welcome.first_step == 1 and welcome.incarnation == 1
