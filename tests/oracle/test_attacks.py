@@ -103,9 +103,12 @@ def test_training_under_attack(name, row):
     row(agree(f"{name} under ALIE", got, attacked(forge, rule), f"a loop after {source}"))
 
 
-def test_the_geometric_median_of_a_quadrilateral_is_where_its_diagonals_cross():
+@pytest.mark.parametrize("line_search", [True, False])
+def test_the_geometric_median_of_a_quadrilateral_is_where_its_diagonals_cross(line_search):
     corners = np.array([[1, 1], [5, 1], [7, 7], [1, 3]], np.float32)
-    np.testing.assert_allclose(rules.geometric_median(300).combine(corners), [7 / 3, 7 / 3], rtol=1e-4)
+    np.testing.assert_allclose(
+        rules.geometric_median(300, line_search=line_search).combine(corners), [7 / 3, 7 / 3], rtol=1e-4
+    )
 
 
 @pytest.mark.parametrize("scale", [1e-7, 1.0])

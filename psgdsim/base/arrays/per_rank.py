@@ -30,8 +30,10 @@ class PerRank:
         >>> rank = PerRank(range(4))
         >>> (2 * rank + 1).items
         [1, 3, 5, 7]
-        >>> rank < 4
-        True
+        >>> ((rank - 1) // 2).items
+        [-1, 0, 0, 1]
+        >>> rank < 4, rank <= 3
+        (True, True)
     """
 
     __slots__ = ("items",)

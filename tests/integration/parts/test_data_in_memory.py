@@ -130,3 +130,13 @@ def test_a_data_frame_keeps_names_that_look_like_gaps_and_durations():
 def test_a_data_set_of_scikit_learn_is_its_data_and_target():
     iris = load_iris(as_frame=True)
     assert resolved(iris).data == resolved((iris.data, iris.target)).data
+
+
+def test_initial_weights_get_their_inputs_in_their_own_order_and_scale():
+    first = pd.DataFrame({"a": X[:, 0], "b": X[:, 1], "y": Y})
+    trained = psgdsim.run(small_scenario(max_steps=1), data=((first[:30], "y"), (first[30:], "y")))
+    second = (first[["b", "a"]] * 3 + 1).assign(y=Y)
+    model = small_scenario()["model"] | {"weights": str(trained.folder)}
+    data = build(resolved(((second[:30], "y"), (second[30:], "y")), model=model)).task.dataset
+    expected = StandardScaler().fit(first[:30][["a", "b"]]).transform(second[:30][["a", "b"]])
+    np.testing.assert_allclose(data.train_inputs, expected, atol=1e-4)

@@ -213,6 +213,30 @@ def test_a_mean_of_one_cell_is_refused(tmp_path):
     build(from_dict(scenario(data=DATA | {"send_rare_values": True})))
 
 
+def test_sites_with_images_show_what_leaves_and_notice_a_change(command):
+    def save(site, pixel):
+        np.savez(site, images=np.full((10, 4, 4), pixel, np.uint8), labels=np.arange(10) % 2)
+
+    for site in SITES:
+        save(site, 51)
+    data = {"kind": "images", "path": "${site}.npz", "sites": SITES, "standardize": True}
+    code, said = command("check", "s.yaml", "--site", "dream", data=data, checkpoint={"every": "2 steps"})
+    assert (code, "a channel's mean 0.2 and mean square 0.04" in said) == (0, True)
+    psgdsim.run("s.yaml", out="run")
+    save("dream", 52)
+    with pytest.raises(PsgdsimError, match=r"dream.* has changed"):
+        psgdsim.resume("run", overrides=["max_steps=6"])
+
+
+def test_wrong_labels_are_only_those_of_the_faulty_site():
+    def losses(**changes):
+        run = psgdsim.run(scenario(strategy="all_reduce", max_steps=1, **changes))
+        return run.steps["loss"][np.argsort(run.steps["rank"])]
+
+    flipped = losses(faults=[{"kind": "byzantine", "ranks": [1], "attack": {"kind": "label_flip"}}])
+    assert (flipped == losses()).tolist() == [True, False, True]
+
+
 def test_a_folder_with_one_image_is_refused():
     for site in SITES:
         for i, name in enumerate(["ant", "bee"] * 4 + [MARKER] * (site == "dream")):

@@ -157,7 +157,9 @@ def test_a_stated_bandwidth_counts_and_has_the_cautious_step_beside_it() -> None
 
 def test_the_first_table_fits_80_columns_with_all_its_columns() -> None:
     job = {"gpus": 64, "batch_size": 1, "bandwidth": "3200 Gbit/s", "tokens": "2T", "overrides": {"model.layers": 12}}
-    text = psgdsim.estimate("13B", methods=["FSDP", "streaming DiLoCo"], **job).text(TextLayout(width=200))
+    found = psgdsim.estimate("13B", methods=["FSDP", "streaming DiLoCo"], **job)
+    assert len(found) == len(found.to_pandas()) == 2
+    text = found.text(TextLayout(width=200))
     first = text.partition("\n\n")[0]
     assert all(word in first for word in ("cautious", "days", "recomputing"))
     assert max(map(len, first.splitlines())) <= 80

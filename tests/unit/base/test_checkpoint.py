@@ -235,3 +235,8 @@ def test_a_file_that_is_far_too_large_is_not_read(file):
         sparse.truncate(2**40)
     with pytest.raises(CheckpointError, match="expected at most 100000012 bytes; there are more"):
         load(file, np.zeros(3, np.float32))
+
+
+def test_a_folder_cannot_be_read(tmp_path):
+    with pytest.raises(CheckpointError, match="cannot be read"):
+        load(tmp_path, {})

@@ -456,6 +456,47 @@ def test_a_grid_has_a_row_per_method_and_marks_the_best(delays):
         comparison.grid("accuracy")
 
 
+@pytest.mark.parametrize(
+    ("form", "expected"),
+    [("csv", "method,0 ms,1 ms,2 ms,300 ms\na,3.3"), ("markdown", "| 3.30 ± 0.75 "), ("latex", r"\cmidrule(l){2-5}")],
+)
+def test_the_command_writes_a_grid_in_each_format(delays, capsys, form, expected):
+    with pytest.raises(SystemExit, match="0"):
+        main(["compare", *map(str, delays), "--target=0.9", "--by=topology.latency", "--grid", f"--format={form}"])
+    assert expected in capsys.readouterr().out
+
+
+def test_a_report_crowns_no_setting_that_spends_more_epsilon(tmp_path):
+    runs = [made(tmp_path, name, 0, pace) for name, pace in (("loose", 1), ("strict", 2))]
+    for folder, epsilon in zip(runs, (8, 2), strict=True):
+        summary = json.loads((folder / "summary.json").read_text())
+        summary["final"]["epsilon"], summary["metrics"] = epsilon, {"epsilon": "min"}
+        (folder / "summary.json").write_text(json.dumps(summary))
+    verdict = re.search("<p class='verdict'>(.*?)</p>", page_text(runs, ReportOptions(0.9)))[1]
+    assert re.fullmatch(r"Time to 0.9 against epsilon: 6.* at 2 \(strict\); 3.* at 8 \(loose\)\.", verdict)
+
+
+def test_speedups_and_staleness_are_exported_as_numbers(tmp_path):
+    def numbers(kind, *sources):
+        plot(*sources, kind, csv=tmp_path / "a.csv")
+        return list(csv.DictReader((tmp_path / "a.csv").read_text().splitlines()))
+
+    runs = [
+        made(tmp_path, "a", 0, pace, settings={"world_size": str(size)}, world_size=size)
+        for size, pace in ((1, 6), (4, 2))
+    ]
+    assert [(row["world_size"], float(row["speedup"])) for row in numbers("speedup", *runs)] == [("1", 1), ("4", 3)]
+    stale = made(tmp_path, "b", 0, 1, staleness={"histogram": {"0": 3, "1": 3}})
+    shares = {float(row["staleness"]): float(row["percent"]) for row in numbers("staleness", stale)}
+    assert shares == {0: 50, 1: 50}
+
+
+def test_a_comparison_of_one_source_is_its_folder(delays):
+    assert Path(psgdsim.compare(delays[0])) == delays[0]
+    with pytest.raises(PsgdsimError, match="expected one folder; got a comparison of 2"):
+        Path(psgdsim.compare(*delays[:2]))
+
+
 def test_two_seeds_separate_methods_that_are_far_apart(tmp_path):
     paces = {"τ ≤ 4": (0.2, 0.3), "near": (0.3, 0.7), "far": (17, 27)}
     runs = [made(tmp_path, name, *run) for name, values in paces.items() for run in enumerate(values)]
