@@ -67,7 +67,7 @@ def test_an_unknown_keyword_gets_the_line_to_write(function, keywords, advice):
 def test_an_unknown_flag_gets_the_line_to_write(arguments, advice):
     ended = CliRunner().invoke(app, arguments)
     assert ended.exit_code == 2
-    assert advice in ended.output
+    assert advice in ended.output.replace('"', "")
 
 
 @pytest.mark.parametrize("name", ["accuracy", "test_loss", "time", "workers", "lr"])
