@@ -17,8 +17,9 @@ class Symmetric:
     """A worker's program that makes the same calls on every rank, so that rank 0 can represent all ranks.
 
     With the model `sized`, a simulation may then run the program only on rank 0, with a clock for each worker. The
-    simulation first compares the calls of one round on up to 64 ranks with the calls on rank 0, and runs every rank's
-    program on a mismatch. Other differences go undetected, so a function that wraps the program loses this mark.
+    simulation first compares rank 0's calls with one round on 64 ranks, and with up to 10,000 calls on the second, the
+    middle and the last rank. On a mismatch, it runs every rank's program. Other differences go undetected, so a
+    function that wraps the program loses this mark.
 
     Args:
         program: a program whose calls and array shapes depend neither on the rank nor on the time, and that

@@ -1,4 +1,4 @@
-"""Check that a user's `Symmetric` program makes the same first-round calls on other ranks as on rank 0."""
+"""Check that a user's `Symmetric` program makes the same calls on other ranks as on rank 0."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MAX_CALLS: Final = 10_000
 """The most calls of a rank that are compared."""
 
 MAX_SAMPLED_RANKS: Final = 64
-"""Up to this many ranks, all are compared; above, this many random ones, the second, the middle and the last."""
+"""The most ranks whose first round is compared, besides the three that are compared in all rounds."""
 
 
 def check_symmetry(cluster: GroupClockCluster, costs: CostCache) -> None:
@@ -39,11 +39,17 @@ def check_symmetry(cluster: GroupClockCluster, costs: CostCache) -> None:
     num = cluster.experiment.world_size
     if not isinstance(program, Symmetric) or program.is_built_in or num == 1:
         return
-    first = _DryRunNode(cluster, costs, 0, None)
-    first.run()
+    in_full = {1, num // 2, num - 1}
     sampled = rng.stream(cluster.experiment.scenario.seed, "symmetry").permutation(num)[:MAX_SAMPLED_RANKS].tolist()
-    for rank in dict.fromkeys([1, num // 2, num - 1, *sorted({*sampled} - {0})]):
-        _DryRunNode(cluster, costs, rank, first.calls).run()
+    _compare(cluster, costs, in_full, math.inf)
+    _compare(cluster, costs, {*sampled} - {0, *in_full}, cluster.experiment.strategy.steps.period)
+
+
+def _compare(cluster: GroupClockCluster, costs: CostCache, ranks: set[int], last_step: float) -> None:
+    first = _DryRunNode(cluster, costs, 0, last_step, None)
+    first.run()
+    for rank in sorted(ranks):
+        _DryRunNode(cluster, costs, rank, last_step, first.calls).run()
 
 
 class _RecordedCall(NamedTuple):
@@ -84,13 +90,19 @@ class _DryRunNode(Node):
     fuses_steps = False
 
     def __init__(
-        self, cluster: GroupClockCluster, costs: CostCache, rank: int, expected: Sequence[_RecordedCall] | None
+        self,
+        cluster: GroupClockCluster,
+        costs: CostCache,
+        rank: int,
+        last_step: float,
+        expected: Sequence[_RecordedCall] | None,
     ) -> None:
         self.rank = rank
         self.world_size = cluster.experiment.world_size
         self.calls: list[_RecordedCall] = []
         self._cluster = cluster
         self._costs = costs
+        self._last_step = last_step
         self._expected = expected
         self._has_ended = False
         self._difference = ""
@@ -98,7 +110,7 @@ class _DryRunNode(Node):
         self._jobs: dict[SimJob, None] = {}
 
     def run(self) -> None:
-        """Run the first round of this rank's program; raise `EngineNotApplicable` if a call is not the expected one."""
+        """Run this rank's program up to the last step; raise `EngineNotApplicable` at an unexpected call."""
         experiment = self._cluster.experiment
         coroutine = experiment.strategy.program(self.rank, self.world_size)(self, experiment.clock_task)
         programs: list[CoroutineRunner | SimJob] = []
@@ -194,7 +206,7 @@ class _DryRunNode(Node):
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         self._record_call(_RecordedCall(f"the end of step {step}"))
-        return step < self._cluster.experiment.strategy.steps.period
+        return step < self._last_step
 
     def end_step(self, step: int, moment: Any = None) -> None:
         self._record_and_stop("end_step")

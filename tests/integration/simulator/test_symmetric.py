@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import numpy as np
 import pytest
 from builders.scenarios import sized_scenario, star
 
 from psgdsim import collectives
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.core.node import Kernel
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.group_clock.run import GroupClockRun
@@ -104,6 +106,80 @@ def test_program_wrongly_marked_symmetric_falls_back_to_per_rank_execution(extra
     with pytest.raises(EngineNotApplicable, match=reason):
         GroupClockRun(marked).run()
     assert run_sim(marked).rows == run_sim(unmarked).rows
+
+
+def test_a_branch_of_a_later_round_is_found():
+    async def leader_evaluates(node, vector, gradient, step):
+        if node.rank == 0 and step % 20 == 0:
+            await gradient()
+
+    outcome = run_sim(experiment_of(Strategy(Symmetric(program(leader_evaluates))), max_steps=25))
+    assert outcome.time == pytest.approx(26)
+    assert "group clock" not in outcome.ways
+
+
+async def passes_on(node, vector, gradient, step):
+    await node.send((node.rank + 1) % node.world_size, vector, tag="on")
+    await node.recv(tag="on")
+
+
+async def tells_two(node, vector, gradient, step):
+    await node.multicast([(node.rank + shift) % node.world_size for shift in (1, 2)], vector, tag="two")
+    await node.gather(node.recv(tag="two"), node.recv(tag="two"))
+
+
+async def listens_in_vain(node, vector, gradient, step):
+    job = node.spawn(node.recv(tag="never"))
+    await gradient()
+    job.cancel()
+
+
+async def reads_a_count(node, vector, gradient, step):
+    await node.sleep(len(await node.read(np.zeros(3))))
+
+
+async def waits_for_an_even_second(node, vector, gradient, step):
+    await node.sleep(2 - node.now % 2)
+
+
+async def rests_unless_last(node, vector, gradient, step):
+    await node.sleep(0.0 if await node.is_last(step) else 0.5)
+
+
+async def repeats_a_kernel(node, vector, gradient, step):
+    await node.iterate(Kernel("double", lambda carry, first, stop: carry * 2.0 ** (stop - first)), 2, vector)
+
+
+WITH_VALUES = {"model": {"kind": "quadratic", "dim": 1003}, "execution": "batched"}
+TIMED = WITH_VALUES | {"timed_as": {"parameters": 10**5}}
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{}, WITH_VALUES, TIMED, TIMED | {"execution": "exact"}],
+    ids=["sized", "values", "timed", "timed, exact"],
+)
+@pytest.mark.parametrize(
+    "extra",
+    [
+        passes_on,
+        tells_two,
+        listens_in_vain,
+        reads_a_count,
+        waits_for_an_even_second,
+        rests_unless_last,
+        repeats_a_kernel,
+    ],
+)
+def test_the_marks_change_no_result_whatever_a_program_calls(extra, changes, monkeypatch):
+    monkeypatch.setattr("psgdsim.sim.run.pays_off", lambda *_: True)
+    worker = program(extra)
+    strategies = Strategy(Symmetric(worker), is_spmd=True), Strategy(worker)
+    marked, unmarked = (run_sim(experiment_of(each, **changes)) for each in strategies)
+    assert str(marked.error) == str(unmarked.error)
+    assert marked.error is None or extra is reads_a_count  # a large model has no values to read
+    assert marked.time == pytest.approx(unmarked.time)
+    assert [each.sent_nbytes for each in marked.reports] == [each.sent_nbytes for each in unmarked.reports]
 
 
 async def sums_in_a_grid(node, vector, gradient, step):
