@@ -363,6 +363,28 @@ def _check_python(case: Case) -> None:
     assert one.summary["bytes"]["total"] == 0
 
 
+def _check_data_in_memory(case: Case) -> None:
+    """Arrays give the run of their saved copy, also in a sweep, whose grid has the time of that run."""
+    if "sites" in case.plain.summary:
+        return
+    inputs = np.random.default_rng(case.seed).normal(size=(600, 3))
+    arrays = inputs, (inputs[:, 0] > 0).astype(int)
+    kept = {key: value for key, value in case.scenario.items() if key not in {"name", "data", *OF_VALUES}}
+    scenario = kept | {"model": {"kind": "mlp", "hidden": [4]}, "execution": "exact"}
+    try:
+        run = psgdsim.run(scenario, data=arrays, out=case.folder / "in_memory", check=False)
+    except ScenarioError:  # a part needs the drawn model
+        return
+    if run.error is not None:
+        assert may_fail(scenario, run.error) or "NaN or infinity" in str(run.error)
+        return
+    _assert_same(psgdsim.run(run.folder / "scenario.yaml", out=case.folder / "from_the_copy"), run)
+    sweep = psgdsim.sweep(scenario, {"trace": ["off", "steps"]}, data=arrays, out=case.folder / "sweep", jobs=1)
+    grid = psgdsim.compare(sweep, by="trace").grid("time [s]")
+    assert grid.to_pandas().to_numpy().tolist() == [[pytest.approx(run.summary["time_s"], rel=1e-6)] * 2]
+    assert grid.to_latex().isascii()
+
+
 def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     _check_recording(case)
     _check_engines(case, monkeypatch)
@@ -378,6 +400,7 @@ def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     _check_tools(case, capsys)
     _check_silencing(case, monkeypatch, capsys)
     _check_python(case)
+    _check_data_in_memory(case)
 
 
 def test_a_combination_keeps_every_law(combination, tmp_path, monkeypatch, capsys):
