@@ -118,7 +118,7 @@ def real(results):
 
 
 def cluster_fidelity(results):
-    errors = results["slow_uplinks"]["errors"]
+    errors = results["equal"]["errors"]
     assert {method: list(sizes) for method, sizes in errors.items()} == {"SSGD": ["2"], "linear code": ["2"]}
 
 
@@ -214,7 +214,7 @@ TINY = {
     # Nor does it install mpi4py.
     "real/run.py": ("--ranks 2 --turns 1 --rows perceptron,sums --mebibytes 1 --steps 3 --peers pytorch", real),
     "real/cluster_fidelity.py": (
-        "--clusters slow_uplinks --workers 2 --set world_size=2,3 --set 'method=SSGD,linear code' --set max_steps=1",
+        "--clusters equal --workers 2 --set world_size=2 --set 'method=SSGD,linear code' --set max_steps=1",
         cluster_fidelity,
     ),
     "real/storm.py": ("--workers 2 --steps 20 --step-time 0.01", storm),

@@ -51,7 +51,7 @@ def drop_edited(plugins: Iterable[str], settings: object) -> set[str]:
     for top in edited:
         _keep_findable(top)
         edits.remove_old_bytecode(top)
-    names = {name for name in list(sys.modules) if top_level_name(name) in edited}
+    names = {name for name in list(sys.modules) if top_level_name(name) in edited} if edited else set()
     for name in names:
         _dropped[name] = _DroppedModule(sys.modules.pop(name), [part for part in parts if part.home == name])
     for part in parts:

@@ -18,8 +18,8 @@ LONG_SECONDS = 5.0
 SLICE = 0.04
 """The share, by recorded time, of the remaining tests that the gate runs in turns."""
 
-SLOW_SECONDS = 560.0
-"""The recorded time of the gate's slow tests together."""
+SLOW_SECONDS = 900.0
+"""The recorded time of the gate's slow tests together. They run on two cores."""
 
 VERSIONS_SECONDS = 350.0
 """The part of that which the slow tests give up if both `lowest` and `newest` are installed and run."""
