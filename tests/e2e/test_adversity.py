@@ -6,13 +6,18 @@ import errno
 import json
 import math
 import os
+import subprocess
+import sys
+from pathlib import Path
 
 import numpy as np
 import pytest
+from harness.marks import needs_linux
 
 import psgdsim
 from psgdsim.base.errors import ProgramError, PsgdsimError, ScenarioError
 from psgdsim.base.parts.registry import RegisteredPart
+from psgdsim.cli.app import EXIT_CANNOT_WRITE
 from psgdsim.codecs import codecs, stateless
 from psgdsim.core.trace import Outcome, RankLog
 from psgdsim.runs import results
@@ -127,3 +132,11 @@ def test_a_codec_that_decodes_to_another_shape_is_an_error(tmp_path, monkeypatch
 def narrow():
     """Decode everything to one value."""
     return stateless(lambda update, key: update, lambda payload, like: {"wrong": np.zeros(1, np.float32)})
+
+
+@needs_linux("/dev/full")
+def test_output_to_a_full_disk_is_one_line_and_an_exit_code():
+    with Path("/dev/full").open("w") as full:
+        command = [sys.executable, "-m", "psgdsim", "list"]
+        ended = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
+    assert (ended.returncode, ended.stderr) == (EXIT_CANNOT_WRITE, "cannot write: No space left on device\n")

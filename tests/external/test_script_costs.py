@@ -128,3 +128,10 @@ def test_attention_with_dropout_or_a_window_is_one_kernel_with_pytorchs_values(o
         got = gradient(partial(kernels.fused_attention, Mock(), watch.meter, True, attend))
     torch.testing.assert_close(got, gradient(attend))
     assert watch.lanes.main.tally.to_entry().flops == 3.5 * share * 2 * 16 * 4 * 8
+
+
+@pytest.mark.skipif(not hasattr(torch, "_grouped_mm"), reason="needs a newer PyTorch")
+def test_a_product_with_experts_counts_each_row_once():
+    rows, experts = torch.ones(32, 16, dtype=torch.bfloat16), torch.ones(2, 16, 8, dtype=torch.bfloat16)
+    ends = torch.tensor([16, 32], dtype=torch.int32)
+    assert watched(lambda: torch._grouped_mm(rows, experts, ends)).flops == 2 * 32 * 16 * 8

@@ -81,6 +81,51 @@ def test_attention_and_the_loss_on_dtensors_are_those_of_whole_tensors(tmp_path)
     assert any("was not checked for hangs" in text for text in result.summary["remarks"])
 
 
+@pytest.mark.parametrize("values", [True, False])
+def test_rare_calls_behave_as_on_a_gpu(values, tmp_path):
+    result = run(tmp_path, "rare_calls.py", str(tmp_path), str(values), values=values)
+    assert (printed(result, 1).split()[-1], result.summary["steps"]) == ("done", 3)
+    assert (tmp_path / "1.safetensors").exists() == values
+
+
+LIBRARIES_WITHOUT_A_GPU = """
+import lightning, torch, transformers
+
+fabric = lightning.Fabric(accelerator="gpu", devices=[0])
+arguments = transformers.TrainingArguments(fp16=True, report_to=[])
+assert (fabric.device.type, arguments.use_cpu, arguments.bf16) == ("cpu", True, True)
+net = torch.nn.Linear(2, 1).cuda()
+with torch.autocast("cuda", torch.bfloat16):
+    net(torch.ones(1, 2)).sum().backward()
+torch.optim.SGD(net.parameters(), 0.1).step()
+"""
+
+
+def test_libraries_that_ask_for_a_gpu_get_the_cpu_if_the_script_sees_that(tmp_path):
+    if not all(map(importlib.util.find_spec, ("lightning", "transformers"))):
+        pytest.skip("needs lightning")
+    (tmp_path / "asks.py").write_text(LIBRARIES_WITHOUT_A_GPU, encoding="utf-8")
+    assert run(tmp_path, tmp_path / "asks.py", overrides=["script.device=cpu"], world_size=1).summary["steps"] == 1
+
+
+@pytest.mark.parametrize(
+    ("call", "refusal"),
+    [
+        ("dist.scatter_object_list([None], [1])", "scatter_object_list does not work without values"),
+        ("dist.rpc.init_rpc('worker')", r"RPC \(init_rpc\)"),
+        ("from triton.runtime import jit; jit.JITFunction().run()", "the Triton kernel print needs a GPU"),
+    ],
+)
+def test_a_call_that_cannot_be_timed_is_refused_with_its_line(call, refusal, tmp_path):
+    (runtime := tmp_path / "triton" / "runtime").mkdir(parents=True)
+    (runtime.parent / "__init__.py").touch()
+    (runtime / "jit.py").write_text("class JITFunction:\n    fn = print\n    def run(self): pass", encoding="utf-8")
+    start = "import torch.distributed as dist\ndist.init_process_group('gloo')\n"
+    (tmp_path / "calls.py").write_text(f"{start}{call}\n", encoding="utf-8")
+    with pytest.raises(ScenarioError, match=f"calls.py:3: .*{refusal}"):
+        run(tmp_path, tmp_path / "calls.py", values=False, world_size=1)
+
+
 def test_offloaded_tensors_leave_the_device_and_their_copies_take_time(tmp_path):
     result = run(tmp_path, "sharded_on_gpus.py", "offloading", values=False, world_size=2)
     script, shard = result.summary["script"], MODEL_NBYTES / 2

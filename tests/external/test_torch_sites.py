@@ -14,6 +14,8 @@ import psgdsim
 from psgdsim.data import from_torch
 from psgdsim.data.pytorch import stream_hash
 from psgdsim.errors import PsgdsimError
+from psgdsim.runs.site_check import check_site
+from psgdsim.scenario.reading.objects import SourceWithObjects
 
 NAMES = ["north", "south", "west"]
 
@@ -107,3 +109,10 @@ def test_a_run_warns_if_a_sampler_changes_the_size_of_a_site(own, capsys, num_dr
 def test_one_dataset_for_all_is_refused_with_what_to_give(own):
     with pytest.raises(PsgdsimError, match=r"expected from_torch\(train\) with a function of the rank"):
         run(own, from_torch(own.SHARDS[0], own.TEST))
+
+
+def test_a_site_shows_the_form_of_its_batches_among_what_leaves(own):
+    given = scenario(batch_size=own.BATCH, data={"sites": NAMES}, max_steps=2)
+    del given["model"]
+    lines = check_site(psgdsim.scenario.read(SourceWithObjects.of_call(given, own.model, own.at_sites)), "south")
+    assert "leaves the site: the form of a batch: (float32[4, 3] with fractions, int64[4] with 0/1)" in lines

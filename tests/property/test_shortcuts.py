@@ -11,7 +11,7 @@ from collections import defaultdict
 import jax.numpy as jnp
 import numpy as np
 import pytest
-from builders.scenarios import small_scenario
+from builders.scenarios import sized_scenario, small_scenario
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -247,6 +247,16 @@ def test_a_collective_that_is_cut_at_any_time_ends_as_its_messages_do(operation,
         assert (twin.tobytes(), times) == (vector.tobytes(), pytest.approx(ends, rel=1e-9))
     assert [link.nbytes for link in quick.links] == [link.nbytes for link in slow.links]
     assert [each.sent_nbytes for each in quick.reports] == [each.sent_nbytes for each in slow.reports]
+
+
+def test_an_all_to_all_notices_a_change_of_its_links():
+    change = {"kind": "bandwidth_trace", "rows": [["15 ms", "host1.*", "100 kbit/s"]]}
+    given = sized_scenario(
+        world_size=40, parameters=1000, max_steps=1, strategy={"kind": "all_reduce", "algorithm": "direct"},
+        topology={"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"}, changes=[change],
+    )  # fmt: skip
+    slow, quick = (Simulation(build(scenario.from_dict(given | {"trace": t}))).run() for t in ("full", "steps"))
+    assert quick.time == pytest.approx(slow.time, rel=1e-9)
 
 
 def test_reduce_scatters_and_all_gathers_of_several_groups_at_once(monkeypatch):

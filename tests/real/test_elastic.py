@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from builders.churn import PAIRS, scenario, spec, views
-from builders.scenarios import star
+from builders.scenarios import PATIENT, star
 
 import psgdsim
 from psgdsim.real.launchers import namespaces
@@ -74,3 +74,31 @@ def test_groups_leave_and_return_with_the_same_bits_in_both_modes_and_a_replay(k
     assert real.summary["params_sha256"] == sim.summary["params_sha256"] == psgdsim.replay(real.folder).params_sha256
     assert views(real.summary["membership"]) == views(sim.summary["membership"])
     assert [len(members) for _, members in views(real.summary["membership"])] == [4, 2, 4, 2]
+
+
+def test_a_short_freeze_loses_no_worker(tmp_path):
+    given = scenario(
+        spec("all_reduce"), real=EMULATED, faults=[{"kind": "freeze", "rank": 1, "at_step": 3, "for": "1 s"}]
+    )
+    sim, real = (psgdsim.run(given, mode=mode, out=tmp_path / mode).summary for mode in ("sim", "real"))
+    assert views(real["membership"]) == views(sim["membership"]) == [(0, [0, 1, 2, 3])]
+    assert real["params_sha256"] == sim["params_sha256"]
+
+
+def test_one_of_two_workers_that_cannot_reach_each_other_is_evicted(tmp_path):
+    given = scenario(spec("all_reduce"), world_size=3, faults=[], plugins=["rank_plugins.broken_pair"], max_steps=8)
+    membership = psgdsim.run(given | PATIENT, mode="real", out=tmp_path).summary["membership"]
+    assert views(membership) == [(0, [0, 1, 2]), (3, [0, 1])]
+
+
+def test_a_latecomer_continues_from_the_checkpoint_of_a_worker_that_is_gone(tmp_path):
+    faults = [
+        {"kind": "join", "rank": 1, "at_step": 5},
+        {"kind": "crash", "rank": 0, "at_step": 7},
+        {"kind": "crash", "rank": 1, "at_step": 8, "restart_after": "1 s"},
+    ]
+    keys = {"world_size": 2, "faults": faults, "checkpoint": {"every": "4 steps"}, "max_steps": 8}
+    given = scenario(spec("all_reduce"), real=EMULATED, **keys)
+    sim, real = (psgdsim.run(given, mode=mode, out=tmp_path / mode).summary for mode in ("sim", "real"))
+    assert [restart["after_step"] for restart in (*real["restarts"], *sim["restarts"])] == [4, 4]
+    assert real["params_sha256"] == sim["params_sha256"]

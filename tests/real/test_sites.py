@@ -187,3 +187,11 @@ def test_a_real_sweep_reuses_no_run_on_other_files_and_is_replayed(sites):
     [run] = psgdsim.sweep(given, mode="real", out="sweep").runs
     assert run.summary["params_sha256"] == psgdsim.run(scenario()).summary["params_sha256"]
     assert psgdsim.replay(run.folder).step == 4
+
+
+def test_a_signal_ends_the_wait_for_the_sites(sites):
+    coordinator = sites.start_coordinator()
+    worker = sites.start_site("dream")
+    sites.wait_until(lambda: "missing sites: biscoe, torgersen" in sites.output("coordinator"))
+    coordinator.send_signal(signal.SIGTERM)
+    assert (coordinator.wait(TIMEOUT), worker.wait(TIMEOUT)) == (128 + signal.SIGTERM, 1)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Any, NamedTuple
+
+import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
@@ -10,6 +13,7 @@ from own_parts import plugin_models
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.models import Model, register_model, softmax_regression
+from psgdsim.models.layers import cross_entropy
 
 STRATEGIES = [
     {"kind": "all_reduce", "algorithm": "broadcast"},
@@ -78,3 +82,23 @@ def test_untrainable_parameters_are_refused(params, message, tiny, tmp_path):
 
     with pytest.raises(ScenarioError, match=message):
         psgdsim.run({**tiny, "model": {"kind": f"odd_{len(message)}_for_test"}}, out=tmp_path / "run")
+
+
+def test_dropout_gets_the_parameters_in_the_users_own_class(tiny):
+    class Weights(NamedTuple):
+        matrix: Any
+
+    def trained_with(wrap, unwrap):
+        def apply(params, inputs):
+            return inputs.reshape(len(inputs), -1) @ unwrap(params)
+
+        def noisy_apply(params, inputs, key):
+            return apply(params, inputs * jax.random.bernoulli(key, 0.5, inputs.shape))
+
+        model = Model(lambda *_: wrap(jnp.zeros((64, 10))), apply, cross_entropy, noisy_apply=noisy_apply)
+        return psgdsim.run(tiny, model=model).summary["final"]
+
+    del tiny["model"]
+    assert trained_with(Weights, lambda params: params.matrix) == trained_with(
+        lambda w: {"w": w}, lambda params: params["w"]
+    )

@@ -399,3 +399,23 @@ def test_65_sites_are_listed_in_full_only_in_the_summary(tmp_path, command):
     code, said = command("run", "s.yaml", "--out", "run", world_size=65, data=data, max_steps=1, batch_size=4)
     assert (code, said.count("45 more sites")) == (0, 2)
     assert list(psgdsim.load_run("run").summary["sites"]) == names
+
+
+def test_a_site_scores_its_personal_model_on_its_own_test_samples():
+    run = psgdsim.run(scenario(strategy=FEDAVG | {"local_parameters": ["bias"]}, evaluate={"per_worker": True}))
+    for rank, site in enumerate(run.summary["sites"].values()):
+        num_right = site["test"] * run.steps["own_test_accuracy"][run.steps["rank"] == rank][-1]
+        assert num_right == pytest.approx(round(num_right), abs=1e-4)
+        assert num_right > site["test"] / 2
+
+
+def test_resume_notices_a_changed_cell_of_a_table_that_ones_own_code_opens():
+    @psgdsim.register_dataset("tables_by_name")
+    def tables_by_name(name: str):
+        return psgdsim.data.table(f"{name.removeprefix('at ')}/train.csv", target="species")
+
+    data = {"kind": "tables_by_name", "name": "at ${site}", "sites": SITES}
+    psgdsim.run(scenario(data=data, checkpoint={"every": "2 steps"}), out="run")
+    set_cell(Path("dream/train.csv"), "body_mass_g", "4000")
+    with pytest.raises(PsgdsimError, match="site dream: its data has changed"):
+        psgdsim.resume("run", overrides=["max_steps=6"])

@@ -55,7 +55,9 @@ def test_script_without_values_records_collectives_sends_and_receives(all_ways):
 
 def test_the_record_equals_that_with_values(all_ways, tmp_path):
     with_values = run(tmp_path, SCRIPTS / "all_ways.py", 2, values=True)
-    assert work_of(all_ways) == work_of(with_values)
+    for steps, expected in zip(work_of(all_ways), work_of(with_values), strict=True):
+        for number, (step, with_its_values) in enumerate(zip(steps, expected, strict=True), 1):
+            assert step == with_its_values, f"step {number}: {step} and {with_its_values}"
     for key in ("bytes", "samples"):
         assert all_ways.summary[key] == with_values.summary[key]
     assert all_ways.summary["time_s"] == pytest.approx(with_values.summary["time_s"], rel=0.01)

@@ -8,6 +8,8 @@ import json
 import math
 import subprocess
 import sys
+from dataclasses import replace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -16,13 +18,16 @@ from harness.marks import needs_unix
 
 import psgdsim
 from psgdsim.base.errors import Deadlock, ProgramError, PsgdsimError, StrategyError
+from psgdsim.core.copying_node import CopyingNode
 from psgdsim.core.mailbox import Mailbox, PendingReceive
 from psgdsim.core.node import Kernel, Message
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import Computed
+from psgdsim.strategies import elastic
 from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.common.subgroup import SubgroupNode
 
 QUADRATIC = small_scenario(
     "quadratic",
@@ -59,6 +64,43 @@ def test_a_deadlock_says_who_waits_for_what():
     assert "rank 0 (step 1) waits for recv(tag='never sent') from rank 1; unread: 'unasked' from rank 1" in str(error)
     assert "rank 2 (step 7) waits for checkpoint(step=6)" in str(error)
     assert "rank 1" not in str(error).split("\n", 1)[1].replace("from rank 1", "")
+
+
+def test_a_deadlock_among_elastic_workers_names_the_vote():
+    async def worker(node, task):
+        state = await node.restore(await node.compute(task.init, 0, None))
+        if node.rank == 0:
+            await node.recv(1, tag="never sent")
+        await node.checkpoint(1, [state.params], state)
+
+    experiment = replace(build(from_dict(QUADRATIC)), strategy=elastic(Strategy(worker)))
+    assert "rank 1 (step 1) waits for the others' votes" in str(Simulation(experiment).run().error)
+
+
+def test_a_subgroup_multicasts_by_its_own_ranks_and_cannot_end_a_step_alone():
+    heard = {}
+
+    async def worker(node, task):
+        if node.rank:
+            group = SubgroupNode(node, (1, 2, 3))
+            if group.rank == 0:
+                await group.multicast([1, 2], 7, tag="news")
+                await node.sleep(1)
+                group.end_step(1)
+            heard[node.rank] = (await group.recv(tag="news")).src
+        await node.checkpoint(1, [])
+
+    assert "rank 1 calls end_step in step 1; expected checkpoint" in str(simulate(worker).error)
+    assert heard == {2: 0, 3: 0}
+
+
+def test_a_users_program_keeps_a_copy_of_its_local_parameters():
+    driver, local = Mock(), {"bias": np.zeros(2)}
+    CopyingNode(driver).keep_local(local)
+    local["bias"] += 1
+    driver.saved_local.return_value = kept = driver.keep_local.call_args.args[0]
+    CopyingNode(driver).saved_local()["bias"] += 2
+    assert kept["bias"].tolist() == [0, 0]
 
 
 def test_waiting_for_ever_is_a_deadlock_too():

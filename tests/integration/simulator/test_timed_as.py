@@ -258,3 +258,16 @@ def test_a_clock_that_skips_rounds_meets_each_evaluation_in_time(strategy, end_t
     assert max(skips) >= 6 if end_together else not skips  # an evaluation makes ranks that are apart wait
     assert [row["time"] for row in retimed.evals] == pytest.approx(trained.evals["time"].tolist(), rel=1e-6)
     assert sum(report.rows[-1]["bytes"] for report in retimed.reports) == trained.summary["bytes"]["total"]
+
+
+def test_the_large_model_trains_the_same_share_of_its_parameters(tiny: dict[str, Any]) -> None:
+    whole, tuned = (simulate(tiny, TIMED, *changes) for changes in ([], ["model.trainable=[layers.1]"]))
+    share = (8 * 10 + 10) / (64 * 8 + 8 + 8 * 10 + 10)
+    assert tuned.reports[0].payload_nbytes == pytest.approx(share * whole.reports[0].payload_nbytes, rel=1e-3)
+
+
+def test_personal_parameters_are_those_of_the_small_model_also_after_a_restart(tiny: dict[str, Any]) -> None:
+    changes = ["strategy={kind: fedavg, client_fraction: 1, local_steps: 1, local_parameters: [layers.1]}"]
+    changes += ["checkpoint.every=1 step", CRASH]
+    small, timed = simulate(tiny, *changes), simulate(tiny, *changes, TIMED)
+    assert timed.evals[-1]["test_loss"] == small.evals[-1]["test_loss"]

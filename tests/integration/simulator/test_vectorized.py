@@ -183,6 +183,16 @@ def test_transfers_beside_computations_count_as_with_single_messages(algorithm: 
         assert found == pytest.approx(exact, rel=1e-9), outcome.ways
 
 
+def test_a_large_ring_of_leaders_has_the_exact_time_of_transfers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("psgdsim.sim.group_clock.costs.trees._has_few_leaders", lambda _: False)
+    strategy = {"kind": "all_reduce", "algorithm": "leaders", "group_size": 2, "double_buffer": True}
+    compute = {"kind": "constant", "time": "100 us"}
+    one, other = run_both_ways(experiment_of(strategy=strategy, compute=compute, world_size=6))
+    assert "group clock" in other.ways
+    for expected, found in zip(one.reports, other.reports, strict=True):
+        assert found.seconds == pytest.approx(expected.seconds, rel=1e-9)
+
+
 @pytest.mark.parametrize("case", CASES)
 def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     experiment = experiment_of(**CASES[case])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -156,6 +157,15 @@ def test_a_cut_timeline_says_which_steps_it_explains(tmp_path):
     for text in (str(found), str(what_if(run.folder, "seed=1"))):
         assert all(part in text for part in ("the first 12 of 30 steps", "gradients", "trace=full"))
     assert "first" not in str(what_if(run.folder, "trace=full"))
+
+
+def test_an_explanation_stands_for_its_run_and_a_what_if_for_none(tmp_path):
+    run = psgdsim.run(SIZED, out=tmp_path / "run")
+    assert Path(explain(run)) == run.folder
+    changed = what_if(run.folder, "seed=1")
+    assert "gradients" in changed._repr_html_()
+    with pytest.raises(PsgdsimError, match="a what-if, which has no folder"):
+        Path(changed.explanation)
 
 
 def test_the_first_steps_do_not_stand_for_much_longer_ones(tmp_path, monkeypatch):

@@ -83,7 +83,7 @@ def test_a_plan_fits_its_baseline_to_two_sites(tiny, tmp_path, monkeypatch):
     found = psgdsim.plan(settings, target_loss=9, seeds=1, out=tmp_path, jobs=1, announce=said.append)
     # A step computes for 5 ms, and must cross the long link once.
     assert found.points[0]["all-reduce"].per_step("time") == pytest.approx(0.045, rel=0.01)
-    text = (tmp_path / "plan.txt").read_text(encoding="utf-8")
+    text = Path(found, "plan.txt").read_text(encoding="utf-8")
     assert "the network has 2 sites of 2 workers\nall-reduce algorithms: recursive_doubling for all-reduce" in text
     assert "how TCP slows down long links" in text
     # NCCL's tree crosses that link twice.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import jax
 import numpy as np
 import pytest
@@ -70,3 +72,18 @@ def test_without_its_momentum_a_codec_keeps_only_its_error_feedback(codec, plain
 def test_has_momentum_needs_a_field():
     with pytest.raises(CodecError, match="expected a field of the NamedTuple tuple; got 'velocity'"):
         codecs.has_momentum("velocity")(tuple)
+
+
+def test_parts_of_a_codec_on_the_host_are_packed_one_by_one():
+    class Halving:
+        def encode(self, update):
+            return update / 2
+
+        def decode(self, payload, like):
+            return payload * 2
+
+    packing = {"pack": lambda payload, like: (len(like), payload), "unpack": lambda packed, _: packed[1]}
+    codec, parts = stacked(replace(codecs.on_host(Halving), **packing)), np.ones((3, 5), np.float32)
+    packed = codec.pack(["a", "b", "c"], parts)
+    assert packed == [(5, "a"), (5, "b"), (5, "c")]
+    assert codec.unpack(packed, parts) == ["a", "b", "c"]

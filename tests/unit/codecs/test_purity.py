@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 import textwrap
+from dataclasses import replace
 
+import jax.numpy as jnp
 import numpy as np
 import pytest
 
 from psgdsim.codecs import flat, on_host, stateless
+from psgdsim.codecs.base import Reduction
 from psgdsim.codecs.purity import check_purity
 from psgdsim.errors import CodecError
 
@@ -131,3 +135,13 @@ def test_a_list_whose_length_matters_later_is_refused_and_a_log_is_not():
     check_purity(flat(on_host(own(append + "return x"))), UPDATE)
     with pytest.raises(CodecError, match="changes the Python variable 'MEMORY'"):
         check_purity(flat(on_host(own(append + "return x * (len(log) > 10)"))), UPDATE)
+
+
+def test_a_side_effect_in_a_reduction_is_found():
+    counts = itertools.count()
+    reduction = Reduction(
+        (lambda *_: np.float32(next(counts)) * jnp.ones(2),), lambda _, state, totals, __: (totals[0], state)
+    )
+    codec = replace(stateless(lambda update, _: update, lambda payload, _: payload), reduction=reduction)
+    with pytest.raises(CodecError, match="jax compiles it"):
+        check_purity(codec, UPDATE)

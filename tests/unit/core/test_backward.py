@@ -114,3 +114,10 @@ def test_staged_backward_pass_adds_under_ten_percent_flops(name, tiny):
 
 def operations(function, *arguments):
     return jax.jit(function).lower(*arguments).compile().cost_analysis()["flops"]
+
+
+def test_each_stage_counts_the_samples_of_the_batch(tiny):
+    task = task_of(MODELS["mlp"], tiny)
+    backward, (params, ids) = task.backward, start(task)
+    _, inputs, slope = backward.forward.function(params, ids)
+    assert backward.forward.rows(params, ids) == backward.back[-1].rows(None, inputs[-1], slope) == len(ids)

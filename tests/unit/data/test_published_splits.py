@@ -99,6 +99,15 @@ def test_libsvm_files_share_their_features():
     assert "a9a.t beside a9a is not read" in dataset_warnings(data.table("a9a").load(0))[0]
 
 
+def test_beside_a_table_a_text_file_is_a_note_unless_it_is_libsvm():
+    put("train.csv", "x,label\n1,a\n2,b\n")
+    put("test.csv", "x,label\n1,a\n")
+    put("remarks.txt", "Collected in May.\n")
+    put("more.txt", "+1 1:1 3:1\n-1 2:1\n")
+    skipped = data.table(".", target="label").load(0).source.skipped
+    assert skipped == {"in no split": ["more.txt"], "not a table": ["remarks.txt"]}
+
+
 def test_leaf_has_its_users_as_groups():
     for split, num in {"train": 2, "test": 1}.items():
         users = {user: {"x": [[i, 0.5]] * num, "y": [float(i)] * num} for i, user in enumerate("ab")}

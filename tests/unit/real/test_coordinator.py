@@ -9,11 +9,16 @@ import subprocess
 import sys
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
+import psgdsim
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control.messages import Heartbeat
+from psgdsim.real.coordinator.checkpoints import CheckpointCollector
 from psgdsim.real.coordinator.members import SignalReceived
 from psgdsim.real.coordinator.run import Coordinator
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
 from psgdsim.scenario.fields import RealMode
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.star import star
@@ -74,3 +79,14 @@ def test_what_a_coordinator_builds_starts_no_backend_of_jax(monkeypatch):
     script = Path(__file__).parents[2] / "support" / "instruments" / "backends.py"
     ended = subprocess.run([sys.executable, script], capture_output=True, text=True, check=False)
     assert (ended.returncode, ended.stderr) == (0, "")
+
+
+def test_an_evaluation_that_arrives_after_its_checkpoint_is_saved_with_it(tiny, tmp_path):
+    run = psgdsim.run(tiny | {"checkpoint": {"every": "4 steps"}}, out=tmp_path / "run")
+    journal, late = Mock(run_folder=run.folder), {"step": 4, "time": 1.0, "test_loss": 0.5}
+    evaluations = Mock(rows_until=lambda _: [late])
+    collector = CheckpointCollector(build(from_dict(tiny)), journal, Mock(), evaluations, list, print)
+    collector._saved_step = 4
+    asyncio.run(collector.finish())
+    [saved] = journal.save.call_args.args
+    assert (saved.step, saved.evals, len(saved.ranks)) == (4, [late], 3)

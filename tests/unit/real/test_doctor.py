@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from psgdsim.cli.doctor import _pair_rows
 from psgdsim.real.doctor import reachability
 from psgdsim.real.doctor.examine import ClusterExamination, HostReport, HostUnreachable, round_robin
 from psgdsim.real.doctor.facts import Facts, collect_facts
@@ -181,3 +182,13 @@ print(repr(facts.scenario_load_error(sys.argv[1])))
 def test_data_that_takes_long_to_read_is_there(tiny: dict[str, Any]) -> None:
     text = json.dumps({**tiny, "data": {"kind": "endless"}})
     assert subprocess.check_output([sys.executable, "-c", ENDLESS, text], text=True, timeout=120) == "''\n"
+
+
+def test_the_table_of_connections_has_round_trips_rates_and_troubles() -> None:
+    first = patient("a", home=ConnectResult(seconds=0.002), ways={1: ConnectResult(seconds=0.0101)}, rates={1: 1e9})
+    second = patient("b", home=None, ways={0: ConnectResult("refused")})
+    assert list(_pair_rows([first, second])) == [
+        ("a", "here", "2.00 ms", ""),
+        ("a", "b", "10.10 ms", "1 Gbit/s"),
+        ("b", "a", "refused", ""),
+    ]

@@ -4,6 +4,7 @@ import os
 import socket
 
 import pytest
+from harness.marks import needs_linux
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.real.launchers.external import find_group
@@ -136,3 +137,13 @@ def test_the_tasks_of_a_machine_share_out_its_gpus(monkeypatch, gpus, own, share
     uneven = {"SLURM_STEP_TASKS_PER_NODE": "1(x2),4,2", "SLURM_NODEID": "2", "SLURM_LOCALID": "3"}
     found = _rank_environment(find_group(SRUN | uneven))
     assert (found.get("CUDA_VISIBLE_DEVICES"), found.get("XLA_CLIENT_MEM_FRACTION")) == (own, share)
+
+
+@needs_linux("the maker of a socket")
+def test_jobs_of_hydra_on_one_machine_are_told_apart():
+    alone = {**HYDRA, "MPI_LOCALRANKID": "3", "MPI_LOCALNRANKS": "8"}
+    first, second = socket.socketpair()
+    with first, second:
+        of_one_proxy = {find_group({**alone, "PMI_FD": str(end.fileno())}).port for end in (first, second)}
+    others = {find_group({**alone, "PMI_PORT": f"node:{port}"}).port for port in (4000, 4001)}
+    assert (len(of_one_proxy), len(others)) == (1, 2)

@@ -1,6 +1,7 @@
 """From measured links to a scenario, and from two sweeps to their errors; simulations stand for the real runs."""
 
 import csv
+from pathlib import Path
 
 import pytest
 from builders.scenarios import sized_scenario
@@ -75,7 +76,8 @@ def test_errors_and_orders_by_hand(tmp_path):
     rows = list(csv.reader((tmp_path / "errors.csv").read_text().splitlines()))
     assert [rows[1][:4], rows[3][:4]] == [["plain SGD", "1", "8.0", "8.0"], ["a", "4", "3.0", ""]]
     assert (tmp_path / "speedup.png").read_bytes().startswith(b"\x89PNG")
-    assert source_folders([tmp_path]) == [tmp_path / "sim", tmp_path / "real"]
+    assert source_folders([tmp_path]) == [*map(Path, source_folders([found]))] == [tmp_path / "sim", tmp_path / "real"]
+    assert {"a", "b", "c"} <= {line.get_label() for line in found.plot().lines}
 
 
 def test_heavy_checkpoints_between_machines_are_named():

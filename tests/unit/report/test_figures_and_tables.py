@@ -524,3 +524,9 @@ def test_the_labels_of_a_papers_figure_are_whole_and_apart(delays):
     assert 0 <= box.y0 < box.y1 <= axes.figure.bbox.height
     assert (axes.get_xlabel(), axes.get_xscale()) == ("delay", "symlog")
     assert {label.get_rotation() for label in axes.get_xticklabels()} == {35}
+
+
+def test_any_column_can_be_drawn_by_its_name(tmp_path):
+    run = psgdsim.load_run(made(tmp_path, "a", 0, 1))
+    [line] = psgdsim.report.plot_metric({"a": run}, "test_loss").lines
+    assert line.get_ydata().tolist() == run.evals["test_loss"].tolist()

@@ -1,5 +1,6 @@
 """Comparisons and calibrations of runs whose seconds are known: simulations stand for the real ones."""
 
+import contextlib
 import math
 from types import SimpleNamespace
 
@@ -115,3 +116,9 @@ def test_the_file_has_the_network_that_explains_the_timings(tiny, tmp_path):
 )
 def test_commands_refuse_invalid_arguments(command, message):
     assert message in str(CliRunner().invoke(app, command.split()).exception)
+
+
+def test_the_what_if_of_the_suite_predicts_the_changed_run(monkeypatch):
+    monkeypatch.setattr(suite, "ensure_fork_server", contextlib.nullcontext)
+    monkeypatch.setattr(suite, "run", lambda source, mode, **options: psgdsim.run(source, **options))
+    assert suite.check_what_if("user").error == pytest.approx(0, abs=1e-6)
