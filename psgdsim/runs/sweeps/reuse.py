@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
 from psgdsim import scenario
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, format_list
+from psgdsim.base.output.log import warn
+from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.xla.plugins import has_accelerator_plugin
 from psgdsim.compat.sweeps import LegacySweepRun
 from psgdsim.data.sites.agreement import AGREEMENT_FILE
 from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity, with_former_hashes
+from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
 from psgdsim.runs.sweeps.table import RECORD_FILE, SweepRecord, read_records
+from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.file_digests import file_hash, has_changed
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading.inputs import input_files
@@ -151,3 +156,14 @@ def local_device_kind() -> str:
     command = [sys.executable, "-c", _DEVICE_PROBE]
     probe = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)  # noqa: S603 - our own
     return device_kinds(probe.stdout.splitlines()[-1:])
+
+
+def warn_of_other_machines(reused: Iterable[Path], hosts: HostsFile) -> None:
+    """Warn if the runs in the folders `reused` were on machines that the hosts file does not name."""
+    places = (place for run in load_existing_runs(reused) for place in run.summary.get("machines", ()))
+    if others := set(re.findall(r"\((\S+), process", " ".join(places))) - {host.name for host in hosts.hosts}:
+        warn(
+            "changed-machines",
+            f"reused runs were on {format_list(sorted(others), 3)}, which {hosts.source} lacks, so the sweep mixes "
+            f"the times of other machines; {cli_or_python('--no-reuse', 'reuse=False')} computes all anew",
+        )

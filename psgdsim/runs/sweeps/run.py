@@ -52,7 +52,7 @@ from psgdsim.runs.sweeps.plan import (
 )
 from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.runs.sweeps.result import StoredSweep
-from psgdsim.runs.sweeps.reuse import changed_inputs
+from psgdsim.runs.sweeps.reuse import changed_inputs, warn_of_other_machines
 from psgdsim.runs.sweeps.row_warnings import row_warnings
 from psgdsim.runs.sweeps.session import ReusableRuns, ReusePolicy, SweepSession
 from psgdsim.runs.sweeps.table import (
@@ -209,7 +209,8 @@ class RunJobs:
         reusable = session.find_reusable(folder, mode, planned, is_quiet=is_silent)
         for line in session.reuse_lines(len(planned)) if reusable.reused else ():
             log(line)
-        session.warn_of_other_machines(self.hosts)
+        if self.hosts is not None:
+            warn_of_other_machines(session.reused, self.hosts)
         missing = [job for job in reusable.jobs if job.name not in reusable.reused]
         workers = assign_shares(session.workers, missing, mode, log) if session.is_local else session.workers
         return _run_missing(mode, folder, workers, self.hosts, reusable, is_quiet=is_silent, on_done=self.on_done)

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from psgdsim.base.errors import ScenarioError, format_count, format_list
-from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger, warn
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.runs.importing import SET_VARIABLE_ADVICE, require_unchanged_modules
@@ -17,12 +15,12 @@ from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.sweeps import outdated
 from psgdsim.runs.sweeps.executors import SweepExecutor
+from psgdsim.runs.sweeps.fixed_rates import FixedGroupRates
 from psgdsim.runs.sweeps.plan import SweepJob
 from psgdsim.runs.sweeps.probes import SweepProbes
 from psgdsim.runs.sweeps.reuse import match_finished_runs
 from psgdsim.runs.sweeps.table import SweepRecord
 from psgdsim.runs.sweeps.workers import InlineWorker, SweepWorker
-from psgdsim.scenario.cluster.hosts import HostsFile
 
 
 class ReusePolicy(NamedTuple):
@@ -67,12 +65,12 @@ class SweepSession:
         self.reused: dict[Path, SweepJob] = {}
         self._computed: set[Path] = set()
         self._stale: dict[Path, str] = {}
-        self._rates_beside_groups: dict[str, set[object]] = {}
+        self._group_rates = FixedGroupRates()
         self._probes = SweepProbes(folder, workers)
 
     def find_reusable(self, folder: Path, mode: str, planned: Sequence[SweepJob], *, is_quiet: bool) -> ReusableRuns:
         """Find the runs to reuse in the sweep's folder or a subfolder."""
-        self._note_fixed_group_rates(planned)
+        self._group_rates.note(planned)
         known_stale = set(self._stale)
         found = self._match(folder, mode, planned)
         if self._needs_this_process(found.jobs):
@@ -86,33 +84,6 @@ class SweepSession:
         self._computed |= {folder / job.name for job in found.jobs if job.name not in found.reused}
         self.reused |= {folder / job.name: job for job in found.jobs if folder / job.name not in self._computed}
         return found
-
-    def warn_of_other_machines(self, hosts: HostsFile | None) -> None:
-        """Warn if reused runs were on machines that the hosts file no longer names."""
-        if hosts is None:
-            return
-        places = (place for run in load_existing_runs(self.reused) for place in run.summary.get("machines", ()))
-        if others := set(re.findall(r"\((\S+), process", " ".join(places))) - {host.name for host in hosts.hosts}:
-            warn(
-                "changed-machines",
-                f"reused runs were on {format_list(sorted(others), 3)}, which {hosts.source} lacks, so the sweep mixes "
-                f"the times of other machines; {cli_or_python('--no-reuse', 'reuse=False')} computes all anew",
-            )
-
-    def _note_fixed_group_rates(self, planned: Sequence[SweepJob]) -> None:
-        """Say if the learning rate is varied beside groups that keep their own; a plan varies it from call to call."""
-        for optimizer in (job.resolved.optimizer.parameters for job in planned):
-            groups = [group for group in optimizer.get("groups", ()) if group.learning_rate]
-            if patterns := tuple(pattern for group in groups for pattern in group.params):
-                rates = self._rates_beside_groups.setdefault(repr(groups), set())
-                is_second = len(rates) == 1 and optimizer.get("learning_rate") not in rates
-                rates.add(optimizer.get("learning_rate"))
-                if is_second:
-                    text = (
-                        f"optimizer.learning_rate is varied, but optimizer.groups keeps the learning rate of "
-                        f"{format_list(patterns, 3)} fixed; to tune that too, sweep optimizer.groups"
-                    )
-                    logger.info(Diagnostic("comparison-method", text, "optimizer.groups"))
 
     def _match(self, folder: Path, mode: str, planned: Sequence[SweepJob]) -> ReusableRuns:
         while True:  # leaving out a run may uncover another copy of it

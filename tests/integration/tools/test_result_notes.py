@@ -14,6 +14,7 @@ from psgdsim.report.compare.steps import short_round_notes
 from psgdsim.report.html.server import exposure_warning
 from psgdsim.report.metrics import untraced_notes
 from psgdsim.runs.sweeps.plan import plan
+from psgdsim.runs.sweeps.reuse import warn_of_other_machines
 from psgdsim.runs.sweeps.session import ReusePolicy, SweepSession
 from psgdsim.runs.sweeps.workers import InlineWorker
 from psgdsim.scenario.cluster.hosts import Host, HostsFile
@@ -57,13 +58,13 @@ def test_a_swept_learning_rate_beside_fixed_groups_gets_a_note(group, axis, is_s
 
 
 @pytest.mark.parametrize(("names", "is_said"), [("ab", False), ("abc", False), ("ac", True)])
-def test_reused_runs_of_other_machines_get_a_warning(names, is_said, session, tmp_path):
+def test_reused_runs_of_other_machines_get_a_warning(names, is_said, tmp_path):
     run = psgdsim.run(sized_scenario(), out=tmp_path / "run", quiet=True)
     machines = [f"192.0.2.1 ({name}, process 7)" for name in "ab"]
     (run.folder / "summary.json").write_text(json.dumps({**run.summary, "machines": machines}))
-    session.reused[run.folder], lines = None, []
+    lines = []
     with messages_to(lines.append):
-        session.warn_of_other_machines(HostsFile("new.yaml", tuple(Host(name=name) for name in names)))
+        warn_of_other_machines([run.folder], HostsFile("new.yaml", tuple(Host(name=name) for name in names)))
     assert any("reused runs were on b, which new.yaml lacks" in line for line in lines) == is_said
 
 
