@@ -53,6 +53,7 @@ def test_seconds_and_bytes_are_those_of_a_model_that_is_trained(codec: str, stra
     ("changes", "message"),
     [
         ({"codec": {"kind": "qsgd", "coding": "elias"}}, "codec: expected messages of one size with model 'sized'"),
+        ({"strategy": {"kind": "asgd", "downlink": {"kind": "threshold", "value": 1}}}, "sizes depend on values"),
         ({"model": {"kind": "sized", "parameters": 3, "layers": 4}}, "layers: expected at most one per parameter, 3"),
     ],
 )

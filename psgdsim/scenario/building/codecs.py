@@ -21,6 +21,8 @@ def check_codecs(scenario: Scenario, task: Task, params: Params) -> None:
         with _as_scenario_error(scenario, spec):
             if codec.is_on_host and not task.model.facts.has_values:
                 raise CodecError("a codec on the host needs values; expected neither timed_as nor the model 'sized'")
+            if not codec.has_fixed_size and not task.model.facts.has_values:
+                raise CodecError("its message sizes depend on values; expected neither timed_as nor the model 'sized'")
             check_purity(codec, params)
     with _as_scenario_error(scenario, scenario.codec):
         check_functions(task.codec, params)
