@@ -12,7 +12,7 @@ import typer
 
 from psgdsim.base.output.log import messages_to, print_note
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import AsJson
+from psgdsim.cli.scenarios import AsJson, PluginsOption, import_plugins
 
 if TYPE_CHECKING:
     from psgdsim.report.explain import Explanation
@@ -29,6 +29,7 @@ def explain(
             help='Simulate the run again with another setting, such as topology.bandwidth="1 Gbit/s"; repeatable.',
         ),
     ] = None,
+    plugins: PluginsOption = None,
     as_json: AsJson = False,
 ) -> None:
     """Say what a run waited for: links, codecs or slow ranks.
@@ -37,6 +38,7 @@ def explain(
     """
     from psgdsim.report import explain as explanations
 
+    import_plugins(plugins)
     if what_if:
         prediction = explanations.what_if(run, what_if)
         if as_json:

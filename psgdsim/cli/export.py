@@ -9,7 +9,7 @@ import typer
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import FoldersArgument
+from psgdsim.cli.scenarios import FoldersArgument, PluginsOption, import_plugins
 
 TRACKERS: Final = "tensorboard|mlflow|wandb"
 FORMATS: Final = "safetensors|hugging_face|peft"
@@ -30,6 +30,7 @@ def export(
     client: Annotated[
         str | None, typer.Option(metavar="NAME", help="Save this client's personal model; its rank if it has no name.")
     ] = None,
+    plugins: PluginsOption = None,
 ) -> None:
     """Add runs to a tracker, or save a trained model.
 
@@ -43,6 +44,7 @@ def export(
     if out is not None or best or client is not None or set(to) & set(FORMATS.split("|")):
         if out is None or len(folders) > 1 or len(to) > 1:
             raise ScenarioError("to save a model, expected one run folder, one format and --out")
+        import_plugins(plugins)
         save_model(folders[0], out, to[0], best=best, client=client, announce=output.show)
         output.show(f"wrote {out}")
         return

@@ -172,7 +172,7 @@ def schema(plugins: PluginsOption = None) -> None:
     """Print the JSON schema of scenarios, for editors."""
     from psgdsim.scenario import json_schema
 
-    _import_plugins(plugins)
+    import_plugins(plugins)
     output.print_json(json_schema())
 
 
@@ -196,7 +196,7 @@ def list_parts(
     from psgdsim.cli import listing
     from psgdsim.scenario.catalogue import catalogue_rows
 
-    _import_plugins(plugins)
+    import_plugins(plugins)
     if as_json:
         output.print_json([asdict(row) for row in catalogue_rows(names or [])])
         return
@@ -204,8 +204,9 @@ def list_parts(
     output.show(*[block for page in pages for block in ("", *page)][1:])
 
 
-def _import_plugins(modules: Sequence[str] | None) -> None:
+def import_plugins(modules: Sequence[str] | None) -> None:
+    """Import the modules of `--plugin`."""
     from psgdsim.scenario.parts.families import import_plugin
 
     for module in modules or []:
-        import_plugin(module)
+        import_plugin(module, has_objects=True)

@@ -20,7 +20,7 @@ from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system.files import read_error_reason
 from psgdsim.scenario.checks import field_conflicts
 from psgdsim.scenario.examples import bundled_file, examples, use_bundled_files
-from psgdsim.scenario.parts.families import import_installed_plugins, import_plugin
+from psgdsim.scenario.parts.families import import_installed_plugins, import_plugin, plugin_module
 from psgdsim.scenario.parts.reloading import drop_edited, import_dropped, prefer_plugins
 from psgdsim.scenario.reading.diagnostics import ScenarioProblem, convert_errors, scenario_error
 from psgdsim.scenario.reading.objects import SourceWithObjects, anonymous_objects, object_modules, registering_objects
@@ -238,6 +238,8 @@ def _load_document(
     respell_top(document)
     wrapped = wrapped or SourceWithObjects(None, {})
     wrapped.insert_kinds(document.data)
+    if wrapped.is_stored:
+        _refuse_new_plugins(document.data, plugin_changes)
     if problems := _import_plugins(document.data, folder, changes):  # before any errors about unknown kinds
         raise scenario_error(problems, document)
     with registering_objects(document.data, wrapped.objects):
@@ -323,6 +325,18 @@ def _read_included(name: object, folder: Path, number: int) -> str:
     if number > MAX_INCLUDED:
         raise ScenarioError(f"expected at most {MAX_INCLUDED} files in all; does {name} include itself?")
     return read_text(folder / name)
+
+
+def _refuse_new_plugins(data: Mapping[str, Any], overrides: Sequence[str]) -> None:
+    """Refuse a plugin that only a run folder asks for: the user has not imported it, or named it in an override."""
+    typed = re.findall(r"[\w.]+", " ".join(overrides))
+    for module in _plugin_names(data).values():
+        if module not in typed and plugin_module(module) is None:
+            advice = cli_or_python(f"add --plugin {module}", f"`import {module}` first")
+            raise ScenarioError(
+                f"the run needs the module {module!r}, which psgdsim imports only from where you have run it before. "
+                f"If you trust that code, put it into the working directory or on PYTHONPATH, and {advice}"
+            )
 
 
 def _import_plugins(data: Mapping[str, Any], folder: Path | None, overrides: Sequence[str]) -> list[ScenarioProblem]:

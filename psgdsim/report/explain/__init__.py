@@ -127,6 +127,8 @@ def what_if(
 ) -> WhatIf:
     """Simulate a run again with other settings, skipping any training that does not affect timing.
 
+    A plugin of the run is imported only if you have run it before; import any other yourself.
+
     Args:
         folder: the run folder, of a simulated or a real run.
         changes: such as `{"topology.bandwidth": "1 Gbit/s"}`; see `overrides` in `psgdsim.run`.

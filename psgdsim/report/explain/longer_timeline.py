@@ -28,7 +28,7 @@ def with_longer_timeline(run: StoredRun, trace: RunTrace) -> RunTrace:
         experiment, outcome = _simulate_clock(run, num_steps)
     except Interrupted:
         raise
-    except (PsgdsimError, OSError):  # a file or a Python object of the run is gone
+    except (PsgdsimError, OSError):  # a file of the run is gone, or its code is not in this process
         return trace
     is_same_step = (run.steps["step"] == num_steps) & np.isin(run.steps["rank"], experiment.counting_ranks)
     ranks = set(run.steps["rank"][is_same_step].tolist())  # a long run may have kept the rows of only one

@@ -23,6 +23,7 @@ from psgdsim.report.explain.timeline import StoredTimeline, read_timeline, simul
 from psgdsim.runs.preflight import make_workload
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import read_identity
+from psgdsim.runs.results.network import read_network
 from psgdsim.runs.results.progress import count_samples, is_emulated
 from psgdsim.runs.results.summary import redundancy_factor
 from psgdsim.scenario.building.tcp_preset import PLAIN_SENDS
@@ -38,6 +39,7 @@ from psgdsim.scenario.stored import AS_WRITTEN, legacy_overrides, scenario_data
 from psgdsim.scenario.warnings.changed_batch import unscaled_batch_warning
 from psgdsim.scenario.warnings.rules import timing_warnings
 from psgdsim.scenario.yaml.reader import parse
+from psgdsim.topologies.base import Topology
 from psgdsim.topologies.placement import Hosts
 
 
@@ -141,6 +143,8 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
         ScenarioError: a change is not valid.
         PsgdsimError: the simulation failed.
     """
+    if (identity := read_identity(run.folder)) is not None:
+        identity.import_known_plugins()
     changed = changed_scenario(run, objects, changes)
     experiment, outcome = make_workload(changed, "sim").retime(run.folder)
     if outcome.error is not None:
@@ -190,8 +194,8 @@ def _samples(experiment: Experiment, outcome: Outcome, num_steps: int) -> int | 
 
 
 def changed_scenario(run: StoredRun, objects: UserObjects, changes: Sequence[str] = ()) -> scenario.Scenario:
-    """Return a run's scenario with changes, or raise `ScenarioError`."""
-    source = SourceWithObjects(_scenario_as_written(run, changes), objects)
+    """Return a run's scenario with changes, or raise `ScenarioError`; the run's plugins are not imported."""
+    source = SourceWithObjects(_scenario_as_written(run, changes), objects, is_stored=True)
     return scenario.read(source, [*legacy_overrides(run.folder), *changes])
 
 
@@ -199,9 +203,9 @@ def _scenario_as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, An
     """Return the scenario that changes apply to: without defaults, which may depend on the keys that change."""
     identity, file = read_identity(run.folder), run.folder / AS_WRITTEN
     if identity is None or not file.exists():
-        stored = scenario.load(run.folder / "scenario.yaml")
+        stored = scenario.read(SourceWithObjects(run.folder / "scenario.yaml", {}, is_stored=True))
         return {"name": stored.name, **non_default_settings(stored)}
-    identity.import_plugins()
+    identity.warn_of_local_parts()
     data = dict(parse(read_text(file), str(file)).data)
     data |= {key: None for key in NULL_IN_REAL_MODE if key in identity.derived}  # a real run has ignored them
     keys = set(map(top_level_key, changes))
@@ -213,18 +217,21 @@ def _scenario_as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, An
 def stored_network(
     run: StoredRun, utilisation: Mapping[str, float], timeline: StoredTimeline | None = None
 ) -> NetworkAttribution | None:
-    """Build only the network of a run; None if a required plugin or file is missing."""
-    data, num_servers = scenario_data(run.folder), run.summary.get("num_servers", 0)
+    """Return the network of a run; None if it is not stored, and its part or a file of it is missing."""
+    data = scenario_data(run.folder)
     with suppress(PsgdsimError, ValueError):
-        if data["topology"]["kind"] not in FAMILIES["topologies"] and (identity := read_identity(run.folder)):
-            identity.import_plugins()
-        part = read_spec(FAMILIES["topologies"], data["topology"]).build()
-        placed = Hosts.model_validate(data.get("hosts", {})).place(part, num_servers)
+        topology = read_network(run.folder) or _build_topology(data, run.summary)
         has_plain_sends = PLAIN_SENDS.code in run.summary.get("remark_codes", ())
         model = NetworkModel.model_validate({"tcp": "linux"} if has_plain_sends else data.get("network", {}))
-        topology = placed.build(run.summary["world_size"] + num_servers)
         return NetworkAttribution(topology, utilisation, _tcp_settings(data, model), timeline)
     return None
+
+
+def _build_topology(data: Mapping[str, Any], summary: Mapping[str, Any]) -> Topology:
+    num_servers = summary.get("num_servers", 0)
+    part = read_spec(FAMILIES["topologies"], data["topology"]).build()
+    placed = Hosts.model_validate(data.get("hosts", {})).place(part, num_servers)
+    return placed.build(summary["world_size"] + num_servers)
 
 
 def _tcp_settings(data: Mapping[str, Any], network: NetworkModel) -> TcpSettings:

@@ -22,6 +22,7 @@ from psgdsim.base.output.log import warn
 from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.real.launchers.torchrun import job_from_env
+from psgdsim.runs.results import known_plugins
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.file_digests import content_hash, has_changed
 from psgdsim.scenario.non_defaults import non_default_settings
@@ -86,19 +87,34 @@ class RunIdentity:
         return _json_hash([self.key, self.device])
 
     def write(self, folder: Path) -> None:
-        """Write `fingerprint.json` to a run folder."""
+        """Write `fingerprint.json` to a run folder, and remember that this user runs its plugins."""
+        known_plugins.remember(self.plugin_folders)
         text = json.dumps({"fingerprint": self.fingerprint, **asdict(self)}, indent=2) + "\n"
         write_atomically(folder / FILE, lambda file: file.write(text.encode("utf-8")))
 
     def import_plugins(self) -> None:
-        """Import the run's plugins, also from next to the scenario file; warn if a local part differs."""
-        self._import_modules()
+        """Import all plugins that the run names, in order to execute it; warn if a local part differs."""
+        self._import_modules(self._modules)
+        self.warn_of_local_parts()
+
+    def import_known_plugins(self) -> None:
+        """Import those of the run's plugins that this user has run before, from the same folder."""
+        self._import_modules(
+            [name for name, folder in self.plugin_folders.items() if known_plugins.is_known(name, folder)]
+        )
+
+    def warn_of_local_parts(self) -> None:
+        """Warn if a local part is not defined, or differs."""
         for line in (*self._missing_parts(), *self.changed_parts()):
             warn("changed-input", line)
 
     def require_parts(self) -> None:
-        """Import the run's plugins, and raise `ScenarioError` if a local part of the run is not defined."""
-        self._import_modules()
+        """Import all plugins that the run names, in order to execute it; also see `require_local_parts`."""
+        self._import_modules(self._modules)
+        self.require_local_parts()
+
+    def require_local_parts(self) -> None:
+        """Raise `ScenarioError` if a local part of the run is not defined."""
         if missing := self._missing_parts():
             raise ScenarioError("\n".join(missing))
 
@@ -127,16 +143,18 @@ class RunIdentity:
                 parts[name] = FAMILY_BY_NAME[family].get(quoted.strip("'"))
         return parts
 
-    def _import_modules(self) -> None:
-        listed = self.settings.get("plugins", ())
-        for module in listed:
-            import_plugin(
-                module, Path(self.plugin_folders.get(module, "")), has_objects=module in object_modules(self.settings)
-            )
-        for module, folder in self.plugin_folders.items():
-            if module not in listed:
+    @property
+    def _modules(self) -> list[str]:
+        return list(dict.fromkeys([*self.settings.get("plugins", ()), *self.plugin_folders]))
+
+    def _import_modules(self, modules: Iterable[str]) -> None:
+        for module in modules:
+            folder = Path(self.plugin_folders.get(module, ""))
+            if module in self.settings.get("plugins", ()):
+                import_plugin(module, folder, has_objects=module in object_modules(self.settings))
+            else:
                 with suppress(PsgdsimError):  # the user may have registered its parts in another way
-                    import_plugin(module, Path(folder), has_objects=True)
+                    import_plugin(module, folder, has_objects=True)
 
 
 def compute_identity(scenario: Scenario, mode: str, effective: Scenario | None = None) -> RunIdentity:

@@ -30,10 +30,12 @@ from psgdsim.scenario.stored import legacy_overrides
 
 
 def stored_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:
-    """Read a run's scenario, with the plugins and the objects passed to the run."""
+    """Read a run's scenario, with the objects passed to the run; only plugins that the user knows are imported."""
     if (identity := read_identity(folder)) is not None:
-        identity.require_parts()
-    return scenario.read(SourceWithObjects(folder / "scenario.yaml", objects), legacy_overrides(folder))
+        identity.import_known_plugins()
+        identity.require_local_parts()
+    source = SourceWithObjects(folder / "scenario.yaml", objects, is_stored=True)
+    return scenario.read(source, legacy_overrides(folder))
 
 
 def requested_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:

@@ -153,9 +153,15 @@ def _add_to_sys_path(module: str, folders: Iterable[Path | None]) -> None:
     if top in sys.modules or importlib.util.find_spec(top) is not None:
         return
     for folder in folders:
-        if folder is not None and ((folder / f"{top}.py").is_file() or (folder / top).is_dir()):
+        if folder is not None and is_in_folder(module, folder):
             sys.path.append(str(folder.resolve()))
             return
+
+
+def is_in_folder(module: str, folder: Path) -> bool:
+    """Return whether a folder has the file or the package of a module."""
+    top = module.partition(".")[0]
+    return (folder / f"{top}.py").is_file() or (folder / top).is_dir()
 
 
 @cache

@@ -90,6 +90,7 @@ class SourceWithObjects:
         notes: one line for each kind that an object has replaced in the loads so far.
         interpretations: an ordered set of lines that say how these loads interpreted presets and overrides.
         saved_data: the keys of `data` that read the file to which arrays or a data frame were saved.
+        is_stored: whether the source is from a run folder, which may name only plugins that are already imported.
     """
 
     source: Any
@@ -97,6 +98,7 @@ class SourceWithObjects:
     notes: list[Diagnostic] = field(default_factory=list)
     interpretations: dict[str, None] = field(default_factory=dict)
     saved_data: Mapping[str, Any] = field(default_factory=dict)
+    is_stored: bool = False
 
     @classmethod
     def of_call(cls, source: Any, model: Model | None, data: DataOrSamples | None) -> SourceWithObjects:
