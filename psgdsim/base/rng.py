@@ -1,12 +1,14 @@
 """Random streams, each derived from the scenario's seed as `(seed, purpose, numbers...)`.
 
 Two streams of different purpose or numbers are independent; the same arguments give the same stream in every
-process and in both modes. Nothing in psgdsim draws from a global generator.
+process and in both modes. Nothing in psgdsim draws from a global generator. Only the secrets of a real private run
+come from the system instead.
 """
 
 from __future__ import annotations
 
 import hashlib
+import os
 from collections.abc import Sequence
 
 from psgdsim.base.lazy import jax, np
@@ -41,3 +43,14 @@ def stream(seed: int, purpose: str, *numbers: int) -> np.random.Generator:
 def key(seed: int, purpose: str, *numbers: int) -> jax.Array:
     """Return a jax random key for one purpose (see `derive`)."""
     return jax.random.key(derive(seed, purpose, *numbers) % 2**32)
+
+
+def system_uniforms(size: int) -> np.ndarray:
+    """Return `size` multiples of 2**-53 in [0, 1) from the system's entropy, which nothing can compute again."""
+    return (np.frombuffer(os.urandom(8 * size), np.uint64) >> 11) * 2.0**-53
+
+
+def system_normals(size: int) -> np.ndarray:
+    """Return `size` standard normal numbers from `system_uniforms`, by the transform of Box and Muller."""
+    radii, angles = system_uniforms(2 * size).reshape(2, size)
+    return np.asarray(np.sqrt(-2 * np.log1p(-radii)) * np.cos(2 * np.pi * angles))

@@ -8,7 +8,7 @@ import functools
 import logging
 import math
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from psgdsim.base.io.model_metadata import TrainingStage
@@ -32,15 +32,25 @@ class PrivacyAccountant:
         noise: the standard deviation of the noise in a round's sum, divided by the bound on one client's part.
         delta: the delta of each epsilon.
         earlier: the private runs that have led to the initial weights; each epsilon includes these runs.
+        repeated_rounds: the rounds that were lost to interruptions, and made again; each epsilon includes them.
+        is_seeded: whether the noise and the clients follow from the seed, as in a simulation.
     """
 
     sampling_rate: float
     noise: float
     delta: float
     earlier: tuple[TrainingStage, ...] = ()
+    repeated_rounds: int = 0
+    is_seeded: bool = True
+
+    @property
+    def earlier_epsilon(self) -> float:
+        """The epsilon of the initial weights."""
+        return replace(self, repeated_rounds=0).epsilon(0)
 
     def epsilon(self, rounds: int) -> float:
         """Return the epsilon after `rounds` rounds; infinity without noise."""
+        rounds += self.repeated_rounds
         if rounds and not self.noise:
             return math.inf
         stages = private_stages([*self.earlier, TrainingStage(rounds, self.sampling_rate, self.noise)])
@@ -58,12 +68,14 @@ class PrivacyAccountant:
 
 @dataclass(frozen=True)
 class PrivacyBudget:
-    """A strategy's privacy: the fields of `PrivacyAccountant`, with either `noise` or the final `epsilon`."""
+    """A strategy's privacy: the sampling rate, and the keys of `Privacy` with either `noise` or the final `epsilon`."""
 
     sampling_rate: float
     delta: float
     noise: float | None = None
     epsilon: float | None = None
+    public: tuple[str, ...] = ()
+    answer_length: float | None = None
 
     def accountant(self, last_step: float, earlier: Iterable[TrainingStage] = ()) -> PrivacyAccountant:
         """Return the accountant of a run that follows the `earlier` runs, or raise `ValueError`."""

@@ -77,6 +77,12 @@ class ArraySummary(SampleSummary, frozen=True, tag="arrays"):
         """Return the summary with two classes or more."""
         return msgspec.structs.replace(self, classes=self.classes and self.classes.with_two_classes())
 
+    def without_measurements(self) -> ArraySummary:
+        """Return the summary without the numbers of tokens and images."""
+        return msgspec.structs.replace(
+            self, answers=self.answers and (1, 1.0), pixels=self.pixels and PixelMoments(1, 0.0)
+        )
+
     @classmethod
     def merge(cls, summaries: Mapping[str, ArraySummary]) -> ArraySummary:
         """Return the summary of the pooled samples."""
@@ -104,7 +110,7 @@ class ArraySummary(SampleSummary, frozen=True, tag="arrays"):
         if self.classes is not None:
             self.classes.describe(source)
         if self.images is not None and self.images.standardize and not self.images.scales:
-            source.derive("scales", "the means and spreads of the pixels")
+            source.derive("scales", "the means and spreads of the pixels", "[[MEAN, STD], ...]")
         answer_length = None if self.answers is None else self.answers[1] / self.answers[0]
         data = replace(data, num_outputs=self.num_outputs, source=source, answer_length=answer_length)
         return data if self.images is None else transform_images(data, self.images, self.pixels)

@@ -26,7 +26,8 @@ class DataProvenance:
         warning_codes: the code of each warning, by warning text; kept apart, because caches store plain data.
         filled: column -> the number of cells that were missing, and have been filled in.
         class_counts: the training and the test samples of each class, if they were counted.
-        derived: a key of the data -> the facts that were taken from the samples, because the scenario lacks that key.
+        derived: a key of the data -> the facts that were taken from the samples, because the scenario lacks that key, and
+            the form of that key's value.
         is_shuffled: whether a table's samples are in a fixed random order, instead of the file's.
     """
 
@@ -43,12 +44,12 @@ class DataProvenance:
     warning_codes: dict[str, str] = field(default_factory=dict)
     filled: dict[str, int] = field(default_factory=dict, metadata=HASHED_IF_SET)
     class_counts: list[list[int]] = field(default_factory=list, metadata=NOT_HASHED)
-    derived: dict[str, str] = field(default_factory=dict, metadata=NOT_HASHED)
+    derived: dict[str, tuple[str, str]] = field(default_factory=dict, metadata=NOT_HASHED)
     is_shuffled: bool = field(default=False, metadata=NOT_HASHED)
 
-    def derive(self, key: str, facts: str) -> None:
+    def derive(self, key: str, facts: str, example: str) -> None:
         """Record facts that were taken from the samples, although the scenario's `key` could give them."""
-        self.derived[key] = facts
+        self.derived[key] = facts, example
 
     def warn(self, code: str, text: str) -> None:
         """Record a warning."""

@@ -38,6 +38,10 @@ class SampleSummary(msgspec.Struct, frozen=True, tag_field="kind", forbid_unknow
         """Return the summary with whatever one site may lack, for a trial without the other sites."""
         return self
 
+    def without_measurements(self) -> Self:
+        """Return the summary with made-up counts; the scenario must state its classes, categories and scales."""
+        return self
+
     def made_up(self) -> Dataset:
         """Return a data set of this form, with random samples that are the same in every process."""
         raise NotImplementedError
@@ -150,7 +154,7 @@ class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         source.classes = list(self.names)
         if self.counts is not None:
             source.class_counts = [list(pair) for pair in self.counts]
-            source.derive("classes", "the classes")
+            source.derive("classes", "the classes", "[NAME, ...]")
 
     def disclosed(self) -> list[str]:
         """Return the line for `SampleSummary.disclosed`, unless the scenario lists the classes."""

@@ -263,7 +263,10 @@ def _privacy_rows(privacy: Mapping[str, Any] | None) -> dict[str, str]:
     if privacy is None or privacy.get("epsilon") is None:
         return {}
     earlier = "; it was {earlier_epsilon:.4g} for the initial weights" if "earlier_epsilon" in privacy else ""
-    return {"epsilon": ("{epsilon:.4g} at delta {delta:g}, with noise {noise:g}" + earlier).format(**privacy)}
+    spent = "{epsilon:.4g} per {unit} at delta {delta:g}, with noise {noise:g}" + earlier
+    repeated = "; {repeated_rounds} repeated rounds count too" if "repeated_rounds" in privacy else ""
+    seeded = "; only with a real run's secret noise: this run's is seeded" if privacy.get("is_seeded", True) else ""
+    return {"epsilon": (spent + repeated + seeded).format_map({"unit": "client", **privacy})}
 
 
 def _membership_rows(membership: Mapping[str, Any] | None) -> dict[str, Any]:

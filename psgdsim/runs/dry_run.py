@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
 from psgdsim.base.lazy import jax, np
+from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
@@ -46,6 +47,7 @@ def dry_run(scenario: Scenario) -> Experiment:
     if experiment.task.model.is_opaque and scenario.compute.build().flop_rate is not None:
         build(scenario)  # it refuses unless the operations follow from the model's size
     check_sim_support(experiment)
+    check_privacy(scenario, experiment.task)
     try:
         _trace_gradient(experiment)
     except PsgdsimError as error:

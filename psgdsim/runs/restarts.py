@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from psgdsim.base.errors import CheckpointError
+from psgdsim.base.errors import CheckpointError, ScenarioError, format_count
 from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
@@ -26,6 +26,7 @@ from psgdsim.core.views.downtimes import DowntimeLog
 from psgdsim.core.views.history import ViewHistory
 from psgdsim.runs.results import worker_totals, write_text
 from psgdsim.runs.results.live import LiveResultsWriter
+from psgdsim.runs.results.private import drop_measurements, privacy_entries, public_entries
 from psgdsim.runs.results.totals import STATUS_KEY, RunTotals
 from psgdsim.scenario.experiment import Experiment
 
@@ -39,6 +40,8 @@ LATE_RESTART_WARNING: Final = Diagnostic(
     "out-of-time",
     "max_time has passed while the run waited for workers; it has made one more step, and its time includes that wait",
 )
+
+_SPENT_BUDGET: Final = "the run cannot continue, because the rounds after its checkpoint have spent its epsilon"
 
 
 class RestartLoop:
@@ -74,6 +77,8 @@ class RestartLoop:
         from psgdsim.real.coordinator.restarts import RestartTracker
 
         folder = self._folder
+        if not self._pay_for_lost_rounds():
+            raise ScenarioError(f"{folder}: {_SPENT_BUDGET}")
         restarts = RestartTracker(self._experiment, lambda: bool(run_checkpoints.saved_steps(folder)))
         restarts.history = self._earlier_history()
         restarts.downtimes, restarts.port = self._downtimes, port
@@ -81,6 +86,9 @@ class RestartLoop:
         outcome = self._add_earlier_totals(attempt(self._experiment, restarts))
         while restarts.is_due:
             self._roll_back(outcome, restarts)
+            if not self._pay_for_lost_rounds():
+                logger.info(_SPENT_BUDGET)
+                break
             restarts.is_due, restarts.has_trained = False, True
             last = attempt(self._experiment, restarts)
             outcome = self._add_earlier_totals(last) if restarts.has_trained else replace(outcome, error=last.error)
@@ -95,11 +103,31 @@ class RestartLoop:
                 logger.info(f"step {saved[-1]} is saved; {resume_command(folder)} continues the run")
         return outcome
 
+    def _pay_for_lost_rounds(self) -> bool:
+        """Charge a private run for the rounds that the next attempt repeats; return whether any budget is left."""
+        ledger, saved = self._live.ledger, self._experiment.resumed
+        if ledger is None:
+            return True
+        saved_step = 0 if saved is None else saved.step
+        self._experiment = self._experiment.in_real_mode(ledger.begin_attempt(saved_step))
+        if num := self._experiment.repeated_rounds:
+            logger.info(f"privacy: epsilon and the budget also count {format_count(num, 'round')} after the checkpoint")
+        return self._experiment.task.schedule.last_step > saved_step
+
     @property
     def _has_restarted_late(self) -> bool:
         """Whether training has resumed only after `max_time`."""
         limit = self._experiment.task.schedule.max_time
         return limit is not None and any(restart.time + restart.wait_s >= limit for restart in self._restarts)
+
+    def complete_summary(self, summary: dict[str, Any], outcome: Outcome) -> dict[str, Any]:
+        """Add the interruptions to a summary; a private run counts their rounds, and drops its measurements."""
+        summary = summary | self.summary()
+        if (ledger := self._live.ledger) is None:
+            return summary
+        drop_measurements(outcome)
+        steps = summary["steps"]
+        return public_entries(summary | privacy_entries(self._experiment, steps, ledger.num_rounds - steps))
 
     def summary(self) -> dict[str, Any]:
         """Return the summary's entries about interruptions, if there were any."""
@@ -176,6 +204,9 @@ class RestartLoop:
     def _add_earlier_totals(self, outcome: Outcome) -> Outcome:
         """Add the counters of earlier attempts to an outcome, unless the ranks have restored those counters."""
         saved = self._experiment.resumed
+        self._live.count_rounds(
+            max(self._experiment.num_steps(outcome.rows), outcome.evals[-1]["step"] if outcome.evals else 0)
+        )
         worker_totals.carry_over(self._folder, self._experiment, outcome)
         outcome.lost_control_nbytes = self._control_nbytes
         self._control_nbytes += sum(report.control_nbytes for report in outcome.reports)

@@ -11,6 +11,7 @@ from psgdsim.data.rare_words import rare_word_warnings, withheld_lines
 from psgdsim.data.report import example_lines, form_lines, prefixed, source_lines, source_warnings
 from psgdsim.data.sites.report import disclosure_lines
 from psgdsim.runs.without_accelerator import without_accelerator
+from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.building.sites import rehearsal_access
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.schema import Scenario
@@ -32,6 +33,7 @@ def check_site(scenario: Scenario, name: str) -> list[str]:
     assert access.agreement is not None
     with without_accelerator():
         experiment = build(scenario, is_timed=False, access=access)
+        check_privacy(scenario, experiment.task)
         _try_samples(experiment, rank)
     dataset = experiment.task.dataset
     source = dataset.sites[rank].source

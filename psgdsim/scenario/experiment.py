@@ -30,6 +30,7 @@ from psgdsim.core.task import Task
 from psgdsim.core.timeline_budget import TIMELINE_EVENTS, TimelineBudget
 from psgdsim.core.trace import LONG_RUN_EVENTS, LONG_RUN_STEPS, MAX_EVENTS, Outcome, RankLog, RankReport, TraceLevel
 from psgdsim.data.report import summary_lines as data_lines
+from psgdsim.data.sites.agreement import SiteAgreement
 from psgdsim.data.sites.report import site_lines
 from psgdsim.models.base import Model
 from psgdsim.scenario.building.batches import check_batches
@@ -46,7 +47,14 @@ from psgdsim.scenario.building.flops import BatchTimeReason, resolve_flops_by_si
 from psgdsim.scenario.building.initial_metadata import task_metadata
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, build_partition, inherited_metadata, load_data
-from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
+from psgdsim.scenario.building.privacy import (
+    has_noise,
+    privacy_lines,
+    protected_task,
+    with_accountant,
+    with_stated_answer_length,
+)
+from psgdsim.scenario.building.private_log import PrivateRankLog
 from psgdsim.scenario.building.purity import check_parts, seeded_compute
 from psgdsim.scenario.building.site_rules import check_site_task, site_notes
 from psgdsim.scenario.building.sites import SiteAccess
@@ -162,7 +170,31 @@ class Experiment:
         if self.scenario.script is not None:
             return ModelMetadata()
         has_own_blocks = self.strategy.steps.num_blocks(self.world_size) == self.world_size
-        return task_metadata(self.task, self.world_size if has_own_blocks else 0)
+        return task_metadata(self.task, self.world_size if has_own_blocks and not self.is_protected else 0)
+
+    def in_real_mode(self, repeated_rounds: int = 0) -> Experiment:
+        """Return the experiment as real ranks run it; only a private one differs from a simulation's."""
+        if not has_noise(self.scenario):
+            return self
+        return replace(self, task=protected_task(self.scenario, self.task, repeated_rounds))
+
+    @property
+    def is_protected(self) -> bool:
+        """Whether this is a real private run, which must save nothing about the clients that has no noise."""
+        accountant = self.task.measures.accountant
+        return accountant is not None and not accountant.is_seeded
+
+    @property
+    def repeated_rounds(self) -> int:
+        """The rounds that a real private run has made in vain."""
+        accountant = self.task.measures.accountant
+        return 0 if accountant is None else accountant.repeated_rounds
+
+    @property
+    def saved_agreement(self) -> SiteAgreement | None:
+        """The content of `sites.json`; None without sites."""
+        agreement: SiteAgreement | None = self.task.dataset.agreement
+        return agreement.without_measurements() if agreement and self.is_protected else agreement
 
     @property
     def num_ranks(self) -> int:
@@ -182,6 +214,8 @@ class Experiment:
     @property
     def trace(self) -> TraceLevel:
         """The trace level (see `trace.TraceLevel`)."""
+        if self.is_protected:
+            return "off"
         if self.scenario.trace is not None:
             return self.scenario.trace
         if self.is_too_long_to_trace:
@@ -222,7 +256,7 @@ class Experiment:
 
     def keeps_rows(self, rank: int) -> bool:
         """Return whether the rows of all steps of a rank are kept, and not only the last."""
-        return self.trace != "off" or rank == self.counting_ranks[0]
+        return self.trace != "off" or (rank == self.counting_ranks[0] and not self.is_protected)
 
     def timeline_budget(self) -> TimelineBudget:
         """Return a new budget for the timeline of a simulation."""
@@ -245,7 +279,8 @@ class Experiment:
         max_events = self.max_events if budget is None else self.max_simulated_events(rank)
         budget = budget or TimelineBudget(last_step=self.timeline_steps)
         num_awaited = self.world_size if self.strategy.is_lock_step and rank >= self.world_size else 0
-        return RankLog(rank, clock, max_events, self.keeps_rows(rank), budget, num_awaited=num_awaited)
+        log_type = PrivateRankLog if self.is_protected else RankLog
+        return log_type(rank, clock, max_events, self.keeps_rows(rank), budget, num_awaited=num_awaited)
 
     @property
     def counting_ranks(self) -> range:
@@ -262,7 +297,7 @@ class Experiment:
         """Return the notes on data, model, measures and faults that are shown before a run."""
         task, fault_lines = self.task, [line for fault in self.faults for line in fault.lines()]
         model_lines = [*task.model.lines(), *custom_training_lines(self.scenario, task.model)]
-        parts = [*self._data_lines(), *model_lines, *task.measures.lines(), *privacy_lines(task)]
+        parts = [*self._data_lines(), *model_lines, *task.measures.lines(), *privacy_lines(task, self.world_size)]
         if note := self.strategy.describe(task, self.world_size):
             parts += note.splitlines()
         return [*parts, *fault_lines, *self._host_lines(), *self._trace_lines()]
@@ -310,7 +345,7 @@ class Experiment:
     def keeps_local(self) -> bool:
         """Whether ranks may pass something to `Node.keep_local`: parameters, or the state of the user's code."""
         has_own_code = self.task.model.own_round is not None or self.task.model.server_rule is not None
-        return self.is_personal or (self.is_server_driven and has_own_code)
+        return self.is_personal or (self.is_server_driven and has_own_code and not self.is_protected)
 
     def personal_models(self, models: Sequence[Params], personal: PersonalParams) -> dict[int, list[Params]]:
         """Return each worker's models: the server's, with the worker's local parameters, and what `evaluate=` reads."""
@@ -449,6 +484,7 @@ def build(
     dataset = load_data(scenario, trained or inherited, access)
     rows = dataset.epoch_samples
     strategy: Strategy = scenario.strategy.build(scenario.seed)
+    dataset = with_stated_answer_length(strategy.updates.privacy, dataset)
     partition = build_partition(scenario, dataset)
     if scenario.global_rows > rows and not strategy.steps.has_epochs:
         more = "raise data.num_samples, or " if "num_samples" in scenario.data.parameters else ""

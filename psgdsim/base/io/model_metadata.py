@@ -26,17 +26,31 @@ class ColumnScale(NamedTuple):
 
 
 class TrainingStage(NamedTuple):
-    """One run in a model's training history, for privacy accounting; `noise` is 0 for a non-private run."""
+    """One run in a model's training history, for privacy accounting.
+
+    Attributes:
+        rounds: the rounds, including those that were repeated after an interruption.
+        sampling_rate: the probability that a client was drawn in a round.
+        noise: the noise multiplier; 0 for a run without privacy.
+        is_seeded: whether the noise follows from the seed, so that it protects nothing.
+    """
 
     rounds: int
     sampling_rate: float = 1.0
     noise: float = 0.0
+    is_seeded: bool = True
 
     @classmethod
     def from_summary(cls, summary: Mapping[str, Any]) -> TrainingStage:
         """Build a stage from a run's summary."""
         privacy = summary.get("privacy", {})
-        return cls(summary.get("steps", 1), privacy.get("sampling_rate", 1.0), privacy.get("noise", 0.0))
+        rounds = summary.get("steps", 1) + privacy.get("repeated_rounds", 0)
+        return cls(rounds, privacy.get("sampling_rate", 1.0), privacy.get("noise", 0.0), not is_protected(summary))
+
+
+def is_protected(summary: Mapping[str, Any]) -> bool:
+    """Whether a summary is that of a real private run, whose noise has come from the system."""
+    return not summary.get("privacy", {}).get("is_seeded", True)
 
 
 @dataclass(frozen=True)
@@ -101,13 +115,16 @@ def from_json(text: str | bytes, place: object) -> ModelMetadata:
             inputs=_parse_scale(data["inputs"]),
             target=_parse_scale(data["target"]),
             has_units=bool(data["has_units"]),
-            stages=tuple(
-                TrainingStage(int(x["rounds"]), float(x["sampling_rate"]), float(x["noise"])) for x in data["stages"]
-            ),
+            stages=tuple(map(_parse_stage, data["stages"])),
         )
     except (LookupError, TypeError, ValueError) as error:
         reason = f"it lacks {error}" if isinstance(error, KeyError) else error
         raise ValueError(f"{place}: expected format {FORMAT} of {METADATA_FILE}; {reason}") from None
+
+
+def _parse_stage(data: Mapping[str, Any]) -> TrainingStage:
+    is_seeded = bool(data["is_seeded"]) if "is_seeded" in data else True
+    return TrainingStage(int(data["rounds"]), float(data["sampling_rate"]), float(data["noise"]), is_seeded)
 
 
 def _parse_scale(data: Mapping[str, Any] | None) -> ColumnScale | None:

@@ -47,7 +47,7 @@ WARNING_CODES: Final = {
     "outdated-run": ("", "A run is of another version of psgdsim."),
     "personal-models": ("strategy.local_parameters", "Personal parameters are untrained, averaged or not scored."),
     "placement": ("hosts", "The machines differ from those that the scenario describes."),
-    "privacy": ("strategy.privacy", "The reported epsilon does not cover a setting."),
+    "privacy": ("strategy.privacy", "An exported model is not private, because its noise follows from the seed."),
     "proxied-ranks": ("hosts", "Ranks communicate through the coordinator."),
     "rare-evaluations": ("evaluate", "Evaluations are too rare to rank the runs."),
     "reduced-parallelism": ("", "Fewer cores or processes compute than the machine has."),

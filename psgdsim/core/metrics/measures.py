@@ -66,6 +66,7 @@ class MetricSet:
         is_private: whether the strategy declares a privacy budget.
         scores_own_models: whether clients with local parameters also score their models before the server averages.
         accountant: the privacy accountant, which gives the column `epsilon`.
+        public_columns: the only scores that a real private run reports; None in any other run.
         unmerged: the columns that have no total, because the data stays at its sites and their sums do not give one.
     """
 
@@ -78,6 +79,7 @@ class MetricSet:
     scores_own_models: bool = False
     accountant: PrivacyAccountant | None = None
     unmerged: Sequence[str] = ()
+    public_columns: Sequence[str] | None = None
 
     @property
     def goals(self) -> dict[str, Goal]:
@@ -89,7 +91,9 @@ class MetricSet:
         return goals | {name + suffix: all_goals[name] for name in self.of_workers for suffix in STATISTIC_SUFFIXES}
 
     def after(self, step: int, rows: Sequence[EvaluationRow]) -> list[EvaluationRow]:
-        """Return the rows of an evaluation with the columns that depend only on the step."""
+        """Return the rows of an evaluation with the columns that depend only on the step, and without secrets."""
+        if (public := self.public_columns) is not None:
+            rows = [dict.fromkeys(STANDARD_GOALS) | {name: row.get(name) for name in public} for row in rows]
         return [
             row | ({} if self.accountant is None else {EPSILON_COLUMN: self.accountant.epsilon(step)}) for row in rows
         ]

@@ -64,6 +64,11 @@ class StreamSummary(SampleSummary, frozen=True, tag="streams"):
         num_outputs, terms = max(part.num_outputs for part in parts), (totals[0], totals[1]) if totals else None
         return msgspec.structs.replace(first, streams=streams, num_outputs=num_outputs, terms=terms)
 
+    def without_measurements(self) -> StreamSummary:
+        """Return the summary of streams without a length, of which evaluations use one full batch."""
+        streams = (StreamSizes(None, (self.batch_size,), (self.batch_size,)),) * len(self.streams)
+        return msgspec.structs.replace(self, streams=streams, terms=self.terms and (1, 1.0))
+
     def made_up(self, example: Any = None) -> StreamDataset:
         """Return a data set with the ids of all sites' batches, each of which is made up, or is the user's example."""
         lengths = [stream.length for stream in self.streams]

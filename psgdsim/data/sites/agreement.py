@@ -14,7 +14,7 @@ from psgdsim.data.base import Dataset
 from psgdsim.data.pytorch.stream_summary import StreamSummary
 from psgdsim.data.sample_hash import SampleHash
 from psgdsim.data.streams import StreamedRows
-from psgdsim.data.summaries import common_value
+from psgdsim.data.summaries import NUM_MADE_UP, common_value
 from psgdsim.data.tabular.summary import TableSummary
 
 AGREEMENT_FILE: Final = "sites.json"
@@ -71,6 +71,13 @@ class SiteAgreement(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     summary: AnySummary
     sites: tuple[SiteFacts, ...]
     format: int = FORMAT
+
+    def without_measurements(self) -> SiteAgreement:
+        """Return what a private run may save: enough to build its model again, with made-up sizes and no hashes."""
+        sites = (
+            SiteFacts(site.name, NUM_MADE_UP, NUM_MADE_UP, "", site.is_streamed, {}, {}, ()) for site in self.sites
+        )
+        return SiteAgreement(self.summary.without_measurements(), tuple(sites))
 
     def as_json(self) -> bytes:
         """Return the content of the file."""

@@ -179,9 +179,9 @@ class TableSummary(SampleSummary, frozen=True, tag="table"):
         if self.classes is not None and self.target.kind != "text":
             source.guess("the target's whole numbers are classes (predict: class)")
         if words := [column.name for column in self._categorical if not column.is_written]:
-            source.derive("categories", f"the categories of {format_list(words, 3)}")
+            source.derive("categories", "the categories", _example_mapping(words, "[WORD, ...]"))
         if numbers := [column.name for column in self._numeric if column.moments.count is not None]:
-            source.derive("scales", f"the means and spreads of {format_list(numbers, 3)}")
+            source.derive("scales", "the means and spreads", _example_mapping(numbers, "[MEAN, STD]"))
         is_scaled = self.form.standardize and self.form.length is None
         return Dataset(
             *arrays,
@@ -231,6 +231,10 @@ class TableSummary(SampleSummary, frozen=True, tag="table"):
             if count := (moments := column.moments).count:
                 lines.append(f"{column.name}: {count:,} values, mean {moments.mean:g}, variance {moments.variance:g}")
         return lines
+
+
+def _example_mapping(columns: Sequence[str], value: str) -> str:
+    return "{" + format_list([f"{name}: {value}" for name in columns]) + "}"
 
 
 def _check_targets(summaries: Mapping[str, TableSummary]) -> None:

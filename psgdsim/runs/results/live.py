@@ -19,7 +19,7 @@ from time import monotonic
 from typing import Any, Final
 
 from psgdsim.base.errors import CheckpointError
-from psgdsim.base.io.model_metadata import ModelMetadata
+from psgdsim.base.io.model_metadata import ModelMetadata, is_protected
 from psgdsim.base.io.row_file import HeldRowFile
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.files import remove
@@ -32,6 +32,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import PartialResults
 from psgdsim.runs.results.append import AppendOnlyFile, AppendOnlyTable, StatusFile
 from psgdsim.runs.results.best import BestModelWriter
+from psgdsim.runs.results.private import RoundLedger, public_entries
 from psgdsim.runs.results.summary import (
     EVAL_COLUMNS,
     WORKER_COLUMNS,
@@ -77,6 +78,7 @@ class LiveResultsWriter:
         best: the best model that has been saved.
         row_file: the file of rows that checkpoints refer to.
         lines: all log lines so far.
+        ledger: the rounds of a real private run; None in any other run.
         seconds: the time spent writing [s].
     """
 
@@ -93,6 +95,7 @@ class LiveResultsWriter:
         self.meaning = ModelMetadata()
         self.best = BestModelWriter(folder)
         self.lines: list[str] = []
+        self.ledger = RoundLedger(folder) if is_protected(facts) else None
         self.seconds = 0.0
         state = {
             "machine": socket.gethostname(),
@@ -141,6 +144,8 @@ class LiveResultsWriter:
 
     def add_line(self, line: str) -> None:
         """Log a line; flush it immediately unless the time budget is used up."""
+        if self.ledger is not None:  # a message may quote samples
+            return
         self.lines.append(line)
         with self._timed_write():
             file = self._files["log.txt"]
@@ -174,19 +179,26 @@ class LiveResultsWriter:
         """Write the results that are new since the last call."""
         evals, num_rows = findings.evals(), findings.num_rows()  # may compute, which does not count as writing
         with self._timed_write():
+            state = findings.state()
+            self.count_rounds(max(state["steps"], evals[-1]["step"] if evals else 0))
             new = evals[self._num_evals : self._num_evals + MAX_EVALS_PER_WRITE]
             self._write_evals(new)
             self._num_evals = min(len(evals), self._num_evals + len(new))
             self._write_steps(findings, num_rows)
             for file in self._files.values():
                 file.flush()
-            self._update_progress(findings.state())
+            self._update_progress(state)
             if evals:
                 self._entries["final"] = final_metrics(evals)
             self._write_status()
         self._warn_if_unwritten()
         self.on_status(self._entries)
         self._next_write = monotonic() + WRITE_INTERVAL
+
+    def count_rounds(self, step: int) -> None:
+        """Let a real private run count its rounds up to a step, before anything of that step is saved."""
+        if self.ledger is not None:
+            self.ledger.count(step)
 
     def _write_evals(self, evals: Sequence[dict[str, Any]]) -> None:
         self._evals.add_rows(list(eval_rows(evals)))
@@ -200,7 +212,7 @@ class LiveResultsWriter:
     def _write_steps(self, findings: PartialResults, num: int) -> None:
         """Write the rows of as many steps as the time budget allows."""
         affordable = self._budget_left * self._num_rows / self._row_seconds
-        if affordable < 1:
+        if affordable < 1 or self.ledger is not None:
             return
         begin, every = monotonic(), 1
         while num > every * affordable or self._entries["steps"] > every * MAX_DENSE_STEPS:
@@ -214,6 +226,7 @@ class LiveResultsWriter:
 
     def save(self, state: RunState) -> None:
         """Save a checkpoint; if that fails, warn and continue."""
+        self.count_rounds(state.step)
         try:
             run_checkpoints.save(self.run_folder, state, self._num_checkpoints, self.protected_steps, self.row_file)
             self.protected_steps.discard(state.step)
@@ -224,6 +237,7 @@ class LiveResultsWriter:
 
     def keep_best(self, best: BestEvaluation, params: Params) -> None:
         """Save a model if it is the best one so far."""
+        self.count_rounds(best.step)
         self.best.save_if_better(best, params)
 
     def discard_results(self) -> None:
@@ -241,7 +255,8 @@ class LiveResultsWriter:
 
     def _status_text(self) -> str:
         wall = self._entries.get("wall_s", 0.0) + monotonic() - self._start_time
-        return json.dumps(replace_nonfinite({**self._entries, **self.extra_status(), "wall_s": wall}), indent=2) + "\n"
+        status = {**self._entries, **self.extra_status(), "wall_s": wall}
+        return json.dumps(replace_nonfinite(status if self.ledger is None else public_entries(status)), indent=2) + "\n"
 
     def _write_status(self) -> None:
         self._status_file.write(self._status_text())

@@ -20,6 +20,7 @@ from psgdsim.data.report import describe_dataset
 from psgdsim.data.sites.report import site_entries
 from psgdsim.runs.results.lost_workers import lost_workers
 from psgdsim.runs.results.mean_step import mean_step
+from psgdsim.runs.results.private import count_simulated_repeats, privacy_entries
 from psgdsim.runs.results.progress import count_samples, used_gradients
 from psgdsim.runs.results.remarks import remark_entries
 from psgdsim.runs.results.traffic import traffic_entries
@@ -66,7 +67,7 @@ def initial_entries(
         **({"num_models": num_models} if num_models > 1 else {}),
         **({"updates_per_step": num_updates} if num_updates != 1 else {}),
         **({"metrics": goals} if goals else {}),
-        **_privacy_entries(experiment, None),
+        **privacy_entries(experiment),
         **({"positive_classes": positives} if positives else {}),
         **_timed_as_entries(experiment),
         **_memory_entries(experiment),
@@ -102,6 +103,7 @@ def summarize(
     scenario = experiment.scenario
     rows = outcome.rows
     steps = experiment.num_steps(rows)
+    repeated_rounds = count_simulated_repeats(experiment, outcome)
     finals = last_evaluation(outcome.evals)
     samples = count_samples(experiment, outcome, steps, max(1, len(finals), len(outcome.models)))
     staleness: Counter[int | float] = Counter()
@@ -135,9 +137,8 @@ def summarize(
     if experiment.task.model.facts.is_language and (loss := summary["final"]["test_loss"]) is not None:
         summary["final"]["test_perplexity"] = math.exp(min(loss, MAX_LOSS))
     summary |= _model_entries(experiment)
-    summary |= (
-        _parameter_counts(experiment) | _privacy_entries(experiment, steps) | _ring_comparison(experiment, summary)
-    )
+    summary |= _parameter_counts(experiment) | _ring_comparison(experiment, summary)
+    summary |= privacy_entries(experiment, steps, repeated_rounds)
     if num_replaced := sum(report.num_replaced for report in outcome.reports):
         summary["skipped_updates"] = num_replaced
     if outcome.machines:
@@ -222,16 +223,6 @@ def _recovery_entries(experiment: Experiment, outcome: Outcome, steps: int, samp
 def _parameter_counts(experiment: Experiment) -> dict[str, Any]:
     model = experiment.task.model.setup.prepared
     return {} if model is None else {"parameters": {"trained": model.num_trained, "frozen": model.num_frozen}}
-
-
-def _privacy_entries(experiment: Experiment, steps: int | None) -> dict[str, Any]:
-    """Return the accountant's settings and the epsilon spent, which a stopped run's evaluations lack."""
-    accountant = experiment.task.measures.accountant
-    if accountant is None:
-        return {}
-    entries = {name: getattr(accountant, name) for name in ("sampling_rate", "noise", "delta")}
-    earlier = {"earlier_epsilon": accountant.epsilon(0)} if accountant.earlier else {}
-    return {"privacy": entries | {"epsilon": None if steps is None else accountant.epsilon(steps)} | earlier}
 
 
 def _status_from_error(error: Exception | None) -> RunStatus:

@@ -57,7 +57,7 @@ class _SavedCounts(msgspec.Struct):
 def carry_over(folder: Path, experiment: Experiment, outcome: Outcome) -> None:
     """Add the workers' earlier counts to the outcome of an attempt, and record the sums for the next one."""
     ranks = set(range(experiment.world_size)).difference(experiment.counting_ranks)
-    if not ranks or not experiment.task.schedule.is_saved:
+    if not ranks or not experiment.task.schedule.is_saved or experiment.is_protected:
         return
     first = 0 if experiment.resumed is None else experiment.resumed.step
     last = experiment.num_steps(outcome.rows)

@@ -1,17 +1,20 @@
-"""A run's privacy budget: the accountant, the last affordable round, and warnings on epsilon's limits."""
+"""A run's privacy budget: the accountant, the last affordable round, and what a real run keeps secret."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator
 from dataclasses import replace
+from typing import Final
 
-from psgdsim.base.errors import ScenarioError, join_with_and, value_errors_as
-from psgdsim.base.lazy import np
+from psgdsim.base.errors import ScenarioError, value_errors_as
 from psgdsim.core.privacy import EPSILON_COLUMN, PrivacyAccountant, PrivacyBudget
 from psgdsim.core.task import Task
-from psgdsim.scenario.building.initial_metadata import are_groups_unsplit, groups_of_blocks
+from psgdsim.data.base import Dataset
+from psgdsim.scenario.building.initial_metadata import groups_of_blocks
 from psgdsim.scenario.schema import Scenario
+
+SEEDED_CAVEAT: Final = "a simulation's noise follows from the seed, so it protects no real data"
 
 
 def with_accountant(scenario: Scenario, budget: PrivacyBudget | None, task: Task) -> Task:
@@ -27,22 +30,58 @@ def with_accountant(scenario: Scenario, budget: PrivacyBudget | None, task: Task
     return replace(task, schedule=schedule, measures=replace(task.measures, accountant=accountant))
 
 
+def with_stated_answer_length(budget: PrivacyBudget | None, dataset: Dataset) -> Dataset:
+    """Return the data with the scenario's scale of the loss; a mean would let one client change all updates."""
+    if budget is None or budget.answer_length is None:
+        return dataset
+    return replace(dataset, answer_length=budget.answer_length)
+
+
+def protected_task(scenario: Scenario, task: Task, repeated_rounds: int) -> Task:
+    """Return the task of a real private run, whose budget also pays for the rounds that it has repeated."""
+    budget, accountant = privacy_budget(scenario), task.measures.accountant
+    assert budget is not None
+    assert accountant is not None
+    accountant = replace(accountant, repeated_rounds=repeated_rounds, is_seeded=False)
+    last_step = task.schedule.last_step
+    limit = scenario.target.value if scenario.target and ends_at_epsilon(scenario) else budget.epsilon
+    if limit is not None:
+        last_step = min(last_step, accountant.rounds_within(limit))
+    public_columns = _test_columns(task) if "test" in budget.public else ()
+    measures = replace(task.measures, accountant=accountant, public_columns=public_columns)
+    return replace(task, schedule=replace(task.schedule, last_step=last_step), measures=measures)
+
+
+def _test_columns(task: Task) -> tuple[str, ...]:
+    """Return the columns of an evaluation that depend only on the model and the test samples."""
+    of_loss = [name for name in task.measures.of_loss if name.startswith("test_")]
+    scored = [name for name, metric in task.measures.metrics.items() if metric.score is not None]
+    return "test_loss", "test_accuracy", *of_loss, *scored
+
+
+def has_noise(scenario: Scenario) -> bool:
+    """Whether a scenario's runs report a finite epsilon."""
+    budget = None if scenario.script is not None else privacy_budget(scenario)
+    return budget is not None and budget.noise != 0
+
+
 def ends_at_epsilon(scenario: Scenario) -> bool:
     """Whether a scenario's `target` is a privacy budget, rather than a goal for the models."""
     return (
         scenario.target is not None
         and scenario.target.metric == EPSILON_COLUMN
-        and _privacy_budget(scenario) is not None
+        and privacy_budget(scenario) is not None
     )
 
 
 def noise_depends_on_rounds(scenario: Scenario) -> bool:
     """Whether the noise follows from the number of rounds, so that a shorter run is not the start of a longer one."""
-    budget = _privacy_budget(scenario)
+    budget = privacy_budget(scenario)
     return budget is not None and budget.noise is None
 
 
-def _privacy_budget(scenario: Scenario) -> PrivacyBudget | None:
+def privacy_budget(scenario: Scenario) -> PrivacyBudget | None:
+    """Return the budget that a scenario's strategy declares."""
     return scenario.strategy.build().updates.privacy  # type: ignore[no-any-return]
 
 
@@ -61,67 +100,28 @@ def _rounds_within_target(scenario: Scenario, budget: PrivacyBudget, accountant:
     return rounds
 
 
-def privacy_lines(task: Task) -> Iterator[str]:
-    """Yield a line with the epsilon that a private run will spend."""
+def epsilon_unit(task: Task, world_size: int) -> str:
+    """Return whose data an epsilon hides: that of one `site`, `group` or `client`."""
+    if task.dataset.sites:
+        return "site"
+    groups = groups_of_blocks(task, world_size)
+    return "group" if groups and all(len(block) <= 1 for block in groups) else "client"
+
+
+def privacy_lines(task: Task, world_size: int) -> Iterator[str]:
+    """Yield the epsilon that a private run will spend, and what it holds for."""
     accountant, last = task.measures.accountant, task.schedule.last_step
-    if accountant is not None:
-        rounds = 1 if math.isinf(last) else int(last)
-        earlier = f", with the {accountant.epsilon(0):.4g} of the initial weights" if accountant.earlier else ""
-        yield (
-            f"privacy: noise {accountant.noise:g} gives epsilon {accountant.epsilon(rounds):.4g} at delta "
-            f"{accountant.delta:g} after round {rounds}{earlier}; the noise is seeded, so it protects no real data"
-        )
-
-
-def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
-    """Yield the settings of a private run that epsilon does not cover."""
-    accountant = task.measures.accountant
     if accountant is None:
         return
-    if accountant.delta * scenario.world_size >= 1:
-        yield (
-            f"strategy.privacy.delta: {accountant.delta:g} allows a method to publish one of {scenario.world_size:,} "
-            f"clients' data; choose well below {1 / scenario.world_size:.2g}"
-        )
-    if not all(stage.noise for stage in task.inherited.stages):
-        yield (
-            "model: epsilon leaves out the initial weights, which a run has trained without noise; it holds only if "
-            "that run had none of these clients' data"
-        )
-    yield from _group_warnings(scenario, task)
-    yield from _data_warnings(task)
-    if task.model.stateful_apply is not None and not task.model.has_shared_state:
-        yield (
-            "model: epsilon does not cover its running means, which evaluations and exports recompute from all "
-            "clients' samples; use group or layer normalisation"
-        )
-    if any(spec.build().sees_honest_updates for spec in scenario.faults):
-        yield "faults: epsilon does not hold against attackers that see the honest updates, as those of `attack` do"
-
-
-def _data_warnings(task: Task) -> Iterator[str]:
-    """Yield what the samples give away without noise."""
-    data = task.dataset
-    if data.source is not None and (derived := data.source.derived):
-        keys = join_with_and([f"data.{key}" for key in derived])
-        yield f"data: epsilon leaves out {'; '.join(derived.values())}, which are taken from the samples; write {keys}"
-    if data.sites:
-        yield (
-            "data.sites: epsilon holds for the models alone; the coordinator and the server also see each site's "
-            "counts, scores, losses and updates without noise"
-        )
-
-
-def _group_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
-    """Yield a warning if a client's epsilon does not hold for each group in the data."""
-    groups = groups_of_blocks(task, scenario.world_size)
-    if groups and not are_groups_unsplit(groups):
-        yield (
-            "data.partition: epsilon holds for a client, but not for a group that is on several; use by_group, with "
-            f"world_size: {len({*np.concatenate(groups)})}"
-        )
-    elif any(len(block) > 1 for block in groups):
-        yield (
-            "world_size: epsilon holds for a client as a whole, but not for one of several groups on it, which can "
-            f"move its update by twice the clip; world_size: {sum(map(len, groups))} gives each its own"
-        )
+    rounds = 1 if math.isinf(last) else int(last)
+    earlier = f", with the {accountant.earlier_epsilon:.4g} of the initial weights" if accountant.earlier else ""
+    spent = (
+        f"epsilon {accountant.epsilon(rounds):.4g} per {epsilon_unit(task, world_size)} at delta "
+        f"{accountant.delta:g} after round {rounds}{earlier}"
+    )
+    if accountant.is_seeded:
+        yield f"privacy: noise {accountant.noise:g} would give a real run {spent}; {SEEDED_CAVEAT}"
+        return
+    yield f"privacy: noise {accountant.noise:g} gives {spent}"
+    advice = "" if task.measures.public_columns else "; public: [test] in strategy.privacy scores public test samples"
+    yield f"privacy: the run saves no losses, counts, bytes or messages, because they have no noise{advice}"

@@ -26,7 +26,6 @@ from psgdsim.models import tuning
 from psgdsim.models.base import split_state
 from psgdsim.models.weights import run_folder_of
 from psgdsim.scenario.building.custom_training import unused_optimizer_keys
-from psgdsim.scenario.building.privacy import privacy_warnings
 from psgdsim.scenario.building.tcp_preset import network_notes
 from psgdsim.scenario.codec_facts import declared_facts, kinds_for_matrices
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
@@ -37,7 +36,7 @@ from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings import own_code, recovery
 from psgdsim.scenario.warnings.early_model import early_model_warning
-from psgdsim.scenario.warnings.federated import epochs_as_rounds_warning, repeated_rounds_warning
+from psgdsim.scenario.warnings.federated import epochs_as_rounds_warning
 from psgdsim.scenario.warnings.idle_keys import changed_key_warnings, changed_keys, idle_key_warnings
 from psgdsim.scenario.warnings.learning import has_batches_of_one, no_learning_warning
 from psgdsim.scenario.warnings.long_links import long_link_warning
@@ -385,7 +384,6 @@ def warnings_before(experiment: Experiment) -> Iterator[Diagnostic]:
         reasons = dict.fromkeys(experiment.strategy.updates.keys_of_mean, "with aggregate=, which replaces the mean")
         yield from changed_key_warnings(experiment.scenario.strategy, reasons)
     yield from with_code("no-effect", unused_optimizer_keys(experiment.scenario, experiment.task.model))
-    yield from with_code("privacy", privacy_warnings(experiment.scenario, experiment.task))
     for check, code in CHECKS_BEFORE.items():
         yield from with_code(code, [check(experiment)])
 
@@ -637,7 +635,6 @@ CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     uncertain_time_warning: "uncertain-time",
     unchunked_ring_warning: "uncertain-time",
     lv08_warning: "uncertain-time",
-    repeated_rounds_warning: "privacy",
     long_pause_warning: "out-of-time",
     _simultaneous_uploads: "constant-compute",
     _renamed_columns: "renamed-columns",

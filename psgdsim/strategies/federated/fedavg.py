@@ -99,8 +99,8 @@ def fedavg(
     with the client's local parameters; `evaluate.per_worker` scores these models, and the run folder keeps them.
 
     With `privacy`, each client is drawn with probability C, all have the same weight, and the server clips their
-    updates and adds noise. The server's rows in `steps.csv` have the bound `clip` and the number of updates `clipped`,
-    and `evals.csv` has the `epsilon` spent.
+    updates and adds noise. `evals.csv` has the `epsilon` spent. In a simulation, the server's rows in `steps.csv`
+    have the bound `clip` and the number of updates `clipped`.
 
     A step of the server is a round. In `steps.csv` the server's rows have the number of `clients` whose updates were
     used and the number of updates `dropped` so far; a client has one row for each update that it sent. With

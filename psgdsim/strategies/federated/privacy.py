@@ -2,12 +2,14 @@
 
 The accountant covers a round only if one client changes nothing but its own term of the sum. So clients are drawn
 independently, the divisor is fixed, no round waits for a quorum, and every round adds its noise.
+
+The noise and the clients must stay secret, so they come from the system's entropy unless the accountant `is_seeded`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import Discriminator, Field, Tag, model_validator
 
@@ -71,6 +73,12 @@ class Privacy(Settings):
     noise: NonNegative | None = Field(None, description="the noise multiplier: its standard deviation divided by clip.")
     epsilon: Positive | None = Field(None, description="instead of noise: the epsilon after max_steps rounds.")
     delta: Fraction = Field(1e-6, description="the delta of each epsilon; well below 1 / world_size.")
+    public: tuple[Literal["test", "weights"], ...] = Field(
+        (), description="what holds no client's data: the `test` samples, which are then scored, or the `weights`."
+    )
+    answer_length: Positive | None = Field(
+        None, description="for conversations: the typical number of tokens to learn in a sample, which scales the loss."
+    )
 
     @model_validator(mode="after")
     def _has_one_noise(self) -> Privacy:
@@ -80,7 +88,7 @@ class Privacy(Settings):
 
     def budget(self, sampling_rate: float) -> PrivacyBudget:
         """Return the privacy budget that the strategy declares in `Updates.privacy`."""
-        return PrivacyBudget(sampling_rate, self.delta, self.noise, self.epsilon)
+        return PrivacyBudget(sampling_rate, self.delta, self.noise, self.epsilon, self.public, self.answer_length)
 
 
 def check_no_shared_state(task: Task, sharing: ParameterSharing) -> None:
@@ -134,20 +142,35 @@ def _add_clipped(total: _ClippedSum, update: PyTree, bound: Any) -> _ClippedSum:
     return _ClippedSum(total.vector + clipped, total.num_within + (norm <= bound))
 
 
-def _noisy_mean(
+def _system_normals(total: _ClippedSum) -> _ClippedSum:
+    """Return a standard normal number for each number of a sum; jax's keys have only 64 bits."""
+    normals = rng.system_normals(total.vector.size + 1).astype(total.vector.dtype)
+    return _ClippedSum(normals[1:], np.float32(normals[0]))
+
+
+def _seeded_mean(
     total: _ClippedSum, num: int, bound: Any, like: PyTree, seed: Any, mechanism: _GaussianMechanism
 ) -> Any:
-    """Return the noisy mean of `num` updates, the next bound, and the number of updates that were clipped."""
     key, count_key = jax.random.split(jax.random.wrap_key_data(seed, impl="threefry2x32"))
-    noisy = total.vector + mechanism.noise * bound * jax.random.normal(key, total.vector.shape, total.vector.dtype)
-    excess = total.num_within - mechanism.quantile * num + mechanism.count_noise * jax.random.normal(count_key)
+    normals = _ClippedSum(jax.random.normal(key, total.vector.shape, total.vector.dtype), jax.random.normal(count_key))
+    return _noisy_mean(total, num, bound, like, normals, mechanism)
+
+
+def _noisy_mean(
+    total: _ClippedSum, num: int, bound: Any, like: PyTree, normals: _ClippedSum, mechanism: _GaussianMechanism
+) -> Any:
+    """Return the noisy mean of `num` updates, the next bound, and the number of updates that were clipped."""
+    noisy = total.vector + mechanism.noise * bound * normals.vector
+    excess = total.num_within - mechanism.quantile * num + mechanism.count_noise * normals.num_within
     next_bound = bound * jnp.exp(-mechanism.rate * excess / mechanism.num_expected)
     return unravel_update(noisy / mechanism.num_expected, like), next_bound, num - total.num_within
 
 
 _EMPTY_SUM: Final = Kernel("zeros", lazy_jit(_empty_sum))
 _ADD_CLIPPED: Final = Kernel("clip", lazy_jit(_add_clipped))
+_SYSTEM_NORMALS: Final = Kernel("draw_noise", _system_normals)
 _NOISY_MEAN: Final = Kernel("add_noise", lazy_jit(_noisy_mean))
+_SEEDED_MEAN: Final = Kernel("add_noise", lazy_jit(_seeded_mean))
 
 
 class PrivateServer(FedAvgServer):
@@ -163,7 +186,10 @@ class PrivateServer(FedAvgServer):
         privacy: Privacy,
     ) -> None:
         super().__init__(node, task, clients, rounds, attackers)
-        accountant = privacy.budget(clients.fraction).accountant(task.schedule.last_step, task.inherited.stages)
+        accountant = task.measures.accountant
+        if accountant is None:  # a task that only gives the times
+            accountant = privacy.budget(clients.fraction).accountant(task.schedule.last_step, task.inherited.stages)
+        self._is_seeded = accountant.is_seeded
         # Budgets add up only if the noise and the clients are drawn anew, so the rounds of earlier runs count on.
         self._earlier_rounds = sum(stage.rounds for stage in accountant.earlier)
         clip = privacy.clip
@@ -178,7 +204,9 @@ class PrivateServer(FedAvgServer):
 
     def _select_clients(self, number: int) -> list[int]:
         """Draw from all clients, so that the loss of one does not change the others' chances."""
-        chances = rng.stream(self._task.seed, "clients", self._earlier_rounds + number).random(self._node.world_size)
+        seeded = rng.stream(self._task.seed, "clients", self._earlier_rounds + number)
+        draw = seeded.random if self._is_seeded else rng.system_uniforms
+        chances = draw(self._node.world_size)
         return [client for client in self._available_clients() if chances[client] < self._clients.fraction]
 
     def _num_needed(self, _num_drawn: int) -> int:
@@ -191,9 +219,15 @@ class PrivateServer(FedAvgServer):
         total = await node.compute(_EMPTY_SUM, like)
         for reply in replies.values():
             total = await node.compute(_ADD_CLIPPED, total, reply.update, bound)
-        generator = rng.stream(self._task.seed, "privacy", self._earlier_rounds + number)
-        seed = generator.integers(2**32, size=2, dtype=np.uint32)
-        arguments = total, len(replies), bound, like, seed, self._mechanism
-        change, self._clip_bound, num_clipped = await node.compute(_NOISY_MEAN, *arguments)
+        kernel, randomness = await self._draw_noise(total, number)
+        arguments = total, len(replies), bound, like, randomness, self._mechanism
+        change, self._clip_bound, num_clipped = await node.compute(kernel, *arguments)
         node.record(clip=bound, clipped=num_clipped)
         await self._model.apply_update(change)
+
+    async def _draw_noise(self, total: _ClippedSum, number: int) -> tuple[Kernel, Any]:
+        """Return the kernel that adds a round's noise, and its random argument."""
+        if not self._is_seeded:
+            return _NOISY_MEAN, await self._node.compute(_SYSTEM_NORMALS, total)
+        generator = rng.stream(self._task.seed, "privacy", self._earlier_rounds + number)
+        return _SEEDED_MEAN, generator.integers(2**32, size=2, dtype=np.uint32)
