@@ -26,8 +26,8 @@ class DataProvenance:
         warning_codes: the code of each warning, by warning text; kept apart, because caches store plain data.
         filled: column -> the number of cells that were missing, and have been filled in.
         class_counts: the training and the test samples of each class, if they were counted.
-        derived: a key of the data -> the facts that were taken from the samples, because the scenario lacks that key, and
-            the form of that key's value.
+        derived: a key of the data -> the facts that were taken from the samples, because the scenario lacks that key,
+            and the form of that key's value.
         is_shuffled: whether a table's samples are in a fixed random order, instead of the file's.
     """
 

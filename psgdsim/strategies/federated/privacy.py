@@ -74,7 +74,9 @@ class Privacy(Settings):
     epsilon: Positive | None = Field(None, description="instead of noise: the epsilon after max_steps rounds.")
     delta: Fraction = Field(1e-6, description="the delta of each epsilon; well below 1 / world_size.")
     public: tuple[Literal["test", "weights"], ...] = Field(
-        (), description="what holds no client's data: the `test` samples, which are then scored, or the `weights`."
+        (),
+        strict=False,
+        description="what holds no client's data: the `test` samples, which are then scored, or the `weights`.",
     )
     answer_length: Positive | None = Field(
         None, description="for conversations: the typical number of tokens to learn in a sample, which scales the loss."
