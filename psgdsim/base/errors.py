@@ -28,6 +28,9 @@ _PACKAGE_DIR = str(Path(__file__).parents[1])
 _CALLBACK_ERROR: Final = re.compile(r"callback: Traceback.*\n(?:Psgdsim|Dataset|Site)Error: ([^\n]+)", re.DOTALL)
 """A psgdsim error at the end of the traceback that jax reports for a callback."""
 
+_NO_MEMORY: Final = re.compile(r"out of memory|(?:can't|cannot) allocate memory", re.IGNORECASE)
+"""How XLA, PyTorch and the system report a failed allocation; XLA has no class of error for it."""
+
 
 class PsgdsimError(Exception):
     """The base class of all errors of this package."""
@@ -78,6 +81,20 @@ class SiteError(DatasetError):
 
     def __str__(self) -> str:
         return self.private or self.public
+
+
+class OutOfMemory(PsgdsimError):
+    """An allocation has failed.
+
+    Args:
+        reason: the library's message.
+    """
+
+    def __str__(self) -> str:
+        return (
+            f"the run has run out of memory ({self.args[0]}); lower batch_size, world_size or the model's size, or "
+            "give it more memory"
+        )
 
 
 class CheckpointError(PsgdsimError):
@@ -375,9 +392,26 @@ def wrap_program_error(error: BaseException, where: str) -> Exception:
         return type(error)(format_error(error)).with_traceback(error.__traceback__)
     if isinstance(error, PsgdsimError):
         return error
-    wrapped = StrategyError(f"{where}: {format_error(error)}" if where else format_error(error))
+    message = f"{where}: {format_error(error)}" if where else format_error(error)
+    wrapped = OutOfMemory(message) if _is_lack_of_memory(error) else StrategyError(message)
     wrapped.__cause__ = error
     return wrapped
+
+
+@contextmanager
+def explain_lack_of_memory() -> Iterator[None]:
+    """Turn a failed allocation in a block into `OutOfMemory`."""
+    try:
+        yield
+    except Exception as error:
+        if not _is_lack_of_memory(error):
+            raise
+        raise OutOfMemory(format_error(error)) from error
+
+
+def _is_lack_of_memory(error: BaseException) -> bool:
+    is_from_library = isinstance(error, RuntimeError | OSError | ValueError)
+    return isinstance(error, MemoryError) or (is_from_library and _NO_MEMORY.search(str(error)) is not None)
 
 
 def error_location(error: BaseException) -> str:

@@ -10,6 +10,7 @@ from operator import itemgetter
 from typing import Any
 
 from psgdsim.base import rng
+from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.output.log import logger
 from psgdsim.base.types import Array, Params
@@ -324,7 +325,7 @@ class Evaluator:
         batches = []
         for part, padded in padded_batches(ids, self._rows_per_call(params, inputs, targets)):
             result = self._predict_batch(params, inputs[padded], targets[padded])
-            outputs, columns = jax.tree.map(itemgetter(slice(len(part))), jax.device_get(result))
+            outputs, columns = jax.tree.map(itemgetter(slice(len(part))), trees.to_host(result))
             batches.append(columns | self.measures.reduce(outputs, targets[part]))
         return SamplePredictions(
             targets[ids], {name: np.concatenate([batch[name] for batch in batches]) for name in batches[0]}

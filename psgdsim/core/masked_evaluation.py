@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
-from psgdsim.base.lazy import jax, np
+from psgdsim.base.arrays import trees
+from psgdsim.base.lazy import np
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import cached_jit
 from psgdsim.core.evaluation import Evaluator, padded_batches
@@ -54,7 +55,7 @@ class MaskedEvaluator(Evaluator):
         batches, truths = [], []
         for part, padded in padded_batches(ids, self._rows_per_call(params, inputs, targets)):
             rows, positions = np.nonzero(targets[part] >= 0)
-            losses, hits = jax.device_get(self._token_scores(params, inputs[padded], targets[padded]))
+            losses, hits = trees.to_host(self._token_scores(params, inputs[padded], targets[padded]))
             truths.append(targets[part][rows, positions])
             token_scores = {"test_loss": losses[rows, positions], "test_accuracy": hits[rows, positions]}
             batches.append(token_scores | {_SAMPLE_COLUMN: part[rows]})

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base import units
 from psgdsim.base.errors import ScenarioError, format_value
 from psgdsim.scenario.schema import TIME_KEYS
-from psgdsim.scenario.sweep import split_values
+from psgdsim.scenario.sweep import yaml_values
 from psgdsim.scenario.yaml.writer import as_yaml
 
 PER_DECADE: Final = 2
@@ -87,7 +87,7 @@ def read_axis(key: str, spec: str | Sequence[Any]) -> PlanAxis:
     if isinstance(spec, str) and ".." in spec and "," not in spec:
         values = _expand_range(key, *(end.strip() for end in spec.split("..", 1)))
     else:
-        values = split_values(spec, key) if isinstance(spec, str) else list(map(as_yaml, spec))
+        values = yaml_values(spec, key)
     if not values:
         raise ScenarioError(f"over {key}: expected some values; there are none")
     numbers, dimension = _parse_numbers(values)

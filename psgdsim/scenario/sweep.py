@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 import itertools
+import math
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import cache
-from typing import Final
+from typing import Any, Final
 
-from psgdsim.base.errors import ScenarioError, format_value, name_hint, value_errors_as
+from psgdsim.base.errors import ScenarioError, format_list, format_value, name_hint, value_errors_as
 from psgdsim.base.tables.keyed import read_keyed
 from psgdsim.scenario.reading.keys import KIND, family_at, find_part
 from psgdsim.scenario.reading.spelling import standard_key, standard_setting
 from psgdsim.scenario.sweep_section import Sweep, SweepSettings
 from psgdsim.scenario.yaml.document import parse_key_path
-from psgdsim.scenario.yaml.writer import as_yaml
+from psgdsim.scenario.yaml.writer import as_yaml, to_builtin_types
 
 NAME: Final = "name"
 
 MAX_SETTINGS: Final = 100_000
 
+_MAX_FACTORS: Final = 10
+"""The most axes that an error lists."""
+
 _OPEN, _CLOSE, _QUOTES = "([{", ")]}", "'\""
-_RANGE: Final = re.compile(r"(-?\d+)\.\.(-?\d+)")
+_RANGE: Final = re.compile(r"(-?\d{1,64})\.\.(-?\d{1,64})")
 
 MAX_NBYTES: Final = 2**26
 
@@ -31,8 +35,32 @@ Setting = Mapping[str, str]
 
 
 def count_settings(sweep: Sweep) -> int:
-    """Return the number of combinations, seeds apart."""
-    return sum(1 for _ in combinations(sweep, {}))
+    """Return the number of combinations, seeds apart; raise `ScenarioError` if the sweep is invalid or too large."""
+    lists, axes = _lists_and_axes(sweep, {})
+    num = math.prod(map(len, [*lists, *axes.values()]))
+    check_num_runs({"settings": num, "seeds": sweep.seeds})
+    return num
+
+
+def check_num_runs(counts: Mapping[str, int]) -> None:
+    """Raise `ScenarioError` if the counts of some axes, by name, multiply to more than `MAX_SETTINGS`."""
+    num = math.prod(counts.values())
+    if num > MAX_SETTINGS:
+        factors = format_list([f"{count:,} of {key}" for key, count in counts.items() if count > 1][:_MAX_FACTORS])
+        total = f"{num:,}" if num < 10**18 else f"about 10^{math.log10(num):.0f}"
+        raise ScenarioError(
+            f"sweep: expected at most {MAX_SETTINGS:,} runs; got {total}, from {factors}; give fewer values, or divide "
+            "the sweep"
+        )
+
+
+def count_values(values: str | Sized, place: str) -> int:
+    """Return the number of an axis's values without expanding its ranges."""
+    if isinstance(values, str):
+        return sum(count_values(_read_range(item, place), place) for item in _split_at_commas(values, place))
+    if isinstance(values, range):  # `len` overflows
+        return values.index(values[-1]) + 1 if values else 0
+    return len(values)
 
 
 def label_keys(sweep: Sweep) -> set[str]:
@@ -112,10 +140,6 @@ def _lists_and_axes(
 ) -> tuple[list[list[Setting]], dict[str, Sequence[str]]]:
     """Return the chosen settings of each list, and the values of each axis."""
     sweep = _with_named_lists(sweep)
-    grid = {
-        key: split_values(values, f"sweep.grid.{key}") if isinstance(values, str) else list(map(as_yaml, values))
-        for key, values in sweep.grid.items()
-    }
     by_label = {label: _read_settings(label, entries) for label, entries in _lists_by_label(sweep).items() if entries}
     chosen = {
         label: extra_axes[label]
@@ -123,6 +147,15 @@ def _lists_and_axes(
         if label in extra_axes and _axis_selects(label, by_label[label], extra_axes)
     }
     settings = [_select_entries(label, entries, chosen.get(label)) for label, entries in by_label.items()]
+    counts = {
+        standard_key(key): count_values(values, f"sweep.grid.{key}")
+        for key, values in {**sweep.grid, **extra_axes}.items()
+        if key not in chosen
+    }
+    check_num_runs(
+        {f"settings.{label}": len(entries) for label, entries in zip(by_label, settings, strict=True)} | counts
+    )
+    grid = {key: yaml_values(values, f"sweep.grid.{key}") for key, values in sweep.grid.items()}
     axes = {key: values for key, values in standard_axes({**grid, **extra_axes}, chosen).items() if key not in chosen}
     _refuse_common_keys(settings)
     return settings, axes
@@ -232,6 +265,18 @@ def read_assignments(assignments: Iterable[str], flag: str = "--set") -> dict[st
     return texts
 
 
+def yaml_values(values: str | Iterable[Any], place: str) -> list[str]:
+    """Return each of an axis's values as YAML; a text is split as on the command line, and a single value stays one."""
+    if isinstance(values, str):
+        return split_values(values, place)
+    plain = to_builtin_types(values)
+    is_several = isinstance(plain, Iterable) and not isinstance(plain, Mapping)
+    listed = list(itertools.islice(plain, MAX_SETTINGS + 1)) if is_several else [plain]  # an iterator may never end
+    if len(listed) > MAX_SETTINGS:
+        raise ScenarioError(f"{place}: expected at most {MAX_SETTINGS:,} values; got more")
+    return [as_yaml(to_builtin_types(value)) for value in listed]
+
+
 def split_values(text: str, place: str) -> list[str]:
     """Split a text at the commas outside brackets and quotes; `2..9` expands to eight values.
 
@@ -239,6 +284,11 @@ def split_values(text: str, place: str) -> list[str]:
         >>> split_values("{kind: top_k, ratio: 0.1},{kind: qsgd}", "codec"), split_values("1,4..6", "world_size")
         (['{kind: top_k, ratio: 0.1}', '{kind: qsgd}'], ['1', '4', '5', '6'])
     """
+    check_num_runs({place: count_values(text, place)})
+    return [str(value) for item in _split_at_commas(text, place) for value in _read_range(item, place)]
+
+
+def _split_at_commas(text: str, place: str) -> list[str]:
     values: list[str] = []
     depth, quote, start = 0, "", 0
     for i, letter in enumerate(f"{text},"):
@@ -249,20 +299,21 @@ def split_values(text: str, place: str) -> list[str]:
         elif letter in _OPEN or letter in _CLOSE:
             depth += 1 if letter in _OPEN else -1
         elif letter == "," and depth == 0:
-            values += _expand_range(text[start:i].strip(), place)
+            values.append(text[start:i].strip())
             start = i + 1
     if quote or depth:
         raise ScenarioError(f"{place}: expected every quote and bracket to be closed; got {format_value(text)}")
     return values
 
 
-def _expand_range(value: str, place: str) -> Iterable[str]:
+def _read_range(value: str, place: str) -> range | list[str]:
+    """Return the numbers of a range such as `2..9`, or any other value alone."""
     if not value:
         raise ScenarioError(f"{place}: expected values between commas; one is empty")
     ends = _RANGE.fullmatch(value)
     if ends is None:
         return [value]
     first, last = int(ends[1]), int(ends[2])
-    if not first <= last < first + MAX_SETTINGS:
+    if first > last:
         raise ScenarioError(f"{place}: expected a range from a smaller to a larger number; got {value}")
-    return map(str, range(first, last + 1))
+    return range(first, last + 1)

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.xla.host_arrays import fetch
 from psgdsim.base.xla.jit import lazy_jit
 
 MAX_ADDENDS: Final = 16
@@ -143,7 +144,7 @@ def to_host(value: Any) -> Any:
     if value is None or isinstance(value, bool | int | float | str):
         return value
 
-    return jax.tree.map(lambda leaf: np.asarray(leaf) if hasattr(leaf, "dtype") else leaf, value)
+    return jax.tree.map(lambda leaf: fetch(leaf) if hasattr(leaf, "dtype") else leaf, value)
 
 
 def to_storable(array: Any) -> Any:
@@ -154,7 +155,7 @@ def to_storable(array: Any) -> Any:
         >>> to_storable(jnp.ones(1, "bfloat16")), from_storable(to_storable(jnp.ones(1, "bfloat16"))).dtype
         (array([(16256,)], dtype=[('bfloat16', '<u2')]), dtype(bfloat16))
     """
-    array = np.asarray(array)
+    array = fetch(array)
     if array.dtype.kind != "V" or array.dtype.names is not None:
         return array
     bits = np.dtype(f"<u{array.dtype.itemsize}")
@@ -177,7 +178,7 @@ def digest(tree: Any) -> str:
     """
     sha = hashlib.sha256()
     for name, leaf in named_leaves(tree):
-        array = np.asarray(leaf)
+        array = fetch(leaf)
         little = np.ascontiguousarray(array.astype(array.dtype.newbyteorder("<"), copy=False))
         sha.update(digest_header(name, array.dtype, array.shape))
         sha.update(little.reshape(-1).view(np.uint8).data)

@@ -9,8 +9,9 @@ import contextlib
 import functools
 import os
 import signal
-from collections.abc import Callable, Iterator
-from threading import Thread, Timer
+import socket
+from collections.abc import Callable, Collection, Iterator
+from threading import Event, Thread, Timer
 from typing import Final
 
 from psgdsim.base.lazy import psutil
@@ -21,6 +22,9 @@ TERMINATE: Final = signal.SIGTERM
 KILL: Final[int] = getattr(signal, "SIGKILL", 9)
 SUSPEND: Final[int] = getattr(signal, "SIGSTOP", 19)
 RESUME: Final[int] = getattr(signal, "SIGCONT", 18)
+
+GRACE_SECONDS: Final = 3.0
+"""How long a run may take to end after a second signal [s]."""
 
 _MAX_SIGNAL: Final = 64
 
@@ -107,7 +111,7 @@ def route_interrupts(interrupt: Callable[[int], None]) -> Iterator[None]:
     """Route Ctrl-C and similar signals to a function within the block, if this is the main thread.
 
     The handlers belong to the process, not to an event loop, and so also work while the run has a loop in another
-    thread.
+    thread. After a second signal, the process ends unless the block does.
     """
     listen_for_terminate()
     names = ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")  # the last is Ctrl-Break on Windows, which has no SIGHUP
@@ -120,10 +124,62 @@ def route_interrupts(interrupt: Callable[[int], None]) -> Iterator[None]:
     except ValueError:  # only the main thread may set handlers; its own stay in place
         previous = {}
     try:
-        yield
+        with _SecondSignalWatch(previous) if previous else contextlib.nullcontext():
+            yield
     finally:
         for signum, handler in previous.items():
             signal.signal(signum, handler)
+
+
+class _SecondSignalWatch:
+    """Ends this process and its children if a block has not ended `GRACE_SECONDS` after a second signal.
+
+    Python runs no handler while the main thread is in native code. But it writes each signal's number to the wake-up
+    socket at once, where another thread can count them.
+    """
+
+    def __init__(self, signums: Collection[int]) -> None:
+        self._signums = signums
+        self._reader, self._writer = socket.socketpair()
+        self._writer.setblocking(False)
+        self._has_ended = Event()
+        self._thread = Thread(target=self._watch, name="signals", daemon=True)
+
+    def __enter__(self) -> None:
+        _stop_wakeups_in_forks()
+        self._thread.start()
+        self._previous_socket = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
+
+    def __exit__(self, *_: object) -> None:
+        signal.set_wakeup_fd(self._previous_socket)
+        self._has_ended.set()
+        with self._reader, self._writer:
+            self._writer.shutdown(socket.SHUT_WR)  # closing is not enough if a fork has the socket too
+            self._thread.join()
+
+    def _watch(self) -> None:
+        received = (byte[0] for byte in iter(functools.partial(self._reader.recv, 1), b""))
+        interrupts = (signum for signum in received if signum in self._signums)
+        next(interrupts, None)
+        second = next(interrupts, None)
+        if second is not None and not self._has_ended.wait(GRACE_SECONDS):
+            _exit_with_children(128 + second)
+
+
+@functools.cache
+def _stop_wakeups_in_forks() -> None:
+    """Keep a fork's signals from counting for this process; Ctrl-C reaches both."""
+    if not IS_WINDOWS:
+        os.register_at_fork(after_in_child=lambda: signal.set_wakeup_fd(-1))
+
+
+def _exit_with_children(exit_code: int) -> None:
+    try:
+        for child in psutil.Process().children(recursive=True):
+            with contextlib.suppress(psutil.Error):  # it has ended
+                child.kill()
+    finally:
+        os._exit(exit_code)
 
 
 class _TimeLimitReached(BaseException):

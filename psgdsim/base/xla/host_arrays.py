@@ -19,6 +19,16 @@ _BLOCK_SIZE: Final = 2**16
 """The number of values that are computed and checked together, few enough to stay in the CPU cache."""
 
 
+def fetch(array: Any) -> Any:
+    """Return an array as numpy's, or raise the error of its computation.
+
+    `np.asarray` alone waits for ever, and ignores signals, if XLA has had no memory for the array.
+    """
+    if hasattr(array, "block_until_ready"):
+        array.block_until_ready()
+    return np.asarray(array)
+
+
 def empty(nbytes: int) -> Any:
     """Return `nbytes` of aligned, uninitialized memory as a numpy array."""
     memory = np.empty(nbytes + ALIGNMENT, np.uint8)
@@ -48,7 +58,7 @@ def join(parts: Sequence[Any]) -> Any:
         >>> join([np.arange(2), np.arange(1)])
         array([0, 1, 0])
     """
-    arrays = [np.asarray(part) for part in parts]
+    arrays = [fetch(part) for part in parts]
     if (whole := _contiguous_view(arrays)) is not None:
         return whole
     joined = empty_pooled(sum(array.nbytes for array in arrays)).view(arrays[0].dtype)
@@ -82,7 +92,7 @@ def allocate_adjacent(arrays: Sequence[Any]) -> list[Any]:
 
 def try_add(left: Any, right: Any) -> Any:
     """Return the sum of two arrays, or `NotImplemented` if the bits might differ from jax's sum."""
-    left, right = np.asarray(left), np.asarray(right)
+    left, right = fetch(left), fetch(right)
     if not (left.dtype == right.dtype == np.float32 and left.shape == right.shape):
         return NotImplemented
     total = empty_pooled(left.nbytes).view(np.float32).reshape(left.shape)
@@ -91,7 +101,7 @@ def try_add(left: Any, right: Any) -> Any:
 
 def try_add_in_place(total: Any, addend: Any, exact: Callable[[Any, Any], Any]) -> Any:
     """Like `try_add`, but in the memory of the vector `total`; falls back to jax's sum `exact` where needed."""
-    addend = np.asarray(addend)
+    addend = fetch(addend)
     if not (total.dtype == addend.dtype == np.float32 and total.shape == addend.shape):
         return NotImplemented
     scratch = np.empty(min(_BLOCK_SIZE, total.size), np.float32)
@@ -105,7 +115,7 @@ def try_add_in_place(total: Any, addend: Any, exact: Callable[[Any, Any], Any]) 
 
 def try_scale(arrays: Sequence[Any], factor: float) -> Any:
     """Return arrays times a number, as adjacent parts of one vector; or `NotImplemented`, as in `try_add`."""
-    arrays, number = [np.asarray(array) for array in arrays], np.float32(factor)
+    arrays, number = [fetch(array) for array in arrays], np.float32(factor)
     # Beyond these bounds, a subnormal operand could have a product above `_TINY_BITS`.
     if not (2.0**-100 <= abs(number) <= 2.0**20 and all(array.dtype == np.float32 for array in arrays)):
         return NotImplemented

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from psgdsim.base.errors import ScenarioError, format_value
 from psgdsim.scenario.reading.overrides import Overrides, to_assignments
-from psgdsim.scenario.sweep import NAME, is_named_list, read_assignments, split_values
+from psgdsim.scenario.sweep import NAME, check_num_runs, count_values, is_named_list, read_assignments, yaml_values
 from psgdsim.scenario.yaml.writer import as_yaml, to_builtin_types
 
 Grid = Mapping[str, str | Sequence[Any]]
@@ -22,8 +22,10 @@ def parse_axes(settings: Settings | None, overrides: Overrides, grid: Grid | Non
         {'sweep.settings': ['{method: [{name: mine}]}'], 'lr': ['0.1', '1']}
     """
     swept = _merge_grids(settings, grid)
+    check_num_runs({key: count_values(values, key) for key, values in swept.items() if isinstance(values, Sequence)})
     lists = {key: values for key, values in swept.items() if is_named_list(key, values)}
-    axes = {key: _yaml_values(key, values) for key, values in swept.items() if key not in lists}
+    axes = {key: yaml_values(values, key) for key, values in swept.items() if key not in lists}
+    check_num_runs({key: len(values) for key, values in axes.items()})  # with arrays and iterators
     if empty := [key for key, values in axes.items() if not values]:
         raise ScenarioError(f"{empty[0]}: expected at least one value; got none")
     if lists:
@@ -46,11 +48,3 @@ def _merge_grids(settings: Settings | None, grid: Grid | None) -> dict[str, Any]
             raise ScenarioError(f"grid: expected other keys than those of settings; got {common[0]!r} in both")
         merged |= value or {}
     return merged
-
-
-def _yaml_values(key: str, values: str | Iterable[Any]) -> list[str]:
-    if isinstance(values, str):
-        return split_values(values, key)
-    plain = to_builtin_types(values)
-    is_several = isinstance(plain, Iterable) and not isinstance(plain, Mapping)
-    return [as_yaml(to_builtin_types(value)) for value in (plain if is_several else [plain])]

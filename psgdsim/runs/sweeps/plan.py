@@ -24,9 +24,9 @@ from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading.objects import SourceWithObjects
 from psgdsim.scenario.sweep import (
-    MAX_SETTINGS,
     Setting,
     as_overrides,
+    check_num_runs,
     combinations,
     distinguishing_keys,
     is_label,
@@ -124,9 +124,7 @@ def plan(
     """
     check_seeds(seeds)
     section, settings = _expand_sweep(source, axes)
-    num = len(settings) * (seeds or section.seeds)
-    if num > MAX_SETTINGS:
-        raise ScenarioError(f"sweep: expected at most {MAX_SETTINGS} runs; got {num}")
+    check_num_runs({"settings": len(settings), "seeds": int(seeds or section.seeds)})
     jobs: dict[tuple[str, ...], SweepJob] = {}
     refused: list[Refused] = []
     key_mode = mode_in_key(mode, hosts)

@@ -26,6 +26,9 @@ SSH_PORT: Final = 22
 
 MAX_HOSTS: Final = 100_000
 
+MAX_NAME_LENGTH: Final = 300
+"""DNS allows 253 characters, which a user's name may precede."""
+
 _RANGES: Final = r"\[\d+(?:-\d+)?(?:,\d+(?:-\d+)?)*\]"
 
 _NAME: Final = rf"(?:\w[\w.-]*@)?(?:\w(?:[\w.%-]|{_RANGES})*|\[[\w:.%]+\]|[0-9A-Fa-f]*:[0-9A-Fa-f]*:[\w:.%]*)"
@@ -62,7 +65,7 @@ def _read_address(value: object) -> object:
     if not isinstance(value, str) or not re.fullmatch(_NAMES, value):
         raise custom_error("expected", "expected a name or an address, such as node1 or 10.0.0.1")
     try:
-        expand_hostlist(value)
+        _count_hosts(value)
     except ValueError as error:
         raise custom_error("expected", str(error)) from None
     return value
@@ -81,23 +84,43 @@ def expand_hostlist(names: str) -> list[str]:
         >>> expand_hostlist("node[09-10,12],gpu1")
         ['node09', 'node10', 'node12', 'gpu1']
     """
+    _count_hosts(names)
     expanded: list[str] = []
-    for name in re.findall(r"(?:[^,\[]|\[[^\]]*\])+", names):
-        parts = re.split(f"({_RANGES})", name.strip())
+    for name in _split_hostlist(names):
+        parts = re.split(f"({_RANGES})", name)
         choices = [_expand_ranges(part) if i % 2 else [part] for i, part in enumerate(parts)]
-        if len(expanded) + math.prod(map(len, choices)) > MAX_HOSTS:
-            raise ValueError(f"expected at most {MAX_HOSTS} hosts")
         expanded += map("".join, itertools.product(*choices))
     return expanded
 
 
-def _expand_ranges(ranges: str) -> list[str]:
-    numbers: list[str] = []
+def _split_hostlist(names: str) -> list[str]:
+    return [name.strip() for name in re.findall(r"(?:[^,\[]|\[[^\]]*\])+", names)]
+
+
+def _count_hosts(names: str) -> int:
+    """Return the number of names in a host list without expanding it; raise `ValueError` beyond the limits."""
+    num = 0
+    for name in _split_hostlist(names):
+        longest = re.sub(_RANGES, lambda ranges: max(re.findall(r"\d+", ranges[0]), key=len), name)
+        if len(longest) > MAX_NAME_LENGTH:
+            raise ValueError(f"expected names of at most {MAX_NAME_LENGTH} characters")
+        sizes = (sum(len(numbers) for numbers, _ in _read_ranges(ranges)) for ranges in re.findall(_RANGES, name))
+        num += math.prod(sizes)
+    if num > MAX_HOSTS:
+        raise ValueError(f"expected at most {MAX_HOSTS} hosts")
+    return num
+
+
+def _read_ranges(ranges: str) -> Iterator[tuple[range, int]]:
+    """Yield the numbers of each range in a text such as `[01-04,7]`, and their least number of digits."""
     for first, last in re.findall(r"(\d+)(?:-(\d+))?", ranges):
-        if not 0 <= int(last or first) - int(first) < MAX_HOSTS - len(numbers):
+        if not 0 <= int(last or first) - int(first) < MAX_HOSTS:
             raise ValueError(f"expected rising ranges of at most {MAX_HOSTS} hosts, such as [01-04]")
-        numbers += [str(number).zfill(len(first)) for number in range(int(first), int(last or first) + 1)]
-    return numbers
+        yield range(int(first), int(last or first) + 1), len(first)
+
+
+def _expand_ranges(ranges: str) -> list[str]:
+    return [str(number).zfill(width) for numbers, width in _read_ranges(ranges) for number in numbers]
 
 
 def _is_port(name: str, number: int) -> bool:
@@ -127,7 +150,7 @@ def _read_line(line: re.Match[str]) -> dict[str, Any]:
     if max_slots is not None and host.setdefault("ranks", max_slots) > max_slots:
         raise ValueError(f"expected at most max_slots={max_slots} slots")
     if user := host.pop("user", None):
-        host["address"] = ",".join(f"{user}@{hostname}" for hostname in expand_hostlist(name))
+        host["address"] = ",".join(f"{user}@{hostname}" for hostname in _split_hostlist(name))
     return {"name": name, "ranks": 1, **host}
 
 
@@ -374,6 +397,8 @@ def _parse_hosts(document: YamlDocument, *, adds_up: bool) -> tuple[Host, ...]:
         entries = _Content.model_validate(document.data).hosts
     except ValidationError as error:
         raise scenario_error(_validation_problems(error.errors(include_url=False), document.data), document) from None
+    if (num := sum(max(map(_count_hosts, (entry.name, entry.address))) for entry in entries)) > MAX_HOSTS:
+        raise ScenarioError(f"{document.source}: expected at most {MAX_HOSTS} hosts; its ranges add up to {num}")
     problems = [] if entries else [ScenarioProblem(("hosts",), "expected at least one host; got none")]
     hosts: list[tuple[int, Host]] = []
     for index, entry in enumerate(entries):

@@ -84,7 +84,7 @@ def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool 
     """
     try:
         if not (has_objects and module == script_name()):
-            _add_to_sys_path(module, (folder, Path()))
+            add_to_sys_path(module, (folder, Path()))
             with (
                 _unregister_on_error(),
                 edits.recording_import(module),
@@ -145,7 +145,7 @@ def plugin_module(module: str) -> ModuleType | None:
     return sys.modules.get("__main__" if module == script_name() else module)
 
 
-def _add_to_sys_path(module: str, folders: Iterable[Path | None]) -> None:
+def add_to_sys_path(module: str, folders: Iterable[Path | None]) -> None:
     """Append the module's folder to `sys.path`, so that the processes of a real run find the module too."""
     top = module.partition(".")[0]
     if module not in sys.modules:

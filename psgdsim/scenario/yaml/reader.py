@@ -25,6 +25,9 @@ MAX_NBYTES: Final = 2**20
 MAX_NODES: Final = 100_000
 MAX_DEPTH: Final = 64
 
+MAX_EXPANDED_LENGTH: Final = 2**24
+"""The total length of a document's texts once its aliases are expanded [character]."""
+
 _NO_BREAK_SPACE: Final = "\xa0"
 """Common in text copied from web pages; looks like a space, but is not a space in YAML."""
 
@@ -207,6 +210,7 @@ class _AliasExpander:
         self._reader = reader
         self._document = document
         self._num_nodes = 0
+        self._length = 0
 
     def expand(self, node: _YamlNode, path: KeyPath, depth: int) -> Any:
         """Return a node's data, and record the positions of the node and its keys."""
@@ -223,7 +227,15 @@ class _AliasExpander:
         if node.kind == "mapping":
             data = {}
             for key, value in node.value:
+                self._count_text(key)
                 self._document.keys[*path, key.value] = key.mark
                 data[key.value] = self.expand(value, (*path, key.value), depth + 1)
             return data
+        self._count_text(node)
         return node.value
+
+    def _count_text(self, node: _YamlNode) -> None:
+        self._length += len(node.value) if isinstance(node.value, str) else 0
+        if self._length > MAX_EXPANDED_LENGTH:
+            problem = f"expected at most {MAX_EXPANDED_LENGTH} characters; anchors and aliases expand to more"
+            self._reader.fail(node.mark, problem)

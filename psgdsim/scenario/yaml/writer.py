@@ -10,6 +10,9 @@ from typing import Any, Final
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario.yaml.scalars import parse_scalar
 
+MAX_RANGE_LENGTH: Final = 100_000
+"""The most numbers in a `range` that stands for a list."""
+
 _WIDTH: Final = 2**20
 """Wider than any line, so that none is folded."""
 
@@ -25,6 +28,8 @@ def to_builtin_types(data: Any, depth: int = 32) -> Any:
         return data
     if isinstance(data, os.PathLike):
         return os.fspath(data)
+    if isinstance(data, range) and data[MAX_RANGE_LENGTH:]:
+        raise ScenarioError(f"expected a range of at most {MAX_RANGE_LENGTH:,} numbers; got {data}")
     if hasattr(data, "tolist") or isinstance(data, range):
         return list(data) if isinstance(data, range) else data.tolist()
     if type(data) is dict:

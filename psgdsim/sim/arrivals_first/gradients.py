@@ -12,6 +12,7 @@ from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params, Payload, PyTree
+from psgdsim.base.xla.host_arrays import fetch
 from psgdsim.base.xla.jaxprs import forwarded_arguments
 from psgdsim.core.task import Task, TrainState
 from psgdsim.sim.arrivals_first.losses import SavedLosses
@@ -135,7 +136,7 @@ class AsyncUpdateRunner:
 
     def _check_marks(self, marks: Array) -> None:
         """Update `has_marked`; this waits until the marks have been computed."""
-        if np.asarray(marks).any():
+        if fetch(marks).any():
             self.has_marked = True
 
     def add(self, workers: Ints) -> None:
@@ -171,7 +172,7 @@ class AsyncUpdateRunner:
                 continue
             places = np.flatnonzero(workers == 0)
             if places.size:
-                return float(np.asarray(losses)[places[-1]])
+                return float(fetch(losses)[places[-1]])
         return None
 
     # --- batches ----------------------------------------------------------------------------------------------
@@ -303,7 +304,7 @@ def _replicate_state(row: AsyncWorkerState, is_fixed: Sequence[bool], num: int) 
 def _concat_batches(batches: Sequence[UpdateBatch]) -> UpdateBatch:
     """Concatenate any number of batches, dropping the padding."""
     empty = [np.zeros(0, dtype) for dtype in (np.int64, np.float32, np.int32)]
-    trimmed = ([np.asarray(column)[: len(batch.workers)] for column in batch] for batch in batches)
+    trimmed = ([fetch(column)[: len(batch.workers)] for column in batch] for batch in batches)
     return UpdateBatch._make(map(np.concatenate, zip(empty, *trimmed, strict=True)))
 
 

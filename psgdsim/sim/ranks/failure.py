@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import signal
-
 from psgdsim.base.errors import Interrupted, wrap_program_error
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.values import processes
@@ -42,11 +40,10 @@ class FailureState:
         self._location = ""
 
     def interrupt(self, signum: int) -> None:
-        """End the run and keep the partial results; a second signal ends the process."""
+        """End the run and keep the partial results."""
         self.signum = signum
         if not processes.is_distributed():  # several processes must stop after the same step
             self.fail_run(Interrupted(signum))
-        signal.signal(signum, signal.SIG_DFL)
 
     def share_signal(self, step: int) -> None:
         """End a distributed run after a step if any of its processes has received a signal."""

@@ -16,6 +16,7 @@ import numpy as np
 from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
+from psgdsim.base.xla.host_arrays import fetch
 from psgdsim.core.node import MAX_CHAINED, Kernel
 from psgdsim.sim.values.handles import DType, Leaf, Value, snapshot_leaf, unwrap, wrap
 
@@ -50,7 +51,7 @@ class ChainedValue(Value):
             self.chain.force()
         if self._index is None:
             return self._array
-        return np.asarray(self._array)[self._index]
+        return fetch(self._array)[self._index]
 
 
 class ChainScheduler:

@@ -10,6 +10,7 @@ from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.base.xla.host_arrays import fetch
 
 Arguments: TypeAlias = tuple[PyTree, ...]
 """The arguments of a kernel."""
@@ -50,7 +51,7 @@ class Value:
     @property
     def numbers(self) -> Array:
         """The contents as a numpy array."""
-        return np.asarray(self.array)
+        return fetch(self.array)
 
     def __repr__(self) -> str:
         """Return dtype, shape and any computed contents, for a debugger, without starting a computation."""
@@ -156,7 +157,7 @@ def to_numpy(tree: PyTree) -> PyTree:
         if isinstance(leaf, Value):
             return leaf.numbers
         if hasattr(leaf, "dtype"):
-            return np.asarray(leaf)
+            return fetch(leaf)
         return leaf
 
     return jax.tree.map(convert, tree)

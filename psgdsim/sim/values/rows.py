@@ -6,8 +6,9 @@ import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from psgdsim.base.lazy import jax, np
+from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array
+from psgdsim.base.xla.host_arrays import fetch
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values import processes
 from psgdsim.sim.values.devices import take_rows
@@ -74,7 +75,7 @@ class StackedValue(Value):
     def numbers(self) -> Array:
         """The tensors of all ranks as a numpy array; cached, because the array is read for each rank."""
         if self._numbers is None:
-            self._numbers = np.asarray(self.array)
+            self._numbers = fetch(self.array)
         return self._numbers
 
 
@@ -103,7 +104,7 @@ class RowValue(Value):
         """The contents as a numpy array."""
         if self.shape == () or not processes.is_distributed():  # the tensors of all ranks are fetched once
             return self._rows.numbers[self._index]
-        return np.asarray(self.array)
+        return fetch(self.array)
 
 
 class VectorizedCall:

@@ -7,7 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
-from psgdsim.base.lazy import jax, np
+from psgdsim.base.arrays import trees
+from psgdsim.base.lazy import np
 from psgdsim.base.types import BROADCAST, WORKER_STATE, Array, Params
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
@@ -58,7 +59,7 @@ class OwnServerRule:
 
     def _step(self, params: Params, state: Any, broadcast: Any, contents: Any, numbers: Array, number: Array) -> Any:
         rows = np.asarray(numbers).tolist()
-        replies = [ClientReply(*row, *jax.device_get(content)) for row, content in zip(rows, contents, strict=True)]
+        replies = [ClientReply(*row, *trees.to_host(content)) for row, content in zip(rows, contents, strict=True)]
         rate = scheduled_rate(self._task, self._task.optimizer.learning_rate, int(number))
         context = ServerContext(int(number), self._node.world_size, self._total_samples, rate)
-        return tuple(self._rule(ServerStep(*jax.device_get((params, state, broadcast))), replies, context))
+        return tuple(self._rule(ServerStep(*trees.to_host((params, state, broadcast))), replies, context))
