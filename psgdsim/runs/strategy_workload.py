@@ -38,6 +38,8 @@ from psgdsim.runs.without_accelerator import without_accelerator
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.memory import check_memory
+from psgdsim.scenario.building.privacy import has_noise
+from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.building.sites import SiteAccess, absent_sites, access_for_timing
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.relay import relay_warnings
@@ -115,9 +117,13 @@ class StrategyWorkload(Workload):
         def build_with(agreement: SiteAgreement | None) -> Experiment:
             access = SiteAccess(None if self.mode == "sim" else (), agreement)
             with device_context(self.scenario, self.mode):
-                return reused or build(effective, clock=time.perf_counter, is_timed=is_timed, access=access)
+                experiment = reused or build(effective, clock=time.perf_counter, is_timed=is_timed, access=access)
+            experiment = experiment.in_real_mode() if self.mode == "real" else experiment
+            check_privacy(effective, experiment.task)
+            return experiment
 
-        if self.mode == "sim" or not effective.data.sites or start.agreement is not None:
+        has_agreement = start.agreement is not None and not has_noise(effective)  # a private run saves only a part
+        if self.mode == "sim" or not effective.data.sites or has_agreement:
             return build_with(start.agreement)
         from psgdsim.real.coordinator.site_survey import survey_sites
 
@@ -169,7 +175,7 @@ class StrategyWorkload(Workload):
         if self.mode == "sim":
             compiling = run.start.totals.compiling + compile_clock().seconds - self._compiled_before
         summary = summarize(run.experiment, self.mode, outcome, wall, compiling)
-        return summary | run.live.best.summary() | self._attempts.summary()
+        return self._attempts.complete_summary(summary | run.live.best.summary(), outcome)
 
     def retime(self, folder: Path, /) -> tuple[Experiment, Outcome]:
         """Run the strategy again, without values if possible."""
@@ -257,7 +263,7 @@ def _run_real_ranks(run: ActiveRun, attempts: RestartLoop, port: int | None) -> 
         progress=run.progress,
         journal=run.live,
         hosts=run.machines,
-        output=run.live.run_folder / "output",
+        output=None if run.experiment.is_protected else run.live.run_folder / "output",
         inputs=inputs.coordinator_digests(for_workers, run.experiment.task.dataset, is_local=is_local),
         make_group=group_factory(run.experiment, has_hosts=run.machines is not None),
     )

@@ -24,6 +24,7 @@ from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.real.launchers.torchrun import job_from_env
 from psgdsim.runs.results import known_plugins
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.privacy import has_noise
 from psgdsim.scenario.file_digests import content_hash, has_changed
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_plugin
@@ -167,6 +168,9 @@ def compute_identity(scenario: Scenario, mode: str, effective: Scenario | None =
     inputs = {name: content_hash(files) for name, files in paths.items()}
     inputs |= {f"{OBJECT_PREFIX}{key}": obj.digest for key, obj in scenario_objects(scenario).items()}
     inputs |= {f"{LOCAL_PART_PREFIX}{part.family} {part.name!r}": code_digest(part) for part in local_parts(scenario)}
+    if mode == "real" and has_noise(scenario):  # a hash would confirm a guess about a client's data
+        secret = {*scenario.data.sample_paths(), f"{OBJECT_PREFIX}data"}
+        inputs = {name: digest for name, digest in inputs.items() if name not in secret}
     job = job_from_env(os.environ)
     return RunIdentity(non_default_settings(scenario), inputs, mode, plugin_folders=plugin_folders(scenario), job=job)
 
