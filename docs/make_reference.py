@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from command_reference import commands_page
+from limits_reference import limits_page
 from names_reference import names_page
 from python_reference import escape, python_page
 
@@ -84,6 +85,7 @@ def pages() -> dict[str, str]:
         "keys.md": _keys_page(),
         "warnings.md": _warnings_page(),
         "engines.md": _engines_page(),
+        "limits.md": limits_page(),
         "names.md": names_page(),
         "commands.md": commands_page(),
     }

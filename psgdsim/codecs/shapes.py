@@ -42,6 +42,18 @@ def _payload_shapes(codec: Codec, structure: Any, kinds: tuple[tuple[Any, Any], 
         )
 
 
+def encoder_nbytes(codec: Codec, like: PyTree) -> int:
+    """Return the size of the state that encoding changes [byte]; 0 for a codec on the host, which cannot be traced."""
+
+    def changed_state(update: PyTree) -> list[Any]:
+        state = codec.init(update)
+        unchanged = set(map(id, jax.tree.leaves(state)))
+        _, after = codec.encode(update, state, jax.random.key(0))
+        return [leaf for leaf in jax.tree.leaves(after) if id(leaf) not in unchanged]
+
+    return 0 if codec.is_on_host else trees.tree_nbytes(jax.eval_shape(changed_state, like))
+
+
 def _example_update(like: PyTree) -> Any:
     """Return an update of Gaussian values."""
     generator = np.random.default_rng(0)

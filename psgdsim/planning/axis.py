@@ -13,6 +13,8 @@ from psgdsim.scenario.schema import TIME_KEYS
 from psgdsim.scenario.sweep import yaml_values
 from psgdsim.scenario.yaml.writer import as_yaml
 
+MAX_AXIS_VALUES: Final = 200
+
 PER_DECADE: Final = 2
 """The number of values that a range gets for each factor of ten."""
 
@@ -90,6 +92,8 @@ def read_axis(key: str, spec: str | Sequence[Any]) -> PlanAxis:
         values = yaml_values(spec, key)
     if not values:
         raise ScenarioError(f"over {key}: expected some values; there are none")
+    if len(values) > MAX_AXIS_VALUES:
+        raise ScenarioError(f"over {key}: expected at most {MAX_AXIS_VALUES} values; got {len(values):,}")
     numbers, dimension = _parse_numbers(values)
     by_number = dict(sorted(zip(numbers, values, strict=False)))
     return PlanAxis(key, tuple(by_number.values() or dict.fromkeys(values)), tuple(by_number), dimension)

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim import scenario
-from psgdsim.base.errors import ScenarioError, format_list
+from psgdsim.base.errors import ScenarioError, explain_lack_of_memory, format_list
 from psgdsim.base.libraries import torch_versions
 from psgdsim.base.output.diagnostics import Diagnostic, no_effect, with_code
 from psgdsim.base.output.log import logger, warn
@@ -28,7 +28,7 @@ from psgdsim.real.launchers import devices
 from psgdsim.real.net.tls import CERTS_VARIABLE
 from psgdsim.runs import dry_run
 from psgdsim.runs.folder import RunStart
-from psgdsim.runs.machine_limits import within_limits
+from psgdsim.runs.machine_limits import check_local_ranks, within_limits
 from psgdsim.runs.outcome_checks import check_divergence, log_cut_timeline, validate_outcome
 from psgdsim.runs.restarts import RestartLoop
 from psgdsim.runs.results.summary import summarize
@@ -95,7 +95,7 @@ class StrategyWorkload(Workload):
     def set_up_process(self, machines: HostsFile | None, /) -> Iterator[None]:
         """Limit the threads of this process and of local ranks, and configure jax."""
         self._machines = machines
-        with within_limits(self.scenario, self.mode, machines):
+        with within_limits(self.scenario, self.mode, machines), explain_lack_of_memory():
             if _computes_here(self.scenario, self.mode) and devices.usable_gpus():
                 devices.prepare(self.scenario, is_real=False)
             use_cache_on_disk()
@@ -258,6 +258,8 @@ def _run_real_ranks(run: ActiveRun, attempts: RestartLoop, port: int | None) -> 
     for_workers = with_all_plugins(run.experiment.scenario)
     text = scenario.dump(for_workers)
     is_local = run.machines is None and for_workers.real.processes == "local"
+    if is_local:
+        check_local_ranks(run.experiment)
     run_attempt = partial(
         run_real,
         progress=run.progress,

@@ -46,6 +46,7 @@ from psgdsim.sim.unsupported import check_sim_support
 from psgdsim.sim.values import processes, to_numpy
 from psgdsim.sim.values.devices import DeviceMesh
 from psgdsim.sim.values.evaluations import SimEvaluations
+from psgdsim.sim.values.memory import check_engine_memory
 from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.strategies.symmetric import has_built_in_programs
 
@@ -148,6 +149,7 @@ def _train(experiment: Experiment, progress: ProgressCallback | None, journal: R
     """Run a model with values on a faster engine, or else on the event-driven one."""
     failure = ""
     if (engine := _choose_faster_engine(experiment)) is not None:
+        check_engine_memory(experiment, engine)
         result = _try_engine(engine, experiment, progress, journal)
         if isinstance(result, Outcome):
             return _label_engine(engine, result)
@@ -159,6 +161,7 @@ def _train(experiment: Experiment, progress: ProgressCallback | None, journal: R
     if saved is not None and (is_vectorized_checkpoint(saved) or arrivals_first.wrote_checkpoint(saved)):
         reason = "the engine that wrote the checkpoint cannot continue this run"
         experiment = _drop_checkpoint(experiment, journal, reason)
+    check_engine_memory(experiment, "event-driven")
     outcome = _run_event_driven(experiment, progress, journal)
     _warn_engine_failed(failure, engine, outcome)
     return outcome
@@ -423,6 +426,7 @@ def _run_distributed(experiment: Experiment, progress: ProgressCallback | None, 
     failure = ""
     task = experiment.task
     if fast_paths.VECTORIZED.applies(experiment) and task.model.facts.has_values and not task.schedule.is_saved:
+        check_engine_memory(experiment, "vectorized")
         try:
             outcome = run_vectorized(experiment, progress, journal)
         except EngineNotApplicable as declined:

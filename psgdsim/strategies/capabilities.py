@@ -63,6 +63,8 @@ class Steps:
             is unknown.
         num_messages: `(world_size)` -> the messages that all ranks receive in a step, if that grows much faster than
             the number of workers. A run that will be slow then says so at its start.
+        num_gradients: `(world_size)` -> the gradients or updates that all workers hold at once, for the check of the
+            memory. None for one per worker; with `has_epochs`, for one in all.
     """
 
     period: int = 1
@@ -79,6 +81,7 @@ class Steps:
     mean_weight: Callable[[Mapping[float, float]], float] | None = None
     has_own_optimizer: bool = False
     num_messages: Callable[[int], int] | None = None
+    num_gradients: Callable[[int], int] | None = field(default=None, metadata=HASHED_IF_SET)
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):
@@ -106,6 +109,12 @@ class Steps:
         if self.mean_weight is not None:
             num_updates *= self.mean_weight({tau: count / total for tau, count in sorted(staleness.items())})
         return float(num_updates)
+
+    def gradients_at_once(self, world_size: int) -> int:
+        """Return `num_gradients`, or its default."""
+        if self.num_gradients is not None:
+            return self.num_gradients(world_size)
+        return 1 if self.has_epochs else world_size
 
     def batches(self, task: Task, world_size: int) -> Sequence[Sequence[int]]:
         """Return the possible batch sizes of each block of samples."""
@@ -157,6 +166,8 @@ class Models:
     Args:
         is_replicated: whether all counting ranks with the whole model end with the same parameters, bit for bit; the
             run fails on a mismatch.
+        has_own_copies: whether each worker steps a copy of its own, even with a period of 1 and `is_replicated`; the
+            check of the memory then counts a model per worker.
         is_sharded: whether each server has a part of the model, and only workers have the whole model.
         is_personal: whether workers keep personal parameters, passed to `Node.keep_local`.
         keeps_state: `(params)` -> whether the personal parameters include some of the model's state.
@@ -186,6 +197,7 @@ class Models:
     keeps_state: Callable[[Params], bool] = lambda _params: False
     shares_worker_state: bool = False
     sends_state_uncoded: bool = field(default=False, metadata=HASHED_IF_SET)
+    has_own_copies: bool = field(default=False, metadata=HASHED_IF_SET)
 
 
 @dataclass(frozen=True, kw_only=True)

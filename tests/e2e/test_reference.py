@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 SCRIPT = Path(__file__).parents[2] / "docs" / "make_reference.py"
-NO_PARTS = ("python.md", "commands.md", "engines.md", "keys.md", "names.md", "warnings.md")
+NO_PARTS = ("python.md", "commands.md", "engines.md", "keys.md", "limits.md", "names.md", "warnings.md")
 
 
 def test_the_reference_is_up_to_date(monkeypatch):

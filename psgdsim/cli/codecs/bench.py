@@ -24,6 +24,8 @@ NUM_KEYS: Final = 8
 REPEATS: Final = 5
 """The number of repetitions of each timing; the shortest is reported."""
 
+MAX_DIM: Final = 2**28
+
 MAX_SHOWN: Final = 3
 """The maximum number of parameters in a label."""
 
@@ -142,6 +144,8 @@ def label_of(spec: str) -> str:
 
 def measure_all(specs: Mapping[str, Codec], dim: int) -> Iterator[CodecMeasurement]:
     """Measure each codec, keyed by label, on a vector of `dim` values."""
+    if dim > MAX_DIM:
+        raise ScenarioError(f"--dim: expected at most {MAX_DIM:,}; got {dim:,}")
     vector = np.random.default_rng(0).standard_normal(dim).astype(np.float32)
     copy_time = _best_time(vector.copy)
     for spec, codec in specs.items():

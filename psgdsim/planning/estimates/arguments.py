@@ -18,6 +18,8 @@ _POWERS: Final = {"": 0, "k": 3, "m": 6, "b": 9, "g": 9, "t": 12}
 _EXAMPLES: Final = {"mtbf": "2000 d", "step_time": "350 ms", "memory": "48 GB"}
 _FLAGS: Final = {"steps": "from", "overrides": "set", "methods": "method"}
 
+MAX_PERIOD: Final = 100_000
+
 
 def option_name(name: str) -> str:
     """Return the flag or the keyword of an argument."""
@@ -70,6 +72,14 @@ def read_positive_int(name: str, value: object, default: int) -> int:
     if isinstance(value, bool) or not isinstance(value, numbers.Integral) or int(value) < 1:
         raise argument_error(name, f"expected a whole number of at least 1; got {format_value(value)}")
     return int(value)
+
+
+def read_period(period: object) -> int:
+    """Return the local steps per round; 0 for each method's own."""
+    num = read_positive_int("period", period, 0)
+    if num > MAX_PERIOD:
+        raise argument_error("period", f"expected at most {MAX_PERIOD:,}; got {num:,}")
+    return num
 
 
 def split_by_site(name: str, value: object) -> list[object]:

@@ -11,7 +11,7 @@ from psgdsim.base.errors import format_value
 from psgdsim.base.units import SIZE
 from psgdsim.core.backward import FORWARD_SHARE
 from psgdsim.planning.candidates import DDP_BUCKET_NBYTES
-from psgdsim.planning.estimates.arguments import argument_error, option_name, read_positive_int
+from psgdsim.planning.estimates.arguments import argument_error, option_name, read_period, read_positive_int
 from psgdsim.planning.estimates.job import EstimateJob, long_latency, read_with_keys
 from psgdsim.planning.estimates.micro_batches import StepSetting
 from psgdsim.planning.libraries import library_algorithms
@@ -131,7 +131,7 @@ class MethodShortlist:
         self._island = read_positive_int("island", island, self._default_island_size())
         if self._workers % self._island:
             raise argument_error("island", f"expected a divisor of the number of GPUs, {self._workers}; got {island}")
-        self._period = read_positive_int("period", period, 0)
+        self._period = read_period(period)
         self._bucket = SIZE.format(self._bucket_size())
 
     def methods(self) -> list[EstimateMethod]:

@@ -6,11 +6,10 @@ import bisect
 from dataclasses import replace
 from typing import Final
 
+from psgdsim.planning.estimates.arguments import MAX_PERIOD
 from psgdsim.planning.estimates.bandwidth import TARGET_UTILISATION
 from psgdsim.planning.estimates.timer import MethodTimer
 from psgdsim.sim.step_time import has_local_first_step
-
-MAX_PERIOD: Final = 100_000
 
 LENGTHENING: Final = 16
 """A period that is too short to have a step without an exchange is timed at this multiple."""

@@ -191,6 +191,7 @@ def check_seeds(seeds: object) -> None:
     """Raise `ScenarioError` unless the argument `seeds` is a count or None."""
     if not (seeds is None or (isinstance(seeds, Integral) and int(seeds) >= 0)):
         raise ScenarioError(f"seeds: expected their number, such as 3, counted from the scenario's seed; got {seeds!r}")
+    check_num_runs({"seeds": int(seeds or 1)})
 
 
 def mode_in_key(mode: str, hosts: HostsFile | None) -> str:

@@ -97,6 +97,7 @@ def coded_shuffle(
         summarize=summarize,
         steps=Steps(
             num_blocks=lambda world_size: scheme(world_size).placement.num_slots,
+            num_gradients=lambda world_size: len(scheme(world_size).placement.blocks),
             depends_on_time=False,
             num_messages=lambda world_size: scheme(world_size).num_messages,
             redundancy=declared_redundancy(redundancy),

@@ -198,7 +198,7 @@ def local_sgd(
         rounds.program(mean_outer_step),
         steps=Steps(period=period),
         engines=Engines(vectorized=True),
-        models=Models(averages_state=True),
+        models=Models(averages_state=True, has_own_copies=True),
     )
     return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 
