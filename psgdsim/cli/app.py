@@ -119,22 +119,37 @@ def worker(
             metavar="NAME", help="The site whose data is on this machine, one of data.sites; default: PSGDSIM_SITE."
         ),
     ] = None,
+    scenario: Annotated[
+        str,
+        typer.Option(metavar="FILE", help="Refuse any other scenario than this one; a site may read what it names."),
+    ] = "",
+    allow: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="PATH", help="A file, folder, module or hub model that a site may read outside its working folder."
+        ),
+    ] = None,
 ) -> None:
     """Join a real run as a worker."""
     from psgdsim.real.launchers.launch import RANK_VARIABLE, SITE_VARIABLE
+    from psgdsim.real.net.token import shared_token
+    from psgdsim.real.worker import daemon
+    from psgdsim.real.worker import main as real_worker
+    from psgdsim.real.worker.permissions import WorkerPermissions
 
     address = split_address(connect)
     if rank is not None:
         os.environ[RANK_VARIABLE] = str(rank)
     if site is not None:
         os.environ[SITE_VARIABLE] = site
+    permissions = WorkerPermissions(scenario, allow or ())
+    if scenario:
+        permissions.read_pinned()  # a mistake must show now, and not when a run begins
     if stay:
-        from psgdsim.real.worker import daemon
-
-        raise typer.Exit(daemon.run_daemon(*address))
-    from psgdsim.real.worker import main as real_worker
-
-    raise typer.Exit(real_worker.main(*address, is_started_by_hand=(rank, site) != (None, None)))
+        shared_token()  # likewise
+        raise typer.Exit(daemon.run_daemon(*address, permissions))
+    has_options = rank is not None or site is not None or permissions != WorkerPermissions()
+    raise typer.Exit(real_worker.main(*address, permissions=permissions, is_started_by_hand=has_options))
 
 
 def relay(connect: ConnectOption) -> None:

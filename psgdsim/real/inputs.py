@@ -5,13 +5,16 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from psgdsim.base.output.log import warn
+from psgdsim.base.user_code.sources import source_files, top_level_name
 from psgdsim.data.base import Dataset
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.fields import Script
 from psgdsim.scenario.file_digests import DIGEST_LENGTH, FilesByName, file_digests
+from psgdsim.scenario.parts.families import add_to_sys_path
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, data_files, input_files, plugin_files
 from psgdsim.scenario.reading.objects import scenario_objects
@@ -32,10 +35,27 @@ InputDigests = Mapping[str, Mapping[str, str]]
 def coordinator_digests(scenario: Scenario, dataset: Dataset, *, is_local: bool) -> InputDigests:
     """Return the digests of the inputs that must be the same everywhere; local ranks read the very same data."""
     exempt = _exempt_inputs(scenario)
-    files = plugin_files(scenario) | ({} if is_local else data_files(scenario, has_sites=False))
-    digests = _hash_inputs({name: paths for name, paths in files.items() if _normalize_name(name) not in exempt})
-    loaded = {} if is_local else _dataset_digests(scenario, dataset)
-    return digests | {name: digest for name, digest in loaded.items() if name not in exempt}
+    if is_local:
+        return expected_plugin_digests(scenario)
+    files = data_files(scenario, has_sites=False)
+    digests = file_digests({name: paths for name, paths in files.items() if _normalize_name(name) not in exempt})
+    digests |= {name: digest for name, digest in _dataset_digests(scenario, dataset).items() if name not in exempt}
+    return {**expected_plugin_digests(scenario), **digests}
+
+
+def expected_plugin_digests(scenario: Scenario) -> InputDigests:
+    """Return the digests of the plugins that must be the same everywhere."""
+    exempt = set(map(_normalize_name, scenario.real.may_differ))
+    files = plugin_files(scenario)
+    return _hash_plugins({name: paths for name, paths in files.items() if _normalize_name(name) not in exempt})
+
+
+def plugin_digests(names: Collection[str]) -> InputDigests:
+    """Return the digests of the named plugins on this machine, without importing any."""
+    modules = {name: top_level_name(_strip_prefix(name)) for name in names}
+    for module in modules.values():
+        add_to_sys_path(module, [Path()])
+    return _hash_plugins({name: source_files(module) for name, module in modules.items()})
 
 
 def _exempt_inputs(scenario: Scenario) -> set[str]:
@@ -77,12 +97,10 @@ def script_digests(script: Script, names: Collection[str]) -> dict[str, dict[str
     return file_digests({name: inputs.get(name, {}) for name in names})
 
 
-def rank_digests(scenario: Scenario, dataset: Dataset, names: Collection[str]) -> InputDigests:
-    """Return the digests of the named inputs on this machine."""
-    has_data = not all(map(_is_plugin, names))
-    files = plugin_files(scenario) | (data_files(scenario, has_sites=False) if has_data else {})
-    digests = _hash_inputs({name: files[name] for name in names if name in files})
-    return digests | (_dataset_digests(scenario, dataset) if has_data else {})
+def data_digests(scenario: Scenario, dataset: Dataset, names: Collection[str]) -> InputDigests:
+    """Return the digests of the named data on this machine."""
+    files = data_files(scenario, has_sites=False)
+    return file_digests({name: files[name] for name in names if name in files}) | _dataset_digests(scenario, dataset)
 
 
 def _dataset_digests(scenario: Scenario, dataset: Dataset) -> dict[str, dict[str, str]]:
@@ -96,13 +114,14 @@ def _dataset_digests(scenario: Scenario, dataset: Dataset) -> dict[str, dict[str
     return {name: {"": digest[:DIGEST_LENGTH]} for name, digest in digests.items()}
 
 
-def _is_plugin(name: str) -> bool:
+def is_plugin(name: str) -> bool:
+    """Whether an input is a plugin."""
     return name.startswith(PLUGIN_PREFIX)
 
 
-def _hash_inputs(inputs: Mapping[str, FilesByName]) -> dict[str, dict[str, str]]:
-    """Return the digests of the inputs; a plugin whose source cannot be found is not compared."""
-    return file_digests({name: files for name, files in inputs.items() if files or not _is_plugin(name)})
+def _hash_plugins(plugins: Mapping[str, FilesByName]) -> dict[str, dict[str, str]]:
+    """Return the digests of the plugins; one whose source cannot be found is not compared."""
+    return file_digests({name: files for name, files in plugins.items() if files})
 
 
 class InputMismatch(NamedTuple):
@@ -116,7 +135,7 @@ class InputMismatch(NamedTuple):
         """Whether the machine must be refused. A script's settings file may also be an output, so is not code."""
         if self.name.startswith(script_files.PREFIX):
             return not self.name.endswith(script_files.CONFIG_SUFFIXES)
-        return _is_plugin(self.name)
+        return is_plugin(self.name)
 
     @property
     def description(self) -> str:

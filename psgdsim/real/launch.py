@@ -11,7 +11,6 @@ from psgdsim.real.launchers.launch import (
     RANK_VARIABLE,
     RESTART_VARIABLE,
     STOP_TIMEOUT,
-    TOKEN_VARIABLE,
     Child,
     Launcher,
     OnExit,
@@ -23,6 +22,7 @@ from psgdsim.real.launchers.launch import OnOutput as Log
 from psgdsim.real.launchers.launch import ensure_fork_server as some_template
 from psgdsim.real.launchers.launch import join_instructions as invitation
 from psgdsim.real.launchers.launch import requested_rank as asked_rank
+from psgdsim.real.net.token import TOKEN_VARIABLE
 
 __all__ = [
     "JOIN_TIMEOUT",

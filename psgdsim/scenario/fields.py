@@ -276,6 +276,10 @@ class RealMode(Section):
     port: Annotated[int | str, PlainValidator(_read_ports), _PORTS_SCHEMA] = Field(
         default=0, description="the coordinator's port, or a range for all processes (55555..55570); 0 for any free one"
     )
+    encrypt: bool = Field(
+        default=True,
+        description="false, for a trusted network: the ranks' messages cross it without TLS, unprotected and faster",
+    )
     replicas: Literal["exact", "close"] = Field(
         default="close",
         description="if machines round differently: exact refuses to train; close adopts rank 0's parameters at times",

@@ -83,7 +83,7 @@ class Run:
 
 
 def assert_twins(folder):
-    """Seals change neither the bytes that a run counts nor its result."""
+    """TLS changes neither the bytes that a run counts nor its result."""
     real = psgdsim.load_run(folder).summary
     changes = ["plugins=[]", "execution=exact"]
     simulated = psgdsim.run(folder / "scenario.yaml", overrides=changes, out=folder / "twin").summary

@@ -13,7 +13,8 @@ import pytest
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.real.launchers import forks, forkserver, launch
-from psgdsim.real.launchers.launch import TOKEN_VARIABLE, Launcher, kept_template
+from psgdsim.real.launchers.launch import Launcher, kept_template
+from psgdsim.real.net.token import TOKEN_VARIABLE
 
 pytestmark = pytest.mark.real
 

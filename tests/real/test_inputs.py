@@ -60,8 +60,9 @@ def run_beside_an_old_copy(folder: Path, old_files: dict[str, str], data: dict =
     return code, json.loads((folder / "new" / "run" / "summary.json").read_bytes())
 
 
-def test_another_plugin_ends_the_run_and_its_file_is_named(tmp_path):
-    code, summary = run_beside_an_old_copy(tmp_path, {"helper.py": "OLD = True\n"})
+def test_another_plugin_ends_the_run_before_it_is_imported_and_its_file_is_named(tmp_path):
+    code, summary = run_beside_an_old_copy(tmp_path, {"helper.py": "open('imported', 'w').close()\n"})
+    assert not (tmp_path / "old" / "imported").exists()
     assert (code, summary["steps"]) == (1, 0)
     assert socket.gethostname() in summary["error"]["message"]
     assert "plugin mine (helper.py) differs from the coordinator's" in summary["error"]["message"]

@@ -28,6 +28,7 @@ pytestmark = pytest.mark.real
 
 SCRIPT = str(Path(__file__).with_name("real_programs.py"))
 PROGRAMS = runpy.run_path(SCRIPT)
+TOKEN = "canary-5f1c9e07b2d84a63"
 COMMANDS = {
     "forked": ([sys.executable, SCRIPT, "worker"], [sys.executable, SCRIPT, "relay"]),
     "alone": ([sys.executable, "-u", SCRIPT, "worker"], [sys.executable, "-u", SCRIPT, "relay"]),
@@ -222,14 +223,14 @@ def _is_alive(pid):
     return state != "Z"
 
 
-def test_an_open_address_needs_a_token(monkeypatch):
-    monkeypatch.delenv("PSGDSIM_TOKEN", raising=False)
-    with pytest.raises(ScenarioError, match=r"real.host: 0.0.0.0 can be reached .* set PSGDSIM_TOKEN"):
-        start("exchange", processes="manual", host="0.0.0.0")
+def test_a_run_with_a_guessable_token_does_not_listen(monkeypatch):
+    monkeypatch.setenv("PSGDSIM_TOKEN", "1")
+    with pytest.raises(ScenarioError, match="PSGDSIM_TOKEN: expected at least 20 random characters; got 1 character"):
+        start("exchange", processes="manual")
 
 
 def test_workers_join_by_hand_and_those_without_the_token_do_not(monkeypatch):
-    monkeypatch.setenv("PSGDSIM_TOKEN", "canary-token")
+    monkeypatch.setenv("PSGDSIM_TOKEN", TOKEN)
     processes, log, addresses, said = [], [], [], []
 
     def start_worker(token):
@@ -243,13 +244,13 @@ def test_workers_join_by_hand_and_those_without_the_token_do_not(monkeypatch):
         if found is not None:
             addresses.append(found[3])
             assert addresses == [f"{found[1]}:{found[2]}"]
-            start_worker("wrong")
+            start_worker(TOKEN[::-1])
 
     def let_the_next_come(line):
         """One after the other: the run must not end before the stranger has tried, nor two join at the same moment."""
         log.append(line)
         if line.endswith("wrong token") or line.startswith("rank 0 is at"):
-            start_worker("canary-token")
+            start_worker(TOKEN)
 
     outcome = start("exchange", processes="manual", announce=join, log=let_the_next_come)
     assert outcome.error is None
@@ -265,7 +266,7 @@ def test_workers_join_by_hand_and_those_without_the_token_do_not(monkeypatch):
         assert re.fullmatch(rf"rank {rank} of 2 in run 'exchange' of 127.0.0.1:\d+", first)
         assert last == "the run has ended, after step 6 here"
     assert any("wrong token" in line for line in log)
-    assert "canary-token" not in "".join([*log, *(text for *texts, _ in results for text in texts)])
+    assert TOKEN not in "".join([*log, *(text for *texts, _ in results for text in texts)])
 
 
 @pytest.mark.parametrize(
@@ -273,7 +274,7 @@ def test_workers_join_by_hand_and_those_without_the_token_do_not(monkeypatch):
     [("0.0.0.0", ["127.0.0.1", "127.0.0.1"]), pytest.param("::", ["127.0.0.1", "[::1]"], marks=needs_ipv6)],
 )
 def test_workers_find_each_other_and_the_relay_by_whatever_address_they_came(host, callers, monkeypatch):
-    monkeypatch.setenv("PSGDSIM_TOKEN", "canary-token")
+    monkeypatch.setenv("PSGDSIM_TOKEN", TOKEN)
     processes = []
 
     def join(line):

@@ -7,6 +7,7 @@ platforms, windows                         the kind of system; the Windows calls
 processes, children, search_path, streams  starting processes
 signals, lifetime, pid                     watching and ending processes
 locks, files, memory                       resources that processes share
+private_files                              files that only their owner can access
 limits, control_groups, affinity           the resource limits of this process
 budget, pools                              each child's share of the resources
 shell                                      quotes and wildcards

@@ -92,6 +92,7 @@ class SiteRequest(ControlMessage):
         site: the site's name; empty for a server, which does not answer.
         scenario: as in `Welcome`.
         heartbeat_timeout: likewise.
+        plugins: likewise.
     """
 
     question: SiteQuestion
@@ -99,6 +100,7 @@ class SiteRequest(ControlMessage):
     site: str
     scenario: str
     heartbeat_timeout: float
+    plugins: Mapping[str, Mapping[str, str]] = {}
 
 
 class Welcome(ControlMessage):
@@ -118,11 +120,13 @@ class Welcome(ControlMessage):
         absent: the ranks that are lost or not back yet; each connects to this rank on rejoining.
         neighbours: the ranks on the worker's machine, including this rank.
         folder: the path of the run folder on the coordinator's machine; None if there is none.
-        inputs: the plugins and the data whose digests the rank must report.
+        plugins: the digests of the plugins, which the rank compares with its own before it imports any.
+        inputs: the data whose digests the rank must report.
         store_port: where the coordinator's machine has the store of `real.collectives`; 0 if there is none.
         steps_per_epoch: the length of an epoch, which must be the same for all ranks even if their data is not.
         relay_neighbours: the ranks on the relay's machine.
         site: the name of the rank's site, if it has one.
+        should_encrypt: whether connections to ranks on other machines use TLS; those to the coordinator always do.
         agreement: the sites' agreement, if any. It precedes the welcome in parts of the kind `site`, and is filled in
             by the receiver.
     """
@@ -140,16 +144,18 @@ class Welcome(ControlMessage):
     absent: list[int] = []
     neighbours: list[int] = []
     folder: bytes | None = None
+    plugins: Mapping[str, Mapping[str, str]] = {}
     inputs: list[str] = []
     store_port: int = 0
     steps_per_epoch: int = 1
     relay_neighbours: list[int] = []
     site: str = ""
+    should_encrypt: bool = True
     agreement: bytes = b""
 
 
 class InputDigests(ControlMessage):
-    """The digests of the plugins and the data on a rank's machine (see `real.inputs`); sent before the warm-up."""
+    """The digests of the plugins or the data on a rank's machine (see `real.inputs`); sent before the warm-up."""
 
     digests: Mapping[str, Mapping[str, str]]
 

@@ -102,6 +102,7 @@ class PeerConnector:
         number, peers = welcome.rank, welcome.peers
         self._number, self._peers, self._coordinator = number, peers, coordinator
         self._token, self._run_id, self._on_connected = token, welcome.run_id, take
+        self._should_encrypt = welcome.should_encrypt
         self._on_unreachable, self._on_replaced = on_unreachable, on_replaced
         self._incarnation, self._incarnations = welcome.incarnation, dict.fromkeys(range(len(peers)), 1)
         self._missing = set(range(len(peers))).difference([number, *welcome.absent])
@@ -114,7 +115,8 @@ class PeerConnector:
         Raises:
             ProtocolError: a peer cannot be reached by any route; the message names the peer.
         """
-        listener.serve(peer_secret(self._token, self._run_id, self._number), self._admit)
+        secret = peer_secret(self._token, self._run_id, self._number)
+        listener.serve(secret, self._admit, should_encrypt=self._should_encrypt)
         for peer in sorted(self._missing):
             if self._is_initiator(peer):
                 self._start_task(self._connect_directly(peer))
@@ -145,10 +147,9 @@ class PeerConnector:
 
     async def _connect_directly(self, peer: int) -> None:
         secret = peer_secret(self._token, self._run_id, peer)
+        claim = IdentityClaim(ConnectionRole.PEER, self._number, self._incarnation)
         try:
-            connection = await connect(
-                *self._peers[peer], secret, IdentityClaim(ConnectionRole.PEER, self._number, self._incarnation)
-            )
+            connection = await connect(*self._peers[peer], secret, claim, should_encrypt=self._should_encrypt)
         except ProtocolError as error:
             self._on_unreachable(messages.PeerUnreachable(peer, str(error)))
         else:

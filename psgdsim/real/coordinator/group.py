@@ -19,12 +19,10 @@ from psgdsim.real.coordinator.supervisor import Supervisor
 from psgdsim.real.engine.backends import RendezvousStore
 from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.reboots import KnownMachines
-from psgdsim.real.net import tls
 from psgdsim.real.net.tcp import TcpListener, is_loopback
+from psgdsim.real.net.token import TOKEN_FILE, is_own_token_used
 
-NO_TOKEN_NOTE: Final = (
-    f"any user of this machine can join the run; to prevent that, set {launch.TOKEN_VARIABLE} here and for the workers"
-)
+OWN_TOKEN_NOTE: Final = f"machines that do not share this home directory need a copy of {TOKEN_FILE}"
 
 
 class ProcessGroup:
@@ -77,8 +75,8 @@ class ProcessGroup:
             num_servers = layout.num_servers - len(layout.local_servers)
             sites = layout.sites if layout.needs_site_names else ()
             logger.info(launch.join_instructions(layout.world_size, host, listener.port, num_servers, sites))
-            if not self._token and tls.load_context(is_acceptor=True) is None:
-                logger.info(NO_TOKEN_NOTE)
+            if not listener.is_local and is_own_token_used():
+                logger.info(OWN_TOKEN_NOTE)
             if layout.local_servers:
                 logger.info("the parameter server starts on this machine, and needs no client")
             if listener.is_local and not is_loopback(host):

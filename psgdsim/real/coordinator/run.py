@@ -39,7 +39,7 @@ from psgdsim.real.coordinator.setup import (
     with_certificates,
 )
 from psgdsim.real.coordinator.stall import StallDetector
-from psgdsim.real.inputs import InputDigests
+from psgdsim.real.inputs import InputDigests, is_plugin
 from psgdsim.real.launchers import launch
 from psgdsim.real.record_format import RecordFile
 from psgdsim.scenario.cluster.hosts import HostsFile
@@ -85,7 +85,7 @@ def run_real(
         The outcome. After a failure, `error` is set and the other fields hold the partial results.
 
     Raises:
-        ScenarioError: the address is open to the network, without a token or certificates, or the hosts do not fit.
+        ScenarioError: the token or the certificates cannot be used, or the hosts do not fit.
     """
     launch.check_system(experiment.num_ranks)
     hosts = with_certificates(hosts)
@@ -379,10 +379,13 @@ class Coordinator:
             neighbours=[rank for rank, other in sorted(membership.workers.items()) if other.host == member.host],
             relay_neighbours=membership.relay_neighbours,
             folder=None if self._journal is None else bytes(self._journal.run_folder.absolute()),
-            inputs=list(self._inputs),
+            plugins={name: digests for name, digests in self._inputs.items() if is_plugin(name)},
+            inputs=[name for name in self._inputs if not is_plugin(name)],
             store_port=self._group.store_port,
             steps_per_epoch=self._schedule.steps_per_epoch,
             site=member.site,
+            # The machines of an emulation are all on this one, whose CPU must keep up with their links.
+            should_encrypt=scenario.real.encrypt and scenario.real.emulate == "none",
         )
         if (agreement := self._experiment.task.dataset.agreement) is not None and member is not membership.relay:
             for part in messages.split_into_parts("site", agreement.as_json()):

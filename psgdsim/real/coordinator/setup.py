@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import os
-import secrets
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -17,9 +15,7 @@ from psgdsim.base.system.interfaces import resolve_interface
 from psgdsim.base.system.processes import module_command
 from psgdsim.real.coordinator.launching import LaunchCommands
 from psgdsim.real.coordinator.membership import ProcessLayout
-from psgdsim.real.launchers import launch
-from psgdsim.real.net import tls
-from psgdsim.real.net.tcp import is_loopback
+from psgdsim.real.net import tls, token
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.fields import RealMode
@@ -40,20 +36,20 @@ def with_certificates(hosts: HostsFile | None) -> HostsFile | None:
 
 
 def choose_token(settings: RealMode, *, is_launched: bool) -> str:
-    """Return the secret of a run; raise `ScenarioError` if an open address would have neither it nor certificates."""
-    token = os.environ.get(launch.TOKEN_VARIABLE, "")
+    """Return the secret of a run; processes that the coordinator starts get a new one.
+
+    Raises:
+        ScenarioError: the token or the certificates cannot be used.
+    """
     try:
-        has_certificates = tls.load_context(is_acceptor=True) is not None
+        tls.load_context(is_acceptor=True)
     except ProtocolError as error:
         raise ScenarioError(str(error)) from None
+    if tls.has_certificates() and not settings.encrypt:
+        raise ScenarioError(f"real.encrypt: expected true beside {tls.CERTS_VARIABLE}, whose certificates need TLS")
     if settings.processes == "local" or is_launched:
-        return token or secrets.token_hex(32)
-    if not token and not has_certificates and not is_loopback(resolve_interface(settings.host)):
-        raise ScenarioError(
-            f"real.host: {settings.host} can be reached from other machines; set {launch.TOKEN_VARIABLE} to the "
-            "same secret text here and for the workers, or use real.host: 127.0.0.1"
-        )
-    return token
+        return token.environment_token() or token.new_token()
+    return token.shared_token()
 
 
 def plain_layout(scenario: Scenario, hosts: HostsFile | None, port: int | None = None) -> ProcessLayout:

@@ -31,6 +31,7 @@ from psgdsim.real.coordinator.setup import (
     run_in_a_loop,
     with_certificates,
 )
+from psgdsim.real.inputs import InputDigests, expected_plugin_digests
 from psgdsim.real.launchers import launch
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.schema import Scenario
@@ -65,14 +66,17 @@ def survey_sites(
     if layout.is_launched or layout.starts_servers:  # only servers that are started by hand may be there already
         layout = replace(layout, num_servers=0, placement=layout.placement[: layout.world_size])
     layout = replace(layout, settings=layout.settings.model_copy(update={"collectives": "tcp"}))
-    survey = _SiteSurvey(layout, text, choose_token(scenario.real, is_launched=hosts is not None))
+    token = choose_token(scenario.real, is_launched=hosts is not None)
+    survey = _SiteSurvey(layout, text, expected_plugin_digests(scenario), token)
     with route_interrupts(survey.interrupt):
         return run_in_a_loop(lambda: survey.run(build))
 
 
 class _SiteSurvey:
-    def __init__(self, layout: ProcessLayout, text: str, token: str) -> None:
-        self._layout, self._text = layout, text
+    def __init__(self, layout: ProcessLayout, text: str, plugins: InputDigests, token: str) -> None:
+        self._layout = layout
+        self._text = text
+        self._plugins = plugins
         self._group = ProcessGroup(layout, token=token, on_heartbeat=lambda _: None)
         self._membership = self._group.membership
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -120,7 +124,8 @@ class _SiteSurvey:
             member.channel.timeout = timeout
             for part in messages.split_into_parts("site", agreed) if agreed else ():
                 member.channel.post(part)
-            member.channel.post(messages.SiteRequest(question, member.rank, member.site, self._text, timeout))
+            request = messages.SiteRequest(question, member.rank, member.site, self._text, timeout, self._plugins)
+            member.channel.post(request)
         assemblers = [messages.PartAssembler() for _ in layout.sites]
         answers: dict[int, Any] = {}
         while len(answers) < len(layout.sites):

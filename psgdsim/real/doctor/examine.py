@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 import time
 from asyncio.subprocess import Process
 from collections.abc import Sequence
@@ -21,11 +20,12 @@ from psgdsim.real.doctor import probe
 from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe, BackendReport, BackendUse, gloo_may_connect
 from psgdsim.real.doctor.facts import Facts
 from psgdsim.real.doctor.reachability import ConnectResult, ReachabilityServer
-from psgdsim.real.launchers import launch, ssh
+from psgdsim.real.launchers import ssh
 from psgdsim.real.net import tls
 from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import TcpListener, is_loopback, is_unspecified, local_address, wildcard_address
+from psgdsim.real.net.token import TOKEN_VARIABLE, new_token
 from psgdsim.scenario.cluster.hosts import Host
 from psgdsim.topologies.roles import RELAY
 
@@ -134,7 +134,7 @@ class ClusterExamination:
         self._host, self._port = resolve_interface(address[0]), address[1]
         self._scenario_text = text
         self._backend_use = use
-        self._secret = secrets.token_hex(32)
+        self._secret = new_token()
         self._channels: dict[int, _ProbeChannel] = {}
         self._ports: dict[int, int] = {}
 
@@ -195,7 +195,7 @@ class ClusterExamination:
 
     async def _start_probe(self, report: HostReport) -> _ProbeChannel:
         """Start a probe and read the host's facts; retry a login that a busy gateway drops."""
-        variables = {**tls.with_certificates(report.host).environment, launch.TOKEN_VARIABLE: self._secret}
+        variables = {**tls.with_certificates(report.host).environment, TOKEN_VARIABLE: self._secret}
         pauses = ssh.login_pauses()
         while True:
             process = await ssh.log_in(

@@ -20,9 +20,9 @@ from psgdsim.real.control.peering import listen_near
 from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe
 from psgdsim.real.doctor.facts import collect_facts, scenario_load_error
 from psgdsim.real.doctor.reachability import ReachabilityClient, ReachabilityServer
-from psgdsim.real.launchers.launch import TOKEN_VARIABLE
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import wildcard_address
+from psgdsim.real.net.token import TOKEN_VARIABLE
 
 
 class ListenRequest(msgspec.Struct, tag="Begin"):

@@ -13,7 +13,7 @@ from psgdsim.real.control.messages import Address
 from psgdsim.real.net import tcp
 from psgdsim.real.net.connection import Connection, ConnectionEnded
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
-from psgdsim.real.net.seal import CertificateError
+from psgdsim.real.net.tls import CertificateError
 
 CHECK_TIMEOUT: Final = 7.0
 """How long to wait for a peer that accepts a connection but stays silent [s]."""

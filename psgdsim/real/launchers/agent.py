@@ -29,6 +29,7 @@ from psgdsim.real.launchers.survey import MachineSurvey, SurveyRequest, survey_m
 from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
 from psgdsim.real.net.tcp import connect_with_retry
+from psgdsim.real.net.token import TOKEN_VARIABLE
 
 MAX_LINE_NBYTES: Final = 2**20
 
@@ -179,7 +180,7 @@ class Agent:
         self._killed: list[_ForwardedProcess] = []
         self._are_started = False
         self._has_ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._token = os.environ.get(launch.TOKEN_VARIABLE, "")
+        self._token = os.environ.get(TOKEN_VARIABLE, "")
         self._launcher = Launcher(
             self._token, lambda child, text: report(ProcessPrinted(child.number, text)), self._report_exit
         )

@@ -85,7 +85,7 @@ class LauncherGroup:
             raise ScenarioError(
                 f"rank 0 is not on {self.host}: set MASTER_ADDR to the name of its machine, for all ranks"
             )
-        host = "127.0.0.1" if self.is_local else "0.0.0.0"  # noqa: S104 - which asks for a token
+        host = "127.0.0.1" if self.is_local else "0.0.0.0"  # noqa: S104 - the token keeps strangers out
         return ["real.processes=manual", f"real.host={host}", f"real.port={self.port}"]
 
 

@@ -23,8 +23,7 @@ from psgdsim.base.system.platforms import IS_LINUX, require_unix
 from psgdsim.base.system.processes import child_environment
 from psgdsim.real.launchers.forks import ForkClient, has_shared_server, share_fork_server
 from psgdsim.real.net.tcp import format_address, is_unspecified
-
-TOKEN_VARIABLE: Final = "PSGDSIM_TOKEN"  # noqa: S105 - the name of the variable, not a token
+from psgdsim.real.net.token import TOKEN_VARIABLE
 
 RANK_VARIABLE: Final = "PSGDSIM_RANK"
 """Names the environment variable with the rank that a process asks for; the relay has the number after the last."""

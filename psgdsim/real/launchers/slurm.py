@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error
-from psgdsim.real.launchers.launch import PORTS_VARIABLE, RESTART_VARIABLE, TOKEN_VARIABLE
+from psgdsim.real.launchers.launch import PORTS_VARIABLE, RESTART_VARIABLE
+from psgdsim.real.net.token import TOKEN_VARIABLE
 from psgdsim.scenario import Scenario, dump
 
 SBATCH_TIMEOUT: Final = 120

@@ -27,8 +27,9 @@ from psgdsim._version import __version__
 from psgdsim.base.output.log import logger
 from psgdsim.base.system import children, signals
 from psgdsim.real.launchers import agent, launch, ray_cluster, reboots
-from psgdsim.real.launchers.launch import PORTS_VARIABLE, TOKEN_VARIABLE
+from psgdsim.real.launchers.launch import PORTS_VARIABLE
 from psgdsim.real.net.connection import cancel_tasks
+from psgdsim.real.net.token import TOKEN_VARIABLE
 from psgdsim.scenario.cluster.hosts import SSH_PORT, Host
 
 SSH: Final = ("ssh", "-T", "-o", "BatchMode=yes")

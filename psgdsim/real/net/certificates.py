@@ -1,9 +1,12 @@
-"""Create a certificate authority and signed machine certificates."""
+"""Create a certificate authority and signed machine certificates, in files or from a secret."""
 
 from __future__ import annotations
 
+import hmac
 import re
 import secrets
+import ssl
+import tempfile
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -13,13 +16,18 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from psgdsim.base.errors import PsgdsimError
-from psgdsim.real.net.tls import CERT_FILES
+from psgdsim.base.errors import PsgdsimError, explain_os_error
+from psgdsim.real.net.tls import CERT_FILES, read_context
 
 AUTHORITY_DAYS: Final = 7300
 
 _AUTHORITY_FILES: Final = ("ca.pem", "ca.key")
 _MACHINE_NAME: Final = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
+
+_ValidityPeriod = tuple[datetime, datetime]
+
+_ALWAYS_VALID: Final = datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
+"""A secret does not expire, and works however wrong a machine's clock is."""
 
 
 class _TlsIdentity(NamedTuple):
@@ -52,12 +60,25 @@ def make_certificates(folder: Path, names: Sequence[str], days: int) -> list[Pat
             _check_name(folder, name)
         authority = _ensure_authority(folder)
         for path in paths:
-            _write_private_files(
-                path, CERT_FILES, (authority.as_pem()[0], *_issue_identity(path.name, days, authority).as_pem())
-            )
+            _write_machine_files(path, path.name, _next_days(days), authority)
     except OSError as error:
         raise PsgdsimError(f"{error.filename or folder}: {error.strerror}") from None
     return paths
+
+
+def context_from_secret(secret: bytes, *, is_acceptor: bool) -> ssl.SSLContext:
+    """Return an SSL context that trusts exactly the processes that know a random secret.
+
+    Python's `ssl` has no pre-shared keys before 3.13. So each process derives the same authority from the secret, and
+    signs a new certificate for itself.
+    """
+    # One bit fewer than the curve's 256 keeps the number below the curve's order.
+    number = int.from_bytes(hmac.digest(secret, b"psgdsim certificate authority", "sha256")) >> 1
+    authority = _issue_identity("psgdsim token", ec.derive_private_key(number, ec.SECP256R1()), _ALWAYS_VALID, None)
+    # `ssl` loads a key only from a file. This one is worthless after the connection's handshake.
+    with explain_os_error("cannot write a temporary key for TLS"), tempfile.TemporaryDirectory() as folder:
+        _write_machine_files(Path(folder), "psgdsim process", _ALWAYS_VALID, authority)
+        return read_context(Path(folder), is_acceptor=is_acceptor)
 
 
 def _check_name(folder: Path, name: str) -> None:
@@ -71,9 +92,8 @@ def _ensure_authority(folder: Path) -> _TlsIdentity:
     """Return the certificate authority of a folder, newly created if missing."""
     public, private = (folder / name for name in _AUTHORITY_FILES)
     if not public.exists() and not private.exists():
-        _write_private_files(
-            folder, _AUTHORITY_FILES, _issue_identity(f"psgdsim {secrets.token_hex(4)}", AUTHORITY_DAYS, None).as_pem()
-        )
+        authority = _issue_identity(f"psgdsim {secrets.token_hex(4)}", _new_key(), _next_days(AUTHORITY_DAYS), None)
+        _write_private_files(folder, _AUTHORITY_FILES, authority.as_pem())
     unusable = PsgdsimError(f"{folder}: expected {public.name} and {private.name} as `psgdsim certs` has made them")
     try:
         certificate = x509.load_pem_x509_certificate(public.read_bytes())
@@ -85,9 +105,19 @@ def _ensure_authority(folder: Path) -> _TlsIdentity:
     return _TlsIdentity(certificate, key)
 
 
-def _issue_identity(name: str, days: int, authority: _TlsIdentity | None) -> _TlsIdentity:
-    """Return a new identity that an authority has signed; without one, a new authority."""
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+def _new_key() -> ec.EllipticCurvePrivateKey:
+    return ec.generate_private_key(ec.SECP256R1())
+
+
+def _next_days(days: int) -> _ValidityPeriod:
+    now = datetime.now(UTC)
+    return now - timedelta(days=1), now + timedelta(days=days)  # another machine's clock may be behind
+
+
+def _issue_identity(
+    name: str, key: ec.EllipticCurvePrivateKey, period: _ValidityPeriod, authority: _TlsIdentity | None
+) -> _TlsIdentity:
+    """Return the identity of a key, signed by an authority; without one, the key is an authority itself."""
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     issuer, signer = (subject, key) if authority is None else (authority.certificate.subject, authority.key)
     certificate = (
@@ -96,12 +126,18 @@ def _issue_identity(name: str, days: int, authority: _TlsIdentity | None) -> _Tl
         .issuer_name(issuer)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(days=1))  # another machine's clock may be behind
-        .not_valid_after(now + timedelta(days=days))
+        .not_valid_before(period[0])
+        .not_valid_after(period[1])
         .add_extension(x509.BasicConstraints(ca=authority is None, path_length=None), critical=True)
         .sign(signer, hashes.SHA256())
     )
     return _TlsIdentity(certificate, key)
+
+
+def _write_machine_files(folder: Path, name: str, period: _ValidityPeriod, authority: _TlsIdentity) -> None:
+    """Write the `CERT_FILES` of a new identity."""
+    identity = _issue_identity(name, _new_key(), period, authority)
+    _write_private_files(folder, CERT_FILES, (authority.as_pem()[0], *identity.as_pem()))
 
 
 def _write_private_files(folder: Path, names: Sequence[str], contents: Sequence[bytes]) -> None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import ssl
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any, Literal
 
 from psgdsim.base.system import event_loop
 from psgdsim.real.net.pipe import Buffer, SocketPipe
-from psgdsim.real.net.seal import RECORD_NBYTES, BrokenSeal, ConnectionSeal
+from psgdsim.real.net.tls import TlsRecordError, TlsSession
 
 WriteData = Iterable[Buffer] | asyncio.Future[list[Buffer]]
 """The data to write, possibly as a future."""
@@ -20,6 +21,7 @@ TrafficAccount = Literal["data", "copies", "warm-up", "control"]
 """The account for sent bytes: program messages, extra multicast copies, warm-up, or anything else."""
 
 _COALESCE_NBYTES = 2**16
+_YIELD_NBYTES = 2**20
 
 
 class ConnectionEnded(ConnectionError):
@@ -27,7 +29,7 @@ class ConnectionEnded(ConnectionError):
 
 
 class ConnectionNotAuthentic(ConnectionEnded):
-    """The connection has ended because of a broken seal."""
+    """The connection has ended because TLS has refused the received data."""
 
 
 def coalesce_buffers(parts: Iterable[Buffer]) -> Iterator[Buffer]:
@@ -85,15 +87,13 @@ class Connection:
     """One authenticated TCP connection, on a connected, non-blocking socket.
 
     Attributes:
-        sent: bytes given to the socket, by account; a seal's overhead counts as `control`.
-        seal: once set, protects all data written and read.
+        sent: bytes given to the socket, by account; the overhead of TLS counts as `control`.
         is_local: whether both ends are on this machine.
     """
 
     def __init__(self, sock: socket.socket) -> None:
         self.sent: Counter[TrafficAccount] = Counter()
-        self.seal: ConnectionSeal | None = None
-        self._unread = memoryview(b"")  # the rest of a record that was larger than the reader's buffer
+        self._tls: TlsSession | None = None
         self._last_received = 0
         self._silence = 0.0
         self._abort_cause = ""
@@ -114,6 +114,11 @@ class Connection:
         return _address_host(self._sock.getsockname())
 
     @property
+    def local(self) -> tuple[str, int]:
+        """This side's host and port."""
+        return self.local_host, int(self._sock.getsockname()[1])
+
+    @property
     def remote(self) -> tuple[str, int]:
         """The other side's host and port."""
         address = self._sock.getpeername()
@@ -123,6 +128,25 @@ class Connection:
     def is_idle(self) -> bool:
         """Whether no write is in progress or queued."""
         return not self._writes
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether TLS protects the data."""
+        return self._tls is not None
+
+    async def start_tls(self, context: ssl.SSLContext) -> None:
+        """Exchange certificates, and encrypt all data from now on.
+
+        Raises:
+            ProtocolError: one side does not accept the other's certificate.
+            ConnectionEnded: the other side is gone.
+        """
+        session = TlsSession(self._pipe, context)
+        try:
+            self.sent["control"] += await session.shake_hands()
+        except OSError as error:
+            raise self._ended_error(error) from None
+        self._tls = session
 
     def track_silence(self, elapsed: float) -> float:
         """Return the time since data last arrived [s].
@@ -157,7 +181,7 @@ class Connection:
             received = await self.read_into(view)
             view = view[received:]
             since_yield += received
-            if since_yield >= RECORD_NBYTES:  # a fast sender must not starve the event loop
+            if since_yield >= _YIELD_NBYTES:  # a fast sender must not starve the event loop
                 since_yield = 0
                 await asyncio.sleep(0)
 
@@ -168,25 +192,12 @@ class Connection:
             ConnectionEnded: the connection ended before.
         """
         try:
-            if self.seal is None:
-                return await self._pipe.receive_into(view)
-            return await self._read_sealed(self.seal, view)
-        except BrokenSeal as error:
+            return await (self._tls or self._pipe).receive_into(view)
+        except TlsRecordError as error:
             self.abort(str(error))
             raise ConnectionNotAuthentic(*error.args) from None
         except OSError as error:
             raise self._ended_error(error) from None
-
-    async def _read_sealed(self, seal: ConnectionSeal, view: memoryview) -> int:
-        if not self._unread:
-            data = await seal.receive(self._pipe, view)
-            if data.obj is view.obj:
-                return len(data)
-            self._unread = data
-        count = min(len(view), len(self._unread))
-        view[:count] = self._unread[:count]
-        self._unread = self._unread[count:]
-        return count
 
     async def write(self, parts: WriteData, account: TrafficAccount) -> None:
         """Write all parts, in call order; a write that has started completes even if the caller is cancelled.
@@ -204,7 +215,7 @@ class Connection:
             account: the account under which to count the bytes.
         """
         before, rest = self.sent[account], parts
-        if not isinstance(parts, asyncio.Future) and self.is_idle and not self._is_closed and self.seal is None:
+        if not isinstance(parts, asyncio.Future) and self.is_idle and not self._is_closed and self._tls is None:
             rest = self._write_now(parts, account)
             if not rest:
                 return QueuedWrite(None, has_begun=True)
@@ -247,10 +258,10 @@ class Connection:
                 self.sent[account] += len(part)
 
     async def _send(self, part: Buffer) -> None:
-        if self.seal is None:
+        if self._tls is None:
             await self._pipe.send(part)
         else:
-            added = await self.seal.send(self._pipe, memoryview(part))
+            added = await self._tls.send(part)
             self.sent["control"] += added
 
     async def flush(self) -> None:

@@ -2,20 +2,25 @@
 
 Pure state, no input or output. The side that accepted speaks first:
 
-    greeting   magic, version, nonce, protection                                  acceptor -> initiator
+    greeting   magic, version, nonce, route, protection                           acceptor -> initiator
     claim      magic, version, nonce, protection, role, rank, incarnation, proof  initiator -> acceptor
     verdict    status, proof                                                      acceptor -> initiator
 
 A proof is the HMAC-SHA256, under the secret, of the side's name and of all preceding handshake data: a recorded
-or reflected proof is worthless. An empty secret proves nothing; that is only for loopback and TLS.
+or reflected proof is worthless. The secret is empty only if both sides have certificates.
 
-The stronger of the two protections applies; the proofs cover both, which prevents a downgrade attack. TLS begins after
-the greeting, a token's seal after the verdict.
+The stronger of the two protections applies; the proofs cover both, which prevents a downgrade attack. TLS with
+certificates begins after the greeting. TLS with the token begins after the verdict, so that a stranger gets nothing
+against which to test guesses. Its keys follow from the secret and the whole handshake, which ties them to the claim.
+
+The route is a hash of the connection's two ends, as the acceptor sees them. If the initiator sees others, a tunnel or
+a proxy lies between them, which may lead to another machine, or belong to another user.
 """
 
 from __future__ import annotations
 
 import enum
+import hashlib
 import hmac
 import secrets
 import struct
@@ -23,14 +28,16 @@ from dataclasses import astuple, dataclass
 from typing import Final
 
 from psgdsim.base.errors import ProtocolError
-from psgdsim.real.net.seal import CertificateError, TokenSeal
+from psgdsim.real.net.tls import CertificateError
+from psgdsim.real.net.token import WRONG_TOKEN_ADVICE
 
-PROTOCOL_VERSION: Final = 6
+PROTOCOL_VERSION: Final = 7
 """The version of real mode's protocol, excluding payloads."""
 
 _MAGIC = b"PSGDSIM?"
-_NONCE_NBYTES = 31
-_GREETING = struct.Struct(f"<8sH{_NONCE_NBYTES}sB")
+_NONCE_NBYTES = 16
+_ROUTE_NBYTES = 15  # the greeting must keep its size, or a peer of another version would wait for the rest
+_GREETING = struct.Struct(f"<8sH{_NONCE_NBYTES}s{_ROUTE_NBYTES}sB")
 _CLAIM = struct.Struct(f"<8sH{_NONCE_NBYTES}sBBIH32s")
 _VERDICT = struct.Struct("<B32s")
 
@@ -51,11 +58,11 @@ class ConnectionRole(enum.IntEnum):
 
 
 class ProtectionLevel(enum.IntEnum):
-    """The protection that one side requests for all data after the handshake."""
+    """The protection that one side requests for all data after the handshake: none, or TLS with one of two keys."""
 
     NONE = 0
     TOKEN = 1
-    TLS = 2
+    CERTIFICATES = 2
 
 
 @dataclass(frozen=True)
@@ -77,11 +84,12 @@ def _transcript_hmac(secret: bytes, side: bytes, transcript: bytes) -> bytes:
     return hmac.digest(secret, b"psgdsim " + side + b"\0" + transcript, "sha256")
 
 
-def _make_seal(protection: int, secret: bytes, transcript: bytes, sides: tuple[bytes, bytes]) -> TokenSeal | None:
-    """Return the seal of the first of two sides, if the token is to protect the connection."""
-    if protection != ProtectionLevel.TOKEN:
-        return None
-    return TokenSeal(*(_transcript_hmac(secret, b"key of the " + side, transcript) for side in sides))
+def _session_secret(secret: bytes, transcript: bytes) -> bytes:
+    return _transcript_hmac(secret, b"session", transcript)
+
+
+def _route_digest(route: str) -> bytes:
+    return hashlib.sha256(route.encode()).digest()[:_ROUTE_NBYTES]
 
 
 class HandshakeAcceptor:
@@ -89,16 +97,20 @@ class HandshakeAcceptor:
 
     Args:
         secret: the secret that the initiator must know.
+        route: names the connection's two ends, as this side sees them.
         protection: the weakest protection that this side accepts.
 
     Attributes:
-        seal: of this side, once a claim is accepted and if the token is to protect the connection.
+        protection: once a claim is accepted, the protection that both sides have agreed on.
+        session_secret: likewise, a secret of this connection that only its two sides know.
     """
 
-    def __init__(self, secret: bytes, protection: ProtectionLevel = ProtectionLevel.NONE) -> None:
-        self._secret, self._protection = secret, protection
-        self.seal: TokenSeal | None = None
-        self.greeting = _GREETING.pack(_MAGIC, PROTOCOL_VERSION, secrets.token_bytes(_NONCE_NBYTES), protection)
+    def __init__(self, secret: bytes, route: str, protection: ProtectionLevel) -> None:
+        self._secret = secret
+        self.protection = protection
+        self.session_secret = b""
+        nonce = secrets.token_bytes(_NONCE_NBYTES)
+        self.greeting = _GREETING.pack(_MAGIC, PROTOCOL_VERSION, nonce, _route_digest(route), protection)
         """The first bytes to send."""
 
     def check(self, data: bytes) -> tuple[IdentityClaim | None, bytes, str]:
@@ -119,8 +131,9 @@ class HandshakeAcceptor:
             return None, _VERDICT.pack(_WRONG_SECRET, b""), "wrong token"
         if role not in set(ConnectionRole):
             return None, b"", f"unknown role {role}"
-        agreed = max(self._protection, min(protection, ProtectionLevel.TOKEN))  # for TLS it is too late
-        self.seal = _make_seal(agreed, self._secret, transcript + proof, (b"acceptor", b"initiator"))
+        if protection != ProtectionLevel.NONE:
+            self.protection = max(self.protection, ProtectionLevel.TOKEN)  # for certificates it is too late
+        self.session_secret = _session_secret(self._secret, transcript + proof)
         verdict = _VERDICT.pack(_ACCEPTED, _transcript_hmac(self._secret, b"acceptor", transcript + proof))
         return IdentityClaim(ConnectionRole(role), rank, incarnation), verdict, ""
 
@@ -132,16 +145,20 @@ class HandshakeInitiator:
         secret: the secret that the acceptor must also know.
         claim: who this side is.
         protection: the weakest protection that this side accepts.
+        route: names the connection's two ends, as this side sees them. If the acceptor sees others, TLS is used.
+            None accepts any route.
 
     Attributes:
-        seal: this side's seal, set after the handshake if the token is to protect the connection.
+        protection: after `finish`, the protection that both sides have agreed on.
+        session_secret: likewise, a secret of this connection that only its two sides know.
     """
 
-    def __init__(self, secret: bytes, claim: IdentityClaim, protection: ProtectionLevel = ProtectionLevel.NONE) -> None:
+    def __init__(self, secret: bytes, claim: IdentityClaim, protection: ProtectionLevel, route: str | None) -> None:
         self._secret = secret
         self._claim = claim
-        self._protection = int(protection)
-        self.seal: TokenSeal | None = None
+        self._route = route
+        self.protection = protection
+        self.session_secret = b""
         self._transcript = b""
 
     def answer(self, greeting: bytes) -> bytes:
@@ -150,27 +167,28 @@ class HandshakeInitiator:
         Raises:
             ProtocolError: the acceptor speaks something else or another version, or the sides cannot trust each other.
         """
-        magic, version, _, protection = _GREETING.unpack(greeting)
+        magic, version, _, route, protection = _GREETING.unpack(greeting)
         if magic != _MAGIC:
             raise ProtocolError("what listens there does not speak psgdsim's protocol")
         if version != PROTOCOL_VERSION:
             raise ProtocolError(_version_mismatch(version))
-        self._negotiate_protection(protection)
+        self._negotiate_protection(protection, route)
         nonce = secrets.token_bytes(_NONCE_NBYTES)
-        claim = _CLAIM.pack(_MAGIC, PROTOCOL_VERSION, nonce, self._protection, *astuple(self._claim), b"")[:-32]
+        claim = _CLAIM.pack(_MAGIC, PROTOCOL_VERSION, nonce, self.protection, *astuple(self._claim), b"")[:-32]
         proof = _transcript_hmac(self._secret, b"initiator", greeting + claim)
         self._transcript = greeting + claim + proof
         return claim + proof
 
-    def _negotiate_protection(self, requested: int) -> None:
-        if requested > ProtectionLevel.TLS:
+    def _negotiate_protection(self, requested: int, route: bytes) -> None:
+        if requested not in set(ProtectionLevel):
             raise ProtocolError(f"it asks for an unknown protection, {requested}")
-        if (requested == ProtectionLevel.TLS) != (self._protection == ProtectionLevel.TLS):
-            who = "it asks" if requested == ProtectionLevel.TLS else "only this side asks"
+        asks_for_certificates = requested == ProtectionLevel.CERTIFICATES
+        if asks_for_certificates != (self.protection == ProtectionLevel.CERTIFICATES):
+            who = "it asks" if asks_for_certificates else "only this side asks"
             raise CertificateError(f"{who} for certificates: set PSGDSIM_CERTS on both sides, or on neither")
-        self._protection = max(self._protection, requested)
-        if self._protection == ProtectionLevel.TOKEN and not self._secret:
-            raise ProtocolError("no token, and it is another machine: set PSGDSIM_TOKEN to the same text on both sides")
+        self.protection = max(self.protection, ProtectionLevel(requested))
+        if self._route is not None and route != _route_digest(self._route):
+            self.protection = max(self.protection, ProtectionLevel.TOKEN)
 
     def finish(self, verdict: bytes) -> None:
         """Check the acceptor's verdict.
@@ -183,8 +201,8 @@ class HandshakeInitiator:
             raise ProtocolError(_version_mismatch(struct.unpack_from("<H", proof)[0]))
         expected = _transcript_hmac(self._secret, b"acceptor", self._transcript)
         if status != _ACCEPTED or not hmac.compare_digest(proof, expected):
-            raise ProtocolError("wrong token: set PSGDSIM_TOKEN to the same text on both sides")
-        self.seal = _make_seal(self._protection, self._secret, self._transcript, (b"initiator", b"acceptor"))
+            raise ProtocolError(f"wrong token: {WRONG_TOKEN_ADVICE}")
+        self.session_secret = _session_secret(self._secret, self._transcript)
 
 
 def _version_mismatch(version: int) -> str:

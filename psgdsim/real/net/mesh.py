@@ -271,7 +271,7 @@ class PeerMesh:
         finally:
             if receiver is not None and self._receivers.get(header.phase) is receiver:
                 receiver.end()
-        if connection.seal is not None:  # it has checked every byte, more strictly than the checksum would
+        if connection.is_encrypted:  # TLS has checked every byte, more strictly than the checksum would
             payload = decode(memoryview(spec).toreadonly(), body.toreadonly())
         elif header.nbytes > _IN_THREAD_NBYTES:
             payload = await asyncio.to_thread(wire.unpack_parts, header, spec, body)

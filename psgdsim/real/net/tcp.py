@@ -18,7 +18,7 @@ from psgdsim.base.system.interfaces import interface_names
 from psgdsim.real.net import handshake, tls
 from psgdsim.real.net.connection import Connection, ConnectionNotAuthentic, cancel_tasks, start_task
 from psgdsim.real.net.handshake import HandshakeAcceptor, HandshakeInitiator, IdentityClaim, ProtectionLevel
-from psgdsim.real.net.seal import CertificateError
+from psgdsim.real.net.tls import CertificateError
 
 HANDSHAKE_TIMEOUT: Final = 5.0
 """How long an accepted connection may take to authenticate [s]."""
@@ -110,6 +110,7 @@ class TcpListener:
         self._tasks: set[asyncio.Task[None]] = set()
         self._pending: dict[asyncio.Task[None], float] = {}  # handshakes, with their start times
         self._context: ssl.SSLContext | None = None
+        self._should_encrypt = True
         self._accepting: list[asyncio.Task[None]] = []
         try:
             self._socks = _listen(host, port)
@@ -128,18 +129,20 @@ class TcpListener:
         """Whether only this machine can reach the listener."""
         return is_loopback(self.host)
 
-    def serve(self, secret: bytes, on_connection: OnConnection) -> None:
+    def serve(self, secret: bytes, on_connection: OnConnection, *, should_encrypt: bool = True) -> None:
         """Start accepting connections.
 
         Args:
             secret: the secret that the peer must know.
             on_connection: called with each authenticated connection, which the callback then owns, and the peer's
                 identity.
+            should_encrypt: whether this side insists on TLS between machines.
 
         Raises:
             ProtocolError: the certificates of this process cannot be used.
         """
         self._context = tls.load_context(is_acceptor=True)
+        self._should_encrypt = should_encrypt
         self._accepting = [asyncio.create_task(self._accept(sock, secret, on_connection)) for sock in self._socks]
 
     async def _accept(self, listening: socket.socket, secret: bytes, on_connection: OnConnection) -> None:
@@ -175,7 +178,7 @@ class TcpListener:
         try:
             where = format_address(*connection.remote)
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
-                claim, reason = await _accept_handshake(connection, secret, self._context)
+                claim, reason = await self._accept_handshake(connection, secret)
         except (TimeoutError, OSError, ProtocolError) as error:
             reason = str(error) or reason
         finally:
@@ -188,6 +191,19 @@ class TcpListener:
             logger.log(self._level, f"refused {where}: {reason}")
         else:
             await on_connection(connection, claim)
+
+    async def _accept_handshake(self, connection: Connection, secret: bytes) -> tuple[IdentityClaim | None, str]:
+        """Return the peer's identity, or None and the reason for refusing the peer."""
+        protection = _required_protection(connection, self._context, should_encrypt=self._should_encrypt)
+        acceptor = HandshakeAcceptor(secret, _name_route(connection.remote, connection.local), protection)
+        await connection.write([acceptor.greeting], "control")
+        if self._context is not None:
+            await connection.start_tls(self._context)
+        claim, verdict, reason = acceptor.check(bytes(await connection.read(handshake.CLAIM_NBYTES)))
+        await connection.write([verdict], "control")
+        if claim is not None and acceptor.protection == ProtectionLevel.TOKEN:
+            await _start_tls_with_secret(connection, acceptor.session_secret, is_acceptor=True)
+        return claim, reason
 
     async def close(self) -> None:
         """Stop listening and drop unauthenticated connections."""
@@ -227,32 +243,36 @@ def _listen_advice(error: OSError) -> str:
 
 
 def is_same_machine(connection: Connection) -> bool:
-    """Whether both ends of a connection are on this machine, which rules out interception on a network."""
+    """Whether both ends of a connection are on this machine; one of them may belong to a tunnel."""
     host = connection.remote[0]
     return is_loopback(host) or host == connection.local_host
 
 
-def _required_protection(connection: Connection, context: ssl.SSLContext | None) -> ProtectionLevel:
+def _name_route(initiator: tuple[str, int], acceptor: tuple[str, int]) -> str:
+    """Return a text that is equal at both ends of a connection only if it stays within one machine."""
+    return repr((socket.gethostname(), initiator, acceptor))
+
+
+def _required_protection(
+    connection: Connection, context: ssl.SSLContext | None, *, should_encrypt: bool
+) -> ProtectionLevel:
     if context is not None:
-        return ProtectionLevel.TLS
-    return ProtectionLevel.NONE if is_same_machine(connection) else ProtectionLevel.TOKEN
+        return ProtectionLevel.CERTIFICATES
+    if should_encrypt and not is_same_machine(connection):
+        return ProtectionLevel.TOKEN
+    return ProtectionLevel.NONE
 
 
-async def _accept_handshake(
-    connection: Connection, secret: bytes, context: ssl.SSLContext | None
-) -> tuple[IdentityClaim | None, str]:
-    acceptor = HandshakeAcceptor(secret, _required_protection(connection, context))
-    await connection.write([acceptor.greeting], "control")
-    if context is not None:
-        await tls.TlsSeal(context).protect(connection)
-    claim, verdict, reason = acceptor.check(bytes(await connection.read(handshake.CLAIM_NBYTES)))
-    await connection.write([verdict], "control")
-    connection.seal = connection.seal or acceptor.seal
-    return claim, reason
+async def _start_tls_with_secret(connection: Connection, secret: bytes, *, is_acceptor: bool) -> None:
+    from psgdsim.real.net.certificates import context_from_secret  # a run on one machine needs no cryptography
+
+    await connection.start_tls(context_from_secret(secret, is_acceptor=is_acceptor))
 
 
-async def connect(host: str, port: int, secret: bytes, claim: IdentityClaim) -> Connection:
-    """Connect and authenticate with the secret.
+async def connect(
+    host: str, port: int, secret: bytes, claim: IdentityClaim, *, should_encrypt: bool = True
+) -> Connection:
+    """Connect and authenticate with the secret; `should_encrypt` is as in `TcpListener.serve`.
 
     Raises:
         NotThere: there is no answer; the message suggests possible causes.
@@ -271,13 +291,11 @@ async def connect(host: str, port: int, secret: bytes, claim: IdentityClaim) -> 
         raise failure(f"cannot connect to {where}: {error.strerror or error}") from None
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
-            await _initiate_handshake(
-                connection, HandshakeInitiator(secret, claim, _required_protection(connection, context)), context
-            )
+            await _initiate_handshake(connection, secret, claim, context, should_encrypt=should_encrypt)
     except (TimeoutError, OSError, ProtocolError) as error:
         await connection.close()
         kind = ProtocolError if isinstance(error, ProtocolError | ConnectionNotAuthentic) else NotThere
-        # With TLS 1.3, the refusal of this side's certificate arrives as a broken seal, whose argument is the cause.
+        # With TLS 1.3, the refusal of this side's certificate arrives as a bad record, whose argument is the cause.
         if any(isinstance(cause, CertificateError) for cause in (error, *error.args)):
             kind = CertificateError
         raise kind(f"{where}: {str(error) or 'no answer'}") from None
@@ -285,14 +303,18 @@ async def connect(host: str, port: int, secret: bytes, claim: IdentityClaim) -> 
 
 
 async def _initiate_handshake(
-    connection: Connection, initiator: HandshakeInitiator, context: ssl.SSLContext | None
+    connection: Connection, secret: bytes, claim: IdentityClaim, context: ssl.SSLContext | None, *, should_encrypt: bool
 ) -> None:
+    protection = _required_protection(connection, context, should_encrypt=should_encrypt)
+    route = _name_route(connection.local, connection.remote) if should_encrypt else None
+    initiator = HandshakeInitiator(secret, claim, protection, route)
     answer = initiator.answer(bytes(await connection.read(handshake.GREETING_NBYTES)))
     if context is not None:
-        await tls.TlsSeal(context).protect(connection)
+        await connection.start_tls(context)
     await connection.write([answer], "control")
     initiator.finish(bytes(await connection.read(handshake.VERDICT_NBYTES)))
-    connection.seal = connection.seal or initiator.seal
+    if initiator.protection == ProtectionLevel.TOKEN:
+        await _start_tls_with_secret(connection, initiator.session_secret, is_acceptor=False)
 
 
 async def connect_with_retry(

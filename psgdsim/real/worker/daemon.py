@@ -16,6 +16,7 @@ from psgdsim.base.system.processes import child_environment, module_command
 from psgdsim.base.system.signals import TERMINATE, route_interrupts
 from psgdsim.real.worker import main
 from psgdsim.real.worker.console import write_line
+from psgdsim.real.worker.permissions import WorkerPermissions
 
 MIN_BACKOFF: Final = 1.0
 MAX_BACKOFF: Final = 30.0
@@ -28,7 +29,8 @@ class _WorkerDaemon:
     The workers' output is printed, except for consecutive duplicate lines.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, permissions: WorkerPermissions) -> None:
+        self._permissions = permissions
         self._last_line = ""
         self._signal: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
@@ -47,7 +49,8 @@ class _WorkerDaemon:
         return 128 + self._signal.result()  # the shell's exit code for a signal
 
     async def _run_worker(self, host: str, port: int) -> int | None:
-        command = module_command("psgdsim.real.worker.daemon", host, port)
+        limits = self._permissions.pinned_file, *self._permissions.allowed
+        command = module_command("psgdsim.real.worker.daemon", host, port, *limits)
         process = spawn(command, child_environment(), is_detached=True)  # a Ctrl-C is for this process alone
         reading = asyncio.create_task(self._forward_output(process))
         futures: set[asyncio.Future[Any]] = {self._signal, reading}
@@ -72,7 +75,7 @@ class _WorkerDaemon:
             self._last_line = line
 
 
-def run_daemon(host: str, port: int) -> int:
+def run_daemon(host: str, port: int, permissions: WorkerPermissions) -> int:
     """Join every run whose coordinator listens at an address, until Ctrl-C or SIGTERM.
 
     Returns:
@@ -81,7 +84,7 @@ def run_daemon(host: str, port: int) -> int:
 
     async def run() -> int:
         loop = asyncio.get_running_loop()
-        daemon = _WorkerDaemon()
+        daemon = _WorkerDaemon(permissions)
 
         def interrupt(signum: int) -> None:
             loop.call_soon_threadsafe(daemon.stop, signum)
@@ -92,5 +95,10 @@ def run_daemon(host: str, port: int) -> int:
     return event_loop.run(run())
 
 
+def _run_one_worker(host: str, port: str, pinned_file: str, *allowed: str) -> int:
+    permissions = WorkerPermissions(pinned_file, allowed)
+    return main.main(host, int(port), permissions=permissions, timeout=math.inf, is_started_by_hand=True)
+
+
 if __name__ == "__main__":
-    sys.exit(main.main(sys.argv[1], int(sys.argv[2]), timeout=math.inf, is_started_by_hand=True))
+    sys.exit(_run_one_worker(*sys.argv[1:]))

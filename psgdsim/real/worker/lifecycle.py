@@ -6,13 +6,14 @@ import asyncio
 import contextlib
 import dataclasses
 import gc
+import os
 import traceback
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final, TypeVar
 
-from psgdsim.base.errors import PeerLost, ProtocolError, PsgdsimError
+from psgdsim.base.errors import PeerLost, ProtocolError, PsgdsimError, SiteError
 from psgdsim.base.output.log import logger
 from psgdsim.base.types import Params
 from psgdsim.base.xla.buffer_pool import BUFFER_POOL
@@ -261,6 +262,8 @@ class RankSession:
         self._channel.timeout = welcome.heartbeat_timeout
         self._incarnation = welcome.incarnation
         self._site.become(welcome.site)
+        if welcome.folder is not None and not self._site.may_write(os.fsdecode(welcome.folder)):
+            welcome.folder = None
         welcome.agreement = self._site_data
         if welcome.agreement:
             keep_rank(welcome.rank)
@@ -301,10 +304,11 @@ class RankSession:
             first = await self._inbox.get()
         welcome = _as_expected(first, messages.Welcome)
         cores = RankCores(welcome.rank, welcome.neighbours)
+        await self._check_before_building(welcome)
         experiment = await self._connect_and_build(welcome)
         if welcome.inputs:
             digests = await self._run_in_thread(
-                inputs.rank_digests, experiment.scenario, experiment.task.dataset, welcome.inputs
+                inputs.data_digests, experiment.scenario, experiment.task.dataset, welcome.inputs
             )
             await self._channel.send(messages.InputDigests(digests))
         if not experiment.strategy.num_servers:  # a server mostly waits
@@ -345,6 +349,16 @@ class RankSession:
             answer = await self._run_in_thread(self._site.answer, request, self._site_data)
             for part in messages.split_into_parts("site", answer):
                 await self._channel.send(part)
+
+    async def _check_before_building(self, welcome: messages.Welcome) -> None:
+        """Raise `PsgdsimError` if the owner has not permitted the scenario, or if a plugin differs here."""
+        await self._run_in_thread(self._site.check_text, welcome.scenario)
+        digests = await self._run_in_thread(inputs.plugin_digests, welcome.plugins)
+        for mismatch in inputs.find_mismatches(welcome.plugins, digests):
+            # The coordinator then ends even an elastic run, which would otherwise start without this worker.
+            await self._channel.send(messages.InputDigests(digests))
+            raise SiteError(mismatch.message(f"rank {welcome.rank}"))
+        await self._run_in_thread(self._site.check_files, welcome.scenario, welcome.rank)
 
     async def _connect_and_build(self, welcome: messages.Welcome) -> Experiment:
         """Connect to the other ranks while the experiment is being built."""

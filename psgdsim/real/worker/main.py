@@ -30,9 +30,11 @@ from psgdsim.real.launchers.cores import RankCores
 from psgdsim.real.net.connection import Connection
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
 from psgdsim.real.net.tcp import NotThere, TcpListener, connect, connect_with_retry, is_same_machine
+from psgdsim.real.net.token import shared_token
 from psgdsim.real.worker import console
 from psgdsim.real.worker.compile_turns import compiling_in_turns
 from psgdsim.real.worker.lifecycle import BuildExperiment, RankSession
+from psgdsim.real.worker.permissions import WorkerPermissions
 from psgdsim.real.worker.reconnect import CoordinatorLost, NotReconnected, reconnect
 from psgdsim.real.worker.site import WorkerSite
 from psgdsim.scenario.building.sites import SiteAccess
@@ -62,10 +64,9 @@ def build_experiment(welcome: messages.Welcome) -> Experiment:
     resolved = scenario.loads(welcome.scenario)
     devices.prepare(resolved, is_real=True)
     access = None
-    if welcome.agreement:
-        access = SiteAccess(
-            [welcome.rank] if welcome.site else [], SiteAgreement.from_json(welcome.agreement, "the welcome")
-        )
+    if resolved.data.sites:
+        agreement = SiteAgreement.from_json(welcome.agreement, "the welcome")
+        access = SiteAccess([welcome.rank] if welcome.site else [], agreement)
     return build(resolved, is_timed=False, steps_per_epoch=welcome.steps_per_epoch, access=access)
 
 
@@ -73,8 +74,8 @@ async def join_run(
     host: str,
     port: int,
     *,
-    token: str = "",
-    build: BuildExperiment = build_experiment,
+    build: BuildExperiment,
+    permissions: WorkerPermissions,
     timeout: float = CONNECT_TIMEOUT,
     is_started_by_hand: bool = True,
     is_alone: bool = False,
@@ -84,17 +85,17 @@ async def join_run(
     Args:
         host: the coordinator's host.
         port: the coordinator's port.
-        token: the coordinator's token.
         build: makes the experiment from the coordinator's welcome.
+        permissions: the limits that the worker's owner has set.
         timeout: how long to wait for a coordinator that does not listen yet [s].
         is_started_by_hand: whether a user is watching this process's output.
         is_alone: whether all other ranks are on this machine.
     """
-    secret = token.encode()
+    secret = shared_token().encode()
     level = logging.WARNING if is_started_by_hand else logging.DEBUG
     claim = IdentityClaim(ConnectionRole.WORKER)
     ticket: messages.Ticket | None = None
-    site = WorkerSite(is_watched=is_started_by_hand)
+    site = WorkerSite(is_watched=is_started_by_hand, permissions=permissions, name=_own_site())
     while True:
         if ticket is None:
             connection = await connect_with_retry(host, port, secret, claim, timeout=timeout, level=level)
@@ -164,6 +165,11 @@ async def _run_session(
         await channel.close()
 
 
+def _own_site() -> str:
+    """Return the name that the owner has given to this worker's site, if any."""
+    return os.environ.get(launch.SITE_VARIABLE, "")
+
+
 def _make_hello(port: int, ticket: messages.Ticket | None) -> messages.Hello:
     return messages.Hello(
         version=__version__,
@@ -173,7 +179,7 @@ def _make_hello(port: int, ticket: messages.Ticket | None) -> messages.Hello:
         rank=launch.requested_rank(),
         has_launcher=launch.LAUNCHER_VARIABLE in os.environ,
         ticket=ticket,
-        site=os.environ.get(launch.SITE_VARIABLE) or None,
+        site=_own_site() or None,
     )
 
 
@@ -232,6 +238,7 @@ def main(
     port: int,
     *,
     build: BuildExperiment = build_experiment,
+    permissions: WorkerPermissions = WorkerPermissions(),  # noqa: B008 - it is frozen
     timeout: float = CONNECT_TIMEOUT,
     is_started_by_hand: bool = False,
 ) -> int:
@@ -241,6 +248,7 @@ def main(
         host: the coordinator's host.
         port: the coordinator's port.
         build: makes the experiment from the coordinator's welcome.
+        permissions: the limits that the worker's owner has set.
         timeout: how long to wait for a coordinator that does not listen yet [s].
         is_started_by_hand: see `join_run`; also true of any process that was not assigned a rank.
 
@@ -250,7 +258,7 @@ def main(
     is_child = lifetime.end_with_parent()
     keep_freed_memory(keeps_large=False)
     BUFFER_POOL.is_enabled = True
-    token = os.environ.get(launch.TOKEN_VARIABLE, "")
+    is_started_by_hand = is_started_by_hand or bool(_own_site())
     is_launched = not is_started_by_hand and (is_child or launch.RANK_VARIABLE in os.environ)
     # A coordinator that has started this process listens already. Under mpirun or srun, it may still be reading data.
     if is_child and is_launched and launch.LAUNCHER_VARIABLE not in os.environ:
@@ -258,8 +266,8 @@ def main(
     joining = join_run(
         host,
         port,
-        token=token,
         build=build,
+        permissions=permissions,
         timeout=timeout,
         is_started_by_hand=not is_launched,
         is_alone=is_launched and launch.PORTS_VARIABLE not in os.environ,

@@ -26,6 +26,7 @@ from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel_task
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
 from psgdsim.real.net.mesh import MAX_GROUPS, TRAINING, keep_alive
 from psgdsim.real.net.tcp import TcpListener, connect
+from psgdsim.real.net.token import shared_token
 from psgdsim.real.worker import console
 
 OUTBOX_NBYTES: Final = 2**26
@@ -281,7 +282,7 @@ def main(host: str, port: int) -> int:
     lifetime.end_with_parent()
     try:
         with console.printing_logs(logging.WARNING):
-            return event_loop.run(run_relay(host, port, os.environ.get(launch.TOKEN_VARIABLE, "")))
+            return event_loop.run(run_relay(host, port, shared_token()))
     except PsgdsimError as error:
         console.write_line(sys.stderr, f"psgdsim relay: {error}")
         return error.exit_code

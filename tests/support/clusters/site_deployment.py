@@ -60,6 +60,7 @@ class Deployment:
             link.parent.mkdir()
             link.symlink_to(self.folder / site)
         flags = ["--site", site] if flags is None else flags
+        flags = [*flags, "--allow", str(self.folder / site)]  # the link leads out of the working folder
         return self.start(site, "worker", "--connect", f"127.0.0.1:{self._port}", *flags, home=home)
 
     def run(self, **changes: Any) -> int:

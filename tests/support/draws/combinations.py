@@ -132,7 +132,7 @@ LARGE_JOBS: list[Settings] = [
 ]
 
 _OF_REAL_MODE = ("processes", "servers", "host", "port", "replicas", "adopt_every", "restarts", "emulate", "record")
-_OF_REAL_MODE += ("collectives", "max_message", "may_differ")
+_OF_REAL_MODE += ("collectives", "encrypt", "max_message", "may_differ")
 NOT_DRAWN = {
     "real.relay": "it only matters between machines",
     "execution": "the laws run each scenario with exact, and with one of the other values",

@@ -11,6 +11,7 @@ from psgdsim.cli.app import worker
 from psgdsim.cli.resume import resume
 from psgdsim.real.launchers import launch
 from psgdsim.real.worker.main import _run_to_exit_code
+from psgdsim.real.worker.permissions import WorkerPermissions
 
 
 def test_a_later_task_of_a_group_that_resumes_is_a_rank_and_leaves_the_folder_alone(monkeypatch, tmp_path):
@@ -30,7 +31,7 @@ def test_a_worker_that_is_started_by_hand_may_ask_for_a_rank(monkeypatch):
     )
     with pytest.raises(typer.Exit):
         worker("127.0.0.1:1", rank=3)
-    assert calls == [("3", {"is_started_by_hand": True})]
+    assert calls == [("3", {"permissions": WorkerPermissions(), "is_started_by_hand": True})]
 
 
 def test_a_task_of_a_launcher_leaves_it_to_the_coordinator_to_fail(monkeypatch):

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 
 import pytest
-from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from psgdsim.base.errors import ProtocolError
 from psgdsim.real.net import handshake
@@ -16,14 +15,20 @@ from psgdsim.real.net.handshake import (
     IdentityClaim,
     ProtectionLevel,
 )
-from psgdsim.real.net.seal import RECORD_NBYTES, BrokenSeal, TokenSeal
+
+NONE, TOKEN = ProtectionLevel.NONE, ProtectionLevel.TOKEN
+
+
+def make_acceptor(secret=b"secret", protection=NONE):
+    return HandshakeAcceptor(secret, "a route", protection)
+
+
+def make_initiator(secret=b"secret", protection=NONE, route="a route"):
+    return HandshakeInitiator(secret, IdentityClaim(ConnectionRole.PEER, 3), protection, route)
 
 
 def shake(accepting: bytes, initiating: bytes):
-    acceptor, initiator = (
-        HandshakeAcceptor(accepting),
-        HandshakeInitiator(initiating, IdentityClaim(ConnectionRole.PEER, 3)),
-    )
+    acceptor, initiator = make_acceptor(accepting), make_initiator(initiating)
     accepted, verdict, reason = acceptor.check(initiator.answer(acceptor.greeting))
     return accepted, verdict, reason, initiator
 
@@ -48,152 +53,86 @@ def test_an_acceptor_that_only_pretends_is_found_out():
 
 
 def test_a_recorded_claim_proves_nothing_to_another_acceptor():
-    acceptor, initiator = (
-        HandshakeAcceptor(b"secret"),
-        HandshakeInitiator(b"secret", IdentityClaim(ConnectionRole.WORKER)),
-    )
+    acceptor, initiator = make_acceptor(), make_initiator()
     claim = initiator.answer(acceptor.greeting)
-    assert acceptor.check(claim)[0] == IdentityClaim(ConnectionRole.WORKER)
-    assert HandshakeAcceptor(b"secret").check(claim)[0] is None
+    assert acceptor.check(claim)[0] == IdentityClaim(ConnectionRole.PEER, 3)
+    assert make_acceptor().check(claim)[0] is None
 
 
 def test_a_reflected_proof_proves_nothing():
-    acceptor, initiator = (
-        HandshakeAcceptor(b"secret"),
-        HandshakeInitiator(b"secret", IdentityClaim(ConnectionRole.WORKER)),
-    )
+    acceptor, initiator = make_acceptor(), make_initiator()
     claim = initiator.answer(acceptor.greeting)
     with pytest.raises(ProtocolError, match="wrong token"):
         initiator.finish(b"\0" + claim[-32:])
 
 
-def test_role_and_rank_are_part_of_the_proof():
-    acceptor, initiator = (
-        HandshakeAcceptor(b"secret"),
-        HandshakeInitiator(b"secret", IdentityClaim(ConnectionRole.PEER, 1)),
-    )
-    claim = bytearray(initiator.answer(acceptor.greeting))
-    claim[43] ^= 2
-    assert acceptor.check(bytes(claim))[0] is None
-
-
 def test_another_version_is_refused_with_both_versions_named(monkeypatch):
     ours = handshake.PROTOCOL_VERSION
-    acceptor, initiator = HandshakeAcceptor(b""), HandshakeInitiator(b"", IdentityClaim(ConnectionRole.WORKER))
+    acceptor, initiator = make_acceptor(), make_initiator()
     claim = bytearray(initiator.answer(acceptor.greeting))
-    claim[8:10] = (7).to_bytes(2, "little")
+    claim[8:10] = (99).to_bytes(2, "little")
     _, verdict, reason = acceptor.check(bytes(claim))
-    assert reason == f"it speaks protocol version 7, this side {ours}"
-    monkeypatch.setattr(handshake, "PROTOCOL_VERSION", 7)
-    with pytest.raises(ProtocolError, match=f"protocol version {ours}, this side 7"):
+    assert reason == f"it speaks protocol version 99, this side {ours}"
+    monkeypatch.setattr(handshake, "PROTOCOL_VERSION", 99)
+    with pytest.raises(ProtocolError, match=f"protocol version {ours}, this side 99"):
         initiator.finish(verdict)
-    with pytest.raises(ProtocolError, match=f"protocol version {ours}, this side 7"):
+    with pytest.raises(ProtocolError, match=f"protocol version {ours}, this side 99"):
         initiator.answer(acceptor.greeting)
 
 
 def test_other_protocols_are_told_apart():
-    assert HandshakeAcceptor(b"").check(b"GET / HTTP/1.1\r\n".ljust(handshake.CLAIM_NBYTES)) == (
+    assert make_acceptor().check(b"GET / HTTP/1.1\r\n".ljust(handshake.CLAIM_NBYTES)) == (
         None,
         b"",
         "it does not speak psgdsim's protocol",
     )
     with pytest.raises(ProtocolError, match="does not speak psgdsim's protocol"):
-        HandshakeInitiator(b"", IdentityClaim(ConnectionRole.WORKER)).answer(
-            b"SSH-2.0-x".ljust(handshake.GREETING_NBYTES)
-        )
+        make_initiator().answer(b"SSH-2.0-x".ljust(handshake.GREETING_NBYTES))
 
 
 def test_the_claim_fits_what_may_be_read_before_authentication():
     assert handshake.CLAIM_NBYTES <= 512
 
 
-def seals(accepting=ProtectionLevel.TOKEN, initiating=ProtectionLevel.TOKEN, secret=b"secret"):
-    acceptor, initiator = (
-        HandshakeAcceptor(secret, accepting),
-        HandshakeInitiator(secret, IdentityClaim(ConnectionRole.WORKER), initiating),
-    )
+def complete(acceptor, initiator):
     initiator.finish(acceptor.check(initiator.answer(acceptor.greeting))[1])
-    return acceptor.seal, initiator.seal
+    return acceptor, initiator
 
 
-class Memory:
-    """A pipe that delivers what it was sent."""
-
-    def __init__(self, data=b""):
-        self.data = bytearray(data)
-
-    async def send(self, data):
-        self.data += data
-
-    async def fill(self, view):
-        view[:] = self.data[: len(view)]
-        del self.data[: len(view)]
-
-
-def wrap(seal, data):
-    pipe = Memory()
-    asyncio.run(seal.send(pipe, memoryview(data)))
-    return pipe.data
+@pytest.mark.parametrize(
+    ("accepting", "initiating", "route", "agreed"),
+    [
+        (NONE, NONE, "a route", NONE),
+        (TOKEN, NONE, "a route", TOKEN),
+        (NONE, TOKEN, "a route", TOKEN),
+        (NONE, NONE, "through a tunnel", TOKEN),
+        (NONE, NONE, None, NONE),
+    ],
+)
+def test_either_side_or_a_tunnel_makes_both_encrypt(accepting, initiating, route, agreed):
+    sides = complete(make_acceptor(protection=accepting), make_initiator(protection=initiating, route=route))
+    assert [side.protection for side in sides] == [agreed, agreed]
 
 
-def unwrap(seal, records):
-    pipe = Memory(records)
-    found = b""
-    while pipe.data:
-        found += asyncio.run(seal.receive(pipe, memoryview(b"")))
-    return found
+def test_no_byte_of_a_greeting_or_a_claim_can_be_changed():
+    for position in range(handshake.GREETING_NBYTES):
+        acceptor = make_acceptor(protection=TOKEN)
+        changed = bytearray(acceptor.greeting)
+        changed[position] ^= 1
+        with contextlib.suppress(ProtocolError):
+            assert acceptor.check(make_initiator().answer(bytes(changed)))[0] is None
+    for position in range(handshake.CLAIM_NBYTES):
+        acceptor = make_acceptor()
+        changed = bytearray(make_initiator(protection=TOKEN).answer(acceptor.greeting))
+        changed[position] ^= 1
+        assert acceptor.check(bytes(changed))[0] is None
 
 
-def test_messages_are_sealed_if_either_side_asks_for_it():
-    assert seals(ProtectionLevel.NONE, ProtectionLevel.NONE) == (None, None)
-    for one, other in (seals(accepting=ProtectionLevel.NONE), seals(initiating=ProtectionLevel.NONE)):
-        assert unwrap(other, wrap(one, b"there")) == b"there"
-        assert unwrap(one, wrap(other, b"and ") + wrap(other, b"back")) == b"and back"
+def test_each_connection_has_a_secret_of_its_own():
+    first, second = (complete(make_acceptor(), make_initiator()) for _ in range(2))
+    assert first[0].session_secret == first[1].session_secret != second[0].session_secret
+    assert len(first[0].session_secret) == 32
 
 
-@pytest.mark.parametrize("nbytes", [5, RECORD_NBYTES])
-def test_a_tag_is_the_gmac_of_the_data_with_the_records_number_as_nonce(nbytes):
-    key = bytes(range(32))
-    data = b"x" * nbytes
-    seal = TokenSeal(key, bytes(32))
-    for number in (1, 2):
-        gmac = Cipher(algorithms.AES(key), modes.GCM(number.to_bytes(12))).encryptor()
-        gmac.authenticate_additional_data(data)
-        gmac.finalize()
-        assert wrap(seal, data) == nbytes.to_bytes(4) + gmac.tag + data
-
-
-def test_a_record_that_fits_is_received_in_place():
-    one, other = seals()
-    room = bytearray(RECORD_NBYTES)
-    received = asyncio.run(other.receive(Memory(wrap(one, b"x" * RECORD_NBYTES)), memoryview(room)))
-    assert received.obj is room
-    assert room == b"x" * RECORD_NBYTES
-
-
-def test_the_protection_is_part_of_the_proof():
-    acceptor, initiator = (
-        HandshakeAcceptor(b"secret", ProtectionLevel.TOKEN),
-        HandshakeInitiator(b"secret", IdentityClaim(ConnectionRole.WORKER)),
-    )
-    assert acceptor.check(initiator.answer(acceptor.greeting[:-1] + bytes([ProtectionLevel.NONE])))[0] is None
-
-
-def test_nobody_joins_another_machine_without_a_token():
-    with pytest.raises(ProtocolError, match="no token, and it is another machine"):
-        seals(accepting=ProtectionLevel.NONE, secret=b"")
-
-
-@pytest.mark.parametrize("fault", ["repeated", "left out", "reflected", "of another connection", "too long"])
-def test_a_record_is_valid_only_in_its_place(fault):
-    one, other = seals()
-    first, second = wrap(one, b"first"), wrap(one, b"second")
-    received = {
-        "repeated": first + first,
-        "left out": second,
-        "reflected": wrap(other, b"first"),
-        "of another connection": wrap(seals()[0], b"first"),
-        "too long": (RECORD_NBYTES + 1).to_bytes(4) + bytes(16),
-    }
-    with pytest.raises(BrokenSeal, match="changed on its way"):
-        unwrap(other, received[fault])
+def test_the_greeting_has_the_size_that_other_versions_read():
+    assert handshake.GREETING_NBYTES == 42

@@ -36,7 +36,7 @@ def test_a_worker_that_leaves_just_as_the_last_one_joins_frees_its_place():
         assert fickle.channel.is_closed
         assert not steady.channel.is_closed
         assert group.membership.workers == {0: late, 1: steady}
-        assert announced[2:] == [
+        assert announced[1:] == [
             "rank 0 is at 10.0.0.0 (m0)",
             "rank 1 is at 10.0.0.1 (m1)",
             "rank 0 left before the start: its connection ended; waiting for 1 more",

@@ -1,4 +1,4 @@
-"""A run says when others could join it."""
+"""A run says how others join it, and which of its ports are open."""
 
 from __future__ import annotations
 
@@ -12,18 +12,26 @@ from builders.scenarios import small_scenario
 
 from psgdsim.base.output.log import messages_to
 from psgdsim.cli import distributed
-from psgdsim.real.coordinator.group import NO_TOKEN_NOTE, ProcessGroup
+from psgdsim.real.coordinator.group import OWN_TOKEN_NOTE, ProcessGroup
 from psgdsim.real.coordinator.membership import ProcessLayout
 from psgdsim.real.coordinator.rendezvous import Rendezvous
 from psgdsim.real.coordinator.setup import default_commands
 from psgdsim.real.launchers.external import LauncherGroup
+from psgdsim.real.net.token import new_token
 from psgdsim.scenario.fields import RealMode
 
 
-@pytest.mark.parametrize(("token", "is_said"), [("", True), ("secret", False)])
-def test_a_run_without_a_token_says_that_any_local_user_can_join(monkeypatch, token, is_said):
+@pytest.mark.parametrize(
+    ("host", "token", "is_said"),
+    [("0.0.0.0", "", True), ("127.0.0.1", "", False), ("0.0.0.0", new_token(), False)],
+    ids=["open", "loopback", "with a token"],
+)
+def test_a_run_for_other_machines_says_where_its_token_is(monkeypatch, host, token, is_said):
+    monkeypatch.setenv("PSGDSIM_TOKEN", token)
+
     async def start():
-        group = ProcessGroup(ProcessLayout(2, RealMode(processes="manual")), token=token, on_heartbeat=print)
+        layout = ProcessLayout(2, RealMode(processes="manual", host=host))
+        group = ProcessGroup(layout, token=new_token(), on_heartbeat=print)
         await group.start(default_commands())
         await group.stop(timeout=0.0)
 
@@ -31,7 +39,7 @@ def test_a_run_without_a_token_says_that_any_local_user_can_join(monkeypatch, to
     lines = []
     with messages_to(lines.append):
         asyncio.run(start())
-    assert (NO_TOKEN_NOTE in lines) == is_said
+    assert (OWN_TOKEN_NOTE in lines) == is_said
 
 
 @pytest.mark.parametrize(("local_size", "is_warned"), [(1, True), (2, False)])

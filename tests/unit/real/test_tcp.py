@@ -8,7 +8,6 @@ import os
 import shutil
 import socket
 from contextlib import asynccontextmanager
-from types import SimpleNamespace
 
 import pytest
 from harness.marks import needs_ipv6
@@ -16,21 +15,21 @@ from harness.marks import needs_ipv6
 from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.output.log import messages_to
 from psgdsim.real.net import tcp, tls
-from psgdsim.real.net.certificates import make_certificates
+from psgdsim.real.net.certificates import context_from_secret, make_certificates
 from psgdsim.real.net.connection import ConnectionEnded, ConnectionNotAuthentic, coalesce_buffers
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
-from psgdsim.real.net.seal import CertificateError
 from psgdsim.real.net.tcp import TcpListener, connect, connect_with_retry
+from psgdsim.real.net.tls import CertificateError
 
 
 class Server:
     """A listener that keeps what it accepts."""
 
-    def __init__(self, port=0, host="127.0.0.1", secret=b"secret"):
+    def __init__(self, port=0, host="127.0.0.1", secret=b"secret", **options):
         self.log, self.accepted = [], asyncio.Queue()
         self.listener = TcpListener(host, port)
         with messages_to(self.log.append, logging.DEBUG):
-            self.listener.serve(secret, self.keep)
+            self.listener.serve(secret, self.keep, **options)
         self.port = self.listener.port
 
     async def keep(self, connection, claim):
@@ -38,8 +37,8 @@ class Server:
 
 
 @asynccontextmanager
-async def server(port=0, host="127.0.0.1"):
-    serving = Server(port, host)
+async def server(port=0, host="127.0.0.1", **options):
+    serving = Server(port, host, **options)
     try:
         yield serving
     finally:
@@ -47,10 +46,10 @@ async def server(port=0, host="127.0.0.1"):
 
 
 @asynccontextmanager
-async def pair():
+async def pair(**options):
     """Two ends of one authenticated connection."""
-    async with server() as serving:
-        one = await connect("127.0.0.1", serving.port, b"secret", IdentityClaim(ConnectionRole.PEER, 5))
+    async with server(**options) as serving:
+        one = await connect("127.0.0.1", serving.port, b"secret", IdentityClaim(ConnectionRole.PEER, 5), **options)
         two, claim = await serving.accepted.get()
         assert claim == IdentityClaim(ConnectionRole.PEER, 5)
         try:
@@ -316,7 +315,7 @@ def test_more_than_may_be_pending_get_in_at_their_first_attempt(protection, monk
 
 
 @pytest.mark.parametrize("protection", ["token", "tls"], indirect=True)
-def test_a_changed_message_ends_the_connection_and_only_tls_hides_one(protection):
+def test_a_message_is_hidden_and_a_changed_one_ends_the_connection(protection):
     async def main():
         async with pair() as (one, two):
             record = bytearray()
@@ -324,8 +323,10 @@ def test_a_changed_message_ends_the_connection_and_only_tls_hides_one(protection
             async def intercept(data):
                 record.extend(data)
 
-            await one.seal.send(SimpleNamespace(send=intercept), memoryview(b"a gradient"))
-            assert (b"a gradient" in record) == (protection == "token")
+            one._pipe.send = intercept
+            await one.write([b"a gradient"], "data")
+            assert len(record) > len(b"a gradient")
+            assert b"gradient" not in record
             record[-1] ^= 1
             one._sock.send(record)
             with pytest.raises(ConnectionNotAuthentic, match="changed on its way"):
@@ -334,6 +335,70 @@ def test_a_changed_message_ends_the_connection_and_only_tls_hides_one(protection
                 await two.write([b"x"], "data")
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("protection", ["token"], indirect=True)
+def test_encryption_is_off_only_if_both_sides_do_without(protection):
+    async def main():
+        async with pair(should_encrypt=False) as ends:
+            assert [end.is_encrypted for end in ends] == [False, False]
+        async with server() as serving:
+            claim = IdentityClaim(ConnectionRole.PEER)
+            one = await connect("127.0.0.1", serving.port, b"secret", claim, should_encrypt=False)
+            two, _ = await serving.accepted.get()
+            assert [one.is_encrypted, two.is_encrypted] == [True, True]
+            await one.close()
+            await two.close()
+
+    asyncio.run(main())
+
+
+def test_a_proxy_on_loopback_cannot_read_what_it_forwards():
+    """It may be a tunnel to another machine, or another user who has taken the port at which a worker waits."""
+    seen = bytearray()
+
+    async def forward(reader, writer):
+        while data := await reader.read(2**16):
+            seen.extend(data)
+            writer.write(data)
+        writer.close()
+
+    async def main():
+        has_ended = asyncio.Event()
+        async with server() as serving:
+
+            async def relay(reader, writer):
+                far_reader, far_writer = await asyncio.open_connection("127.0.0.1", serving.port)
+                await asyncio.gather(forward(reader, far_writer), forward(far_reader, writer))
+                has_ended.set()
+
+            async with await asyncio.start_server(relay, "127.0.0.1", 0) as proxy:
+                port = proxy.sockets[0].getsockname()[1]
+                one = await connect("127.0.0.1", port, b"secret", IdentityClaim(ConnectionRole.WORKER))
+                two, _ = await serving.accepted.get()
+                await two.write([b"a scenario"], "control")
+                assert await one.read(10) == b"a scenario"
+                await one.close()
+                await two.close()
+                await has_ended.wait()
+
+    asyncio.run(main())
+    assert b"PSGDSIM" in seen
+    assert b"scenario" not in seen
+
+
+def test_keys_from_two_secrets_do_not_trust_each_other():
+    async def main():
+        async with pair() as (one, two):
+            return await asyncio.gather(
+                one.start_tls(context_from_secret(b"one", is_acceptor=False)),
+                two.start_tls(context_from_secret(b"two", is_acceptor=True)),
+                return_exceptions=True,
+            )
+
+    initiator, acceptor = asyncio.run(main())
+    assert "its certificate is refused" in str(initiator)
+    assert isinstance(acceptor, ProtocolError)
 
 
 @pytest.mark.parametrize(
