@@ -33,10 +33,8 @@ def calibrate(
     from psgdsim.report.fidelity import calibration, fit_steps
     from psgdsim.runs.results import write_text
 
-    if out is not None and (out.is_dir() or not out.parent.is_dir()):
-        raise PsgdsimError(f"--out: expected a file in a folder that exists; got {out}")
-    if out is not None and out.resolve() in {path.resolve() for path in (file, hosts, steps) if path is not None}:
-        raise PsgdsimError(f"--out: expected a file of its own, such as machine.yaml; got {out}, which is an input")
+    if out is not None:
+        _check_out(out, file, overrides or [], [path for path in (hosts, steps) if path is not None])
     if steps is not None and hosts is not None:
         raise PsgdsimError("calibrate: expected either --from, which measures nothing, or --hosts; got both")
     result = (
@@ -49,6 +47,18 @@ def calibrate(
         with explain_os_error(f"cannot write to {out}"):
             write_text(out, str(result))
         output.show(f"wrote {out}; to use it, end a scenario with the line `include: {out}`", err=True)
+
+
+def _check_out(out: Path, file: Path, overrides: list[str], inputs: list[Path]) -> None:
+    """Refuse an output that cannot or must not be written. It may be an earlier result that the scenario includes."""
+    from psgdsim import scenario
+    from psgdsim.runs.results.outputs import check_output
+    from psgdsim.scenario.reading.inputs import input_files
+
+    if out.is_dir() or not out.parent.is_dir():
+        raise PsgdsimError(f"--out: expected a file in a folder that exists; got {out}")
+    named = input_files(scenario.load(file, overrides)).values() if out.exists() else ()
+    check_output(out, [file, *inputs, *(path for files in named for path in files.values())])
 
 
 def _print_yaml(text: str) -> None:

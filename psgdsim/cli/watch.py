@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -89,13 +88,14 @@ def _running_rows(summary: Mapping[str, Any], left: float | None) -> Iterator[tu
 
 def stop(run: RunArgument) -> None:
     """End a run as Ctrl-C does, with all results so far."""
+    from psgdsim.base.io.files import read_json_object
     from psgdsim.report.html import index as folders
     from psgdsim.runs.results import load_run
-    from psgdsim.runs.sweeps.run import LOCK_FILE
+    from psgdsim.runs.results.claim import LOCK_FILE
 
     if folders.is_sweep(run):
         if folders.read_progress(run).status == "running":
-            _ask_to_end(run, json.loads((run / LOCK_FILE).read_text(encoding="utf-8") or "null"))
+            _ask_to_end(run, read_json_object(run / LOCK_FILE))
             _await_end(run, lambda: folders.read_progress(run).status)
         output.show(f"{run}: ended: {folders.read_progress(run).detail or 'all runs'}")
         return

@@ -1,12 +1,39 @@
-"""The run folders of the first two releases, `ca439c6` and `bba5c55`, which have no fingerprint and no status."""
+"""The folders of earlier releases.
+
+The runs of the first two, `ca439c6` and `bba5c55`, have no fingerprint and no status. Up to 0.27, no folder lists its
+files.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
+from typing import Final
+
+from psgdsim.base.io import file_list
 
 Inputs = Mapping[str, Mapping[str, Path]]
 """The files of each input that a scenario names."""
+
+_SWEEP_SIGNS: Final = ("*/sweep.json", "*/steps.csv")
+_PLAN_FILES: Final = ("plan.txt", "plan.csv", "plan.svg", "plan.pdf", "answer.json", "winner.yaml", "step_times.json")
+
+_UNLISTED_FILES: Final = {
+    _SWEEP_SIGNS: ("sweep.csv", "sweep.parquet", "sweep.new*", "plan.json"),
+    (*_SWEEP_SIGNS, "plan.txt"): _PLAN_FILES,
+    (*_SWEEP_SIGNS, "../machine-*.yaml"): ("calibrations.txt",),
+    ("sim/sweep.csv", "real/sweep.csv"): ("errors.csv", "speedup.png"),
+    ("sim/steps.csv", "real-1/steps.csv"): ("machine.yaml",),
+}
+"""Patterns that together identify a kind of folder, and the files that psgdsim has written into such a folder."""
+
+
+def unlisted_files(folder: Path) -> list[str]:
+    """Return the files that psgdsim has written into the folder of a sweep, a plan or `fidelity` that has no list."""
+    if file_list.read_list(folder):
+        return []
+    kinds = [names for signs, names in _UNLISTED_FILES.items() if all(any(folder.glob(sign)) for sign in signs)]
+    return [path.name for names in kinds for name in names for path in folder.glob(name)]
 
 
 def newer_inputs(folder: Path, inputs: Inputs, spared: Collection[Path] = ()) -> Iterator[str]:

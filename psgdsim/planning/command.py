@@ -16,6 +16,7 @@ from typing import Any, Final
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import dicts_to_csv
+from psgdsim.base.io.file_list import rewriting
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.wording import is_command_line
 from psgdsim.models.base import Model
@@ -28,11 +29,13 @@ from psgdsim.planning.meter import PlanProgress
 from psgdsim.planning.methods import MethodVariant, merge_settings
 from psgdsim.planning.networks import network_notes
 from psgdsim.planning.search import MAX_FINALISTS, MethodSearch, Objective
+from psgdsim.planning.step_times import CACHE_FILE
 from psgdsim.planning.trials import PlanRunStore, Trial, TrialRunner
 from psgdsim.planning.widths import read_wider
 from psgdsim.report.compare.plans import ANSWER_FILE, LISTING_FILE, PlanListing, is_plan
 from psgdsim.runs.console import console
-from psgdsim.runs.results import write_text
+from psgdsim.runs.results import write_listed
+from psgdsim.runs.results.outputs import refuse_input
 from psgdsim.runs.sweeps.executors import choose_executor, use_executor
 from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
 from psgdsim.runs.sweeps.run import sweep_session
@@ -58,6 +61,10 @@ RESERVE_WORK_FACTOR: Final = 1.6
 
 TARGET_STEP_SHARE: Final = 0.85
 """With `timed_as`, the default target is the tuned baseline's result after this share of the run."""
+
+WINNER_FILE: Final = "winner.yaml"
+
+_PLAN_FILES: Final = (ANSWER_FILE, LISTING_FILE, CACHE_FILE, WINNER_FILE, "plan.csv", *text.PLOT_FILES)
 
 
 @explains_keywords
@@ -140,6 +147,8 @@ def plan(
     arguments.check_axis(source, merge_settings(common, candidates.variants[0].setting), axis)
     second = read_wider(source, base, common, wider)
     folder = Path("runs") / f"{file_stem(base.name)}-plan" if out is None else Path(out)
+    if isinstance(source.source, str | os.PathLike):
+        refuse_input(folder / WINNER_FILE, [Path(source.source)])
     meter = PlanProgress(deadline=started + limit)
     with (
         console(quiet=quiet, announce=announce, progress=progress) as output,
@@ -152,11 +161,12 @@ def plan(
             is_quiet=True,
             policy=ReusePolicy(reuse, recompute_old),
             on_done=meter.finish,
+            own_files=_PLAN_FILES,
         ) as run,
     ):
         if not is_plan(folder):
-            write_text(folder / ANSWER_FILE, "the plan has not ended; repeat its command to continue it\n")
-        (folder / LISTING_FILE).unlink(missing_ok=True)
+            write_listed(folder / ANSWER_FILE, "the plan has not ended; repeat its command to continue it\n")
+        _remove_listed(folder / LISTING_FILE)
         trials = TrialRunner(source, common, axis, PlanRunStore(folder, run, meter), criterion, steps)
         kind = MethodSearch if base.timed_as is None else partial(LargeModelSearch, wider=second)
         search = kind(trials, steps, minimise, lambda: time.monotonic() - started > SEARCH_SHARE * limit)
@@ -166,11 +176,11 @@ def plan(
         _run_search(search, candidates, seeds)
         result = _build_plan(search, base, folder)
         notes = [*_collect_notes(result, search, candidates, base, second), *with_code("plan-answer", notes)]
-    notes += remarks.effort_notes(search, time.monotonic() - started)
-    diagnostics = with_code(text.DETAIL_CODE, notes)
-    result = replace(result, notes=tuple(diagnostics), samples=trials.runs.samples)
-    listing = _build_listing(result, trials)
-    _write_results(result, source, listing)
+        notes += remarks.effort_notes(search, time.monotonic() - started)
+        diagnostics = with_code(text.DETAIL_CODE, notes)
+        result = replace(result, notes=tuple(diagnostics), samples=trials.runs.samples)
+        listing = _build_listing(result, trials)
+        _write_results(result, source, listing)
     for warning in (note for note in diagnostics if note.is_warning and not is_command_line()):  # it prints the plan
         output.say(warning)
     return replace(result, _runs=PlanRuns(folder, listing=listing))
@@ -284,16 +294,21 @@ def _build_listing(result: Plan, trials: TrialRunner) -> PlanListing:
 
 def _write_results(result: Plan, source: ScenarioSource, listing: PlanListing) -> None:
     """Write the table, the plot, the text, and the winner at the value that is closest to the scenario's own."""
-    for name in ("winner.yaml", *text.PLOT_FILES):
-        (result.folder / name).unlink(missing_ok=True)
-    write_text(result.folder / "plan.csv", dicts_to_csv([], list(text.rows(result))))
+    for name in (WINNER_FILE, *text.PLOT_FILES):
+        _remove_listed(result.folder / name)
+    write_listed(result.folder / "plan.csv", dicts_to_csv([], list(text.rows(result))))
     listing.write(result.folder)
     if winner := next(iter(result.points[result.own].values()), None):
         _, written = read_with_data(source, as_assignments(winner.setting))
         keys = {key: value for key, value in written.items() if value is not None}
         title = "the first of several that may win" if result.undecided(result.own) else "the winner"
         comment = f"# {text.long_name(winner.name)}: {title} for {result.target}"
-        write_text(result.folder / "winner.yaml", f"{comment}\n{write(keys)}")
+        write_listed(result.folder / WINNER_FILE, f"{comment}\n{write(keys)}")
     if any(result.points):
         figure.save(result, [result.folder / name for name in text.PLOT_FILES])
-    write_text(result.folder / ANSWER_FILE, "\n".join(text.all_lines(result)) + "\n")
+    write_listed(result.folder / ANSWER_FILE, "\n".join(text.all_lines(result)) + "\n")
+
+
+def _remove_listed(path: Path) -> None:
+    with rewriting(path):
+        path.unlink(missing_ok=True)

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.io.file_list import rewriting
 from psgdsim.base.lazy import np
 from psgdsim.base.units import time_text
 from psgdsim.planning.standings import PlanStandings
@@ -48,7 +49,8 @@ def save(plan: PlanStandings, files: Iterable[Path]) -> None:
 
     axes = draw(plan, Figure(figsize=(8, 5.6), layout="constrained").subplots())
     for file in files:
-        save_plot(axes, file)
+        with rewriting(file):
+            save_plot(axes, file)
 
 
 def draw(plan: PlanStandings, ax: Axes | None) -> Axes:

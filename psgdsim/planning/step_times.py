@@ -10,7 +10,8 @@ from typing import Final
 
 from psgdsim._version import __version__
 from psgdsim.base.errors import Interrupted, PsgdsimError
-from psgdsim.runs.results import write_text
+from psgdsim.base.io.file_list import DamagedFile, checked
+from psgdsim.runs.results import write_listed
 from psgdsim.runs.sweeps.plan import ScenarioSource, simulation_job
 from psgdsim.scenario.sweep import Setting
 
@@ -43,13 +44,13 @@ class StepTimeCache:
             else:
                 times.append(self._seconds[job.key])
         if len(self._seconds) > num_known:
-            write_text(self._file, json.dumps({__version__: self._seconds}))
+            write_listed(self._file, json.dumps({__version__: self._seconds}))
         return times
 
 
 def _read_cache(file: Path) -> dict[str, float]:
     """Return the cached times; empty for a missing, damaged or other-version file, which only costs time."""
     try:
-        return {key: float(seconds) for key, seconds in json.loads(file.read_bytes())[__version__].items()}
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        return {key: float(seconds) for key, seconds in json.loads(checked(file).read_bytes())[__version__].items()}
+    except (DamagedFile, OSError, ValueError, LookupError, TypeError, AttributeError):
         return {}

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from psgdsim.base.errors import PsgdsimError, format_count
+from psgdsim.base.errors import format_count
+from psgdsim.base.io.file_list import suppress_unless_damaged
 from psgdsim.base.output.display import DisplayBlock, TextTable
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.report.compare.formats import mean_text, setting_names
@@ -89,10 +90,9 @@ def _format_run_counts(sweep: StoredSweep) -> str:
 
 
 def _load_if_completed(sweep: StoredSweep, name: str, status: str) -> StoredRun | None:
-    try:
+    with suppress_unless_damaged():  # the run folder was removed after the sweep
         return load_run(sweep.folder / name) if status == "completed" else None
-    except PsgdsimError:  # the run folder was removed after the sweep
-        return None
+    return None
 
 
 def _result_columns(runs: Sequence[StoredRun | None]) -> list[list[str]]:

@@ -11,11 +11,19 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from psgdsim.base.errors import CheckpointError, ScenarioError
+from psgdsim.base.io.atomic import recording_writes
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import log_progress, logger, messages_to
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, ProgressCallback, StatusWatcher
-from psgdsim.runs.folder import RunStart, create_run_folder, discard_run_folder, record_device, write_results
+from psgdsim.runs.folder import (
+    RunStart,
+    create_run_folder,
+    discard_run_folder,
+    list_results,
+    record_device,
+    write_results,
+)
 from psgdsim.runs.preflight import make_workload, refuse_if_ended
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import RunIdentity, compute_identity
@@ -83,12 +91,12 @@ def execute(
     *,
     is_named: bool = True,
 ) -> StoredRun:
-    """Create the run folder, train from `start`, and write the results; `log.txt` gets all messages meanwhile.
+    """Fill a claimed folder: train from `start`, and write the results; `log.txt` gets all messages meanwhile.
 
     The folder's path is announced unless the user chose the path.
     """
     workload = prepared.workload
-    with _open_run(prepared, folder, start, progress) as run:
+    with recording_writes() as written, _open_run(prepared, folder, start, progress) as run:
         if not is_named:
             log_progress(f"run folder: {folder}")
         with messages_to(run.live.add_line, logging.DEBUG), workload.device_context(run.experiment):
@@ -98,7 +106,8 @@ def execute(
             outcome.warnings[:0] = early_warnings
             summary = _build_summary(prepared, run, outcome)
             run.live.enter_stage("saving")
-        write_results(run.live, summary, outcome)
+        write_results(run.live, run.experiment, summary, outcome)
+        list_results(folder, written)
         if outcome.error is None and (checkpoint := run.experiment.scenario.checkpoint) is not None:
             run_checkpoints.prune_intact(folder, summary["steps"], checkpoint.keep, run.live.protected_steps)
     return StoredRun(folder, summary, outcome.error)
@@ -108,11 +117,10 @@ def execute(
 def _open_run(
     prepared: PreparedRun, folder: Path, start: RunStart, progress: ProgressCallback | None
 ) -> Iterator[ActiveRun]:
-    """Create the run folder for a `with` block; remove the folder if the block rejects the scenario."""
+    """Write a run's first files for a `with` block; remove them if the block rejects the scenario."""
     if prepared.workload.mode == "sim" and start.state is not None:  # real ranks get their states piece by piece
         start = start._replace(state=start.state._replace(ranks=run_checkpoints.load_arrays(start.state.ranks)))
     experiment = replace(prepared.experiment, resumed=start.state)
-    is_new = not folder.exists()
     with prepared.workload.device_context(experiment):
         live = create_run_folder(folder, experiment, prepared.identity, start, prepared.stage)
     if isinstance(progress, StatusWatcher):
@@ -120,7 +128,7 @@ def _open_run(
     try:
         yield ActiveRun(experiment, start, prepared.machines, live, progress)
     except ScenarioError:  # nothing was started
-        discard_run_folder(live, is_new=is_new, is_resumed=start.agreement is not None)
+        discard_run_folder(live, is_resumed=start.agreement is not None)
         raise
     except BaseException:
         live.end()

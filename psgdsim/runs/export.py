@@ -11,6 +11,7 @@ from typing import Final
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_list, name_hint
 from psgdsim.base.io import model_metadata
+from psgdsim.base.io.file_list import check_folder, checked
 from psgdsim.base.io.model_metadata import ModelMetadata, TrainingStage
 from psgdsim.base.output.log import logger, messages_to, warn
 from psgdsim.base.output.wording import cli_or_python
@@ -19,6 +20,7 @@ from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.models.base import Model
 from psgdsim.runs.results import StoredRun, load_run, personal
+from psgdsim.runs.results.outputs import check_output
 from psgdsim.runs.results.read import merge_user_objects
 from psgdsim.runs.results.trained import rebuild_task, scaled_outputs_note, with_running_stats
 from psgdsim.runs.sweeps import load_sweep
@@ -58,6 +60,8 @@ def export(
     names = check(to)
     is_sweep = (Path(folder) / TABLE_FILE).exists()
     runs = load_sweep(folder).runs if is_sweep else [load_run(folder)]
+    for run in runs:
+        check_folder(run.folder)  # before a tracker gets a part of the run
     for i, run in enumerate(runs):
         for name in names:
             try:
@@ -82,10 +86,12 @@ def save_model(
 ) -> None:
     """Save a run's final model, including frozen parameters and the running means used in evaluation.
 
-    The model is built again, so the run's data, plugins and initial weights must be where the scenario says. A folder
-    for `transformers` or `peft` also gets the tokenizer or the image processor, and the class names. The export is
-    reloaded with that library, and kept only if the outputs match the trained model's. With `scale_target`, the
-    folder's last layer is changed to give the target itself; where that is not possible, a warning has the formula.
+    The model is built again, so the run's data, plugins and initial weights must be where the scenario says. A plugin
+    is imported only if you have run it before; import any other yourself.
+
+    A folder for `transformers` or `peft` also gets the tokenizer or the image processor, and the class names. The
+    export is reloaded with that library, and kept only if the outputs match the trained model's. With `scale_target`,
+    its last layer is changed to give the target itself; where that is not possible, a warning has the formula.
 
     Args:
         folder: the run folder.
@@ -111,10 +117,7 @@ def save_model(
     if to not in FORMATS:
         raise ScenarioError(f"no format is called {to!r}; {name_hint(to, FORMATS)}")
     run, path = load_run(folder), Path(out)
-    if path.exists():
-        raise ScenarioError(
-            f"{path}: exists; an export never overwrites: choose another {cli_or_python('--out', 'out=')} or remove it"
-        )
+    _require_new(path)
     if client is not None and best:
         raise ScenarioError("expected either the best model or a client's; a run keeps only the last personal models")
     with messages_to(announce):
@@ -132,9 +135,18 @@ def save_model(
         with tempfile.TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as staging, messages_to(announce):
             writers[to](with_running_stats(run.folder, task, params), Path(staging, path.name))
             _write_metadata(Path(staging, path.name), _export_metadata(run, task, to, client))
+            _require_new(path)  # the export may take minutes
             Path(staging, path.name).rename(path)
     except (OSError, ValueError) as error:
         raise PsgdsimError(f"{path}: cannot be written: {getattr(error, 'strerror', None) or error}") from None
+
+
+def _require_new(path: Path) -> None:
+    if path.exists():
+        raise ScenarioError(
+            f"{path}: exists; an export never overwrites: choose another {cli_or_python('--out', 'out=')} or remove it"
+        )
+    check_output(path)
 
 
 def _personal_params(run: StoredRun, task: Task, client: str) -> Params:
@@ -180,7 +192,7 @@ def _write_metadata(path: Path, metadata: ModelMetadata) -> None:
 
 def _shared_params(run: StoredRun, *, best: bool) -> Params:
     """Return the last or the best parameters."""
-    if (file := run.folder / personal.FILE).exists() and personal.local_parameters(personal.read(file)):
+    if (file := checked(run.folder / personal.FILE)).exists() and personal.local_parameters(personal.read(file)):
         client_flag = cli_or_python("--client", "client=")
         warn(
             "personal-models",

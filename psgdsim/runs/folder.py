@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, explain_os_error
+from psgdsim.base.io import file_list
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
 from psgdsim.core import run_checkpoints
@@ -21,7 +22,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Outcome
 from psgdsim.data.sites.agreement import AGREEMENT_FILE, SiteAgreement
 from psgdsim.runs import results
-from psgdsim.runs.results import backup, recovery
+from psgdsim.runs.results import backup, network, recovery
 from psgdsim.runs.results.identity import RunIdentity, device_kinds
 from psgdsim.runs.results.live import LiveResultsWriter
 from psgdsim.runs.results.summary import initial_entries
@@ -105,15 +106,13 @@ def _copy_rows(source: Path, folder: Path) -> None:
         shutil.copyfile(original, run_checkpoints.row_file(folder).path)
 
 
-def discard_run_folder(live: LiveResultsWriter, *, is_new: bool, is_resumed: bool = False) -> None:
-    """Remove the files of a rejected run, and also the folder if the run created the folder."""
+def discard_run_folder(live: LiveResultsWriter, *, is_resumed: bool) -> None:
+    """Remove the files of a rejected run."""
     live.discard()
     for name in backup.SETTINGS_FILES:
         (live.run_folder / name).unlink()
     if not is_resumed:  # all attempts of a run share it
         (live.run_folder / AGREEMENT_FILE).unlink(missing_ok=True)
-    if is_new:
-        live.run_folder.rmdir()
 
 
 def record_device(identity: RunIdentity, outcome: Outcome, live: LiveResultsWriter) -> None:
@@ -128,10 +127,11 @@ def record_device(identity: RunIdentity, outcome: Outcome, live: LiveResultsWrit
         replace(identity, device=device).write(live.run_folder)
 
 
-def write_results(live: LiveResultsWriter, summary: dict[str, Any], outcome: Outcome) -> None:
+def write_results(live: LiveResultsWriter, experiment: Experiment, summary: dict[str, Any], outcome: Outcome) -> None:
     """Write the final files of a run; mark the outcome as failed if any file cannot be written."""
     folder, lines = live.run_folder, chain(live.lines, _eval_lines(outcome), _traceback_lines(outcome.error))
-    missing = results.write_outcome(folder, summary, outcome, lines, live.release, live.meaning)
+    network_json = network.as_json(experiment, outcome)
+    missing = results.write_outcome(folder, summary, outcome, lines, live.release, live.meaning, network_json)
     if not missing:
         return
     why = next(iter(missing.values())).strerror
@@ -140,6 +140,12 @@ def write_results(live: LiveResultsWriter, summary: dict[str, Any], outcome: Out
         outcome.error = error
     else:
         outcome.error.add_note(str(error))
+
+
+def list_results(folder: Path, written: Iterable[Path]) -> None:
+    """List the files that a run has written; those in subfolders, such as checkpoints, have their own checksums."""
+    with suppress(OSError):  # the results can be read without the list
+        file_list.list_files(folder, [path.name for path in written if path.parent == folder])
 
 
 def _traceback_lines(error: Exception | None) -> list[str]:

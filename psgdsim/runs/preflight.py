@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 
@@ -11,6 +13,7 @@ from psgdsim.base.output.wording import cli_or_python, real_mode_advice
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.restarts import resume_command
 from psgdsim.runs.results.backup import read_summary
+from psgdsim.runs.results.claim import claim_folder
 from psgdsim.runs.results.recovery import is_unused
 from psgdsim.runs.script_runs.workload import ScriptWorkload
 from psgdsim.runs.strategy_workload import StrategyWorkload
@@ -42,7 +45,18 @@ def check(
     """Validate a new run; return the run folder and the machines. See `psgdsim.run` for the arguments."""
     make_workload(resolved, mode).check(has_hosts=hosts is not None, is_for_slurm=is_for_slurm)
     machines = read_hosts(hosts, mode, resolved)
-    return _choose_folder(resolved.name, mode, out), machines
+    stamp = datetime.now().astimezone().strftime("%Y%m%d-%H%M%S-%f")[:-3]
+    folder = Path("runs") / f"{file_stem(resolved.name)}-{mode}-{stamp}" if out is None else Path(out)
+    require_unused(folder)
+    return folder, machines
+
+
+@contextmanager
+def claim_run_folder(folder: Path) -> Iterator[None]:
+    """Claim the folder of a new run for a block, which reads the inputs and executes the run."""
+    with claim_folder(folder):
+        require_unused(folder)  # another run may have completed since `check`
+        yield
 
 
 def hosts_for_mode(path: str | os.PathLike[str] | HostsFile, mode: str) -> HostsFile:
@@ -87,16 +101,13 @@ def refuse_if_ended(folder: Path, experiment: Experiment) -> None:
         )
 
 
-def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> Path:
-    """Return the folder for a run; raise `PsgdsimError` if the folder is not empty."""
-    stamp = datetime.now().astimezone().strftime("%Y%m%d-%H%M%S-%f")[:-3]
-    folder = Path("runs") / f"{file_stem(name)}-{mode}-{stamp}" if out is None else Path(out)
+def require_unused(folder: Path) -> None:
+    """Raise `PsgdsimError` unless a folder is new or empty."""
     with explain_os_error(f"cannot write to {folder}"):
         is_taken = folder.exists() and not is_unused(folder)
     if is_taken:
         other = f"choose another {cli_or_python('--out', 'out=')} or remove it"
         raise PsgdsimError(f"{folder}: not empty; a run never overwrites: {other}{_existing_run_advice(folder)}")
-    return folder
 
 
 def _existing_run_advice(folder: Path) -> str:

@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim import scenario
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import Interrupted, first_line, format_error
+from psgdsim.base.io.file_list import rewriting
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.system.machine import cpu_description
@@ -30,6 +31,7 @@ from psgdsim.base.user_code.module_constants import module_constants
 from psgdsim.base.user_code.outside_inputs import OpenedFiles, environment_digests, file_digests
 from psgdsim.base.user_code.reach import ReachableState
 from psgdsim.core.trace import Outcome
+from psgdsim.runs.results.identity import FILE as IDENTITY_FILE
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment, build
@@ -171,7 +173,8 @@ def stored_probe(folder: Path) -> CodeProbe | None:
 def store_probe(folder: Path, probe: CodeProbe, run_files: Mapping[str, str]) -> None:
     """Give an ended run a probe, and the hashes of the files that the user's code has read."""
     if (identity := read_identity(folder)) is not None:
-        replace(identity, probe=probe._replace(run_files=run_files)._asdict()).write(folder)
+        with rewriting(folder / IDENTITY_FILE):
+            replace(identity, probe=probe._replace(run_files=run_files)._asdict()).write(folder)
 
 
 def _with_results(probe: CodeProbe, like: Scenario) -> CodeProbe:

@@ -45,6 +45,7 @@ from psgdsim.runs.restarts import (
     write_interruptions,
 )
 from psgdsim.runs.results import StoredRun, backup, recovery
+from psgdsim.runs.results.claim import claim_folder
 from psgdsim.runs.results.identity import (
     CODE_PREFIXES,
     RunIdentity,
@@ -68,7 +69,7 @@ from psgdsim.scenario.reading.objects import Data, SourceWithObjects, UserObject
 from psgdsim.scenario.reading.overrides import Overrides, to_assignments
 from psgdsim.scenario.schema import CHANGEABLE_ON_RESUME, STOP_RULES
 from psgdsim.scenario.site_keys import with_implied_sites
-from psgdsim.scenario.stored import AS_WRITTEN, legacy_override_notes, resume_obstacle, scenario_data
+from psgdsim.scenario.stored import AS_WRITTEN, legacy_override_notes, resume_obstacle, scenario_data, stored_text
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, write
 
@@ -136,6 +137,7 @@ def _resume(
 ) -> StoredRun:
     if obstacle := resume_obstacle(path):
         raise PsgdsimError(f"{path}: {obstacle}")
+    stack.enter_context(claim_folder(path))
     before = recovery.reopen_run(path)
     state, reached, damaged = _last_state(before)
     stored, resolved, start = _plan_resume(before, state, objects, overrides)
@@ -153,9 +155,6 @@ def _resume(
         check_collectives(resolved)
         require_importable(scenario_objects(resolved), [resolved], "real mode")
     prepared = stack.enter_context(prepare(resolved, mode, start, machines, callbacks.stage))
-    # Reading the data may take minutes.
-    if recovery.load_partial_run(path).summary.get("wall_s") != before.summary.get("wall_s"):
-        raise PsgdsimError(f"{path}: another process has resumed the run meanwhile")
     state = _starting_state(before, state, prepared, has_new_rules=_has_new_stop_rules(stored, resolved))
     how = "no checkpoint; the run starts from the beginning" if state is None else f"resumes after step {state.step}"
     logger.info(f"{path}: {how}")
@@ -483,7 +482,7 @@ def _updated_scenario_text(folder: Path, original: RunIdentity | None, now: Scen
     new = non_default_settings(now)
     if original is None or not file.exists():
         return write({"name": now.name, **new})
-    text = file.read_text(encoding="utf-8")
+    text = stored_text(file)
     changed = {key: new.get(key) for key in sorted(CHANGEABLE_ON_RESUME) if new.get(key) != original.settings.get(key)}
     data = {key: value for key, value in (parse(text, str(file)).data | changed).items() if value is not None}
     return write(data) if changed else text

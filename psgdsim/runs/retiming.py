@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.grouping import group_pairs
 from psgdsim.base.io import checkpoint
+from psgdsim.base.io.file_list import check_folder
 from psgdsim.base.lazy import jax
 from psgdsim.compat.summaries import engine_from_way
 from psgdsim.core.evaluation_log import EvaluationLog
@@ -55,6 +56,7 @@ def retime(
 
     shapes = shapes or ShapeBackend()
     try:
+        check_folder(source)
         run = load_run(source)
         evals = _read_evals(run)
         is_vectorized = engine_from_way(run.summary) != "event-driven" and experiment.num_ranks > FEW_RANKS
@@ -114,7 +116,7 @@ def _read_evals(run: StoredRun) -> dict[int, list[dict[str, Any]]]:
 
 def _read_rows(path: Path) -> Iterator[dict[str, Any]]:
     """Yield the rows of a CSV file with each cell's original type, which reading by column would lose."""
-    with path.open(newline="", encoding="utf-8") as file:
+    with path.open(newline="", encoding="utf-8-sig") as file:
         for row in csv.DictReader(file):
             yield {name: _parse_cell(cell) for name, cell in row.items() if name != CLIENT_COLUMN}
 

@@ -14,6 +14,7 @@ from psgdsim.core import run_checkpoints
 from psgdsim.runs import fork_guard
 from psgdsim.runs.probe import CodeProbe, has_user_code, probed_scenario, run_probe, store_probe, user_constants
 from psgdsim.runs.results import StoredRun, backup, load_run
+from psgdsim.runs.results.claim import is_claimed
 from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity, with_former_hashes
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
 from psgdsim.runs.results.recovery import load_partial_run
@@ -60,7 +61,7 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
 
 def unfinished_run(folder: Path) -> StoredRun | None:
     """Return the run in a folder if it was stopped, was killed or has failed."""
-    if resume_obstacle(folder):
+    if resume_obstacle(folder) or is_claimed(folder):
         return None
     try:
         run = load_partial_run(folder)
@@ -70,8 +71,10 @@ def unfinished_run(folder: Path) -> StoredRun | None:
     return run if run.summary["status"] in ("stopped", "killed", "failed") and not has_results else None
 
 
-def move_attempt_aside(run: StoredRun) -> None:
-    """Rename the folder of an unfinished run, so that another attempt can take its name."""
+def move_attempt_aside(out: Path) -> None:
+    """Rename the folder of an unfinished run, if there is one, so that another attempt can take its name."""
+    if (run := unfinished_run(out)) is None:
+        return
     folder = run.folder.absolute()
     taken = {path.name.lower() for path in folder.parent.iterdir()}
     target = run.folder.with_name(reserve_name(f"{folder.name}-unfinished", taken))

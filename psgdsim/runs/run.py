@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -105,9 +106,9 @@ def run(
             if track:
                 logger.info("a reused run is not sent to trackers; with another out=, it runs again and is tracked")
             return raise_if_failed(replace(finished, _objects=scenario_objects(resolved)), check=check)
-        if reuse and out is not None and (attempt := unfinished_run(Path(out))):
+        if reuse and out is not None and unfinished_run(Path(out)):
             preflight.check(resolved, mode, None, hosts)  # a call that is refused must move nothing
-            move_attempt_aside(attempt)
+            move_attempt_aside(Path(out))
         folder, machines = preflight.check(resolved, mode, out, hosts)
         trackers = check_trackers(track)
         _prepare_for_children(resolved, mode)
@@ -117,8 +118,10 @@ def run(
             with prepare(resolved, mode, start, machines, callbacks.stage) as prepared:
                 return execute(prepared, folder, start, callbacks.progress, is_named=out is not None)
 
-        with track_in_background(folder, trackers):
-            if mode == "sim" and fork_guard.is_needed():
+        is_delegated = mode == "sim" and fork_guard.is_needed()  # to another process, which claims the folder
+        claim = nullcontext() if is_delegated else preflight.claim_run_folder(folder)
+        with claim, track_in_background(folder, trackers):
+            if is_delegated:
                 result = fork_guard.simulate(resolved, start, folder, callbacks.progress, callbacks.stage)
             elif may_reuse and out is not None:
                 result = run_with_probe(resolved, run_here)

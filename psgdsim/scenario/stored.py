@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.file_list import DamagedFile
 from psgdsim.compat.settings import former_settings, segment_overrides
 from psgdsim.models.base import models
 from psgdsim.models.weights import run_folder_of
@@ -20,12 +21,20 @@ AS_WRITTEN: Final = "as_written.yaml"
 
 def scenario_data(folder: Path) -> Mapping[str, Any]:
     """Return the `scenario.yaml` of a run as plain data, which needs neither plugins nor input files."""
-    return _parse_cached((folder / "scenario.yaml").read_text(encoding="utf-8"))
+    return _parse_cached(stored_text(folder / "scenario.yaml"))
+
+
+def stored_text(file: Path) -> str:
+    """Return the text of a scenario file in a run folder; raise `DamagedFile` if it is not UTF-8."""
+    try:
+        return file.read_text(encoding="utf-8-sig")
+    except UnicodeError as error:
+        raise DamagedFile(file, f"damaged, or saved by another program: {error}") from None
 
 
 def resume_obstacle(folder: Path) -> str | None:
     """Return why the kind of run in a folder can never be resumed; None for a resumable kind."""
-    with suppress(OSError, UnicodeError, PsgdsimError):
+    with suppress(OSError, PsgdsimError):
         if scenario_data(folder).get("script"):
             return (
                 "the run of a script cannot be resumed, because only the script knows its state; start a new run, "
@@ -36,7 +45,7 @@ def resume_obstacle(folder: Path) -> str | None:
 
 def has_personal_models(folder: Path) -> bool:
     """Return whether a folder holds a run with `strategy.local_parameters`."""
-    with suppress(OSError, UnicodeError, PsgdsimError):
+    with suppress(OSError, PsgdsimError):
         strategy = scenario_data(folder).get("strategy")
         return isinstance(strategy, Mapping) and bool(strategy.get("local_parameters"))
     return False
@@ -60,8 +69,8 @@ def legacy_override_notes(folder: Path) -> dict[str, str]:
 
 
 def _written_data(folder: Path) -> Mapping[str, Any] | None:
-    with suppress(OSError, UnicodeError, PsgdsimError):
-        return _parse_cached((folder / AS_WRITTEN).read_text(encoding="utf-8"))
+    with suppress(OSError, PsgdsimError):
+        return _parse_cached(stored_text(folder / AS_WRITTEN))
     return None
 
 

@@ -16,6 +16,7 @@ from msgspec import Meta, Struct
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.io.atomic import write_atomically
+from psgdsim.base.io.file_list import checked
 
 FILE: Final = "record.json"
 FORMAT: Final = 2
@@ -381,7 +382,7 @@ def read(path: Path) -> ScriptRecord:
     """
     file = path / FILE if path.is_dir() else path
     try:
-        text = file.read_bytes().removeprefix(b"\xef\xbb\xbf")
+        text = checked(file).read_bytes().removeprefix(b"\xef\xbb\xbf")
         version = msgspec.json.decode(text, type=_RecordHeader).format
         if version not in (UNTYPED_FORMAT, FORMAT):
             expected = f"expected a record of format {UNTYPED_FORMAT} or {FORMAT}"

@@ -73,10 +73,10 @@ def test_leftovers_of_interrupted_runs_do_not_block_a_sweep(tiny, tmp_path):
 
 
 def test_two_sweeps_do_not_write_into_one_folder(tiny, tmp_path, monkeypatch):
-    monkeypatch.setattr("psgdsim.runs.sweeps.run.LOCK_TIMEOUT", 0.1)
+    monkeypatch.setattr("psgdsim.runs.results.claim.RELEASE_TIMEOUT", 0.1)
 
     def second(_line):
-        with pytest.raises(PsgdsimError, match="another sweep is running in this folder"):
+        with pytest.raises(PsgdsimError, match="another command is still running in this folder"):
             psgdsim.sweep(tiny, {"seed": "2"}, out=tmp_path / "s", jobs=1)
 
     psgdsim.sweep(tiny, {"seed": "1"}, out=tmp_path / "s", jobs=1, announce=second)

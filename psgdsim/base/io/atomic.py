@@ -6,7 +6,10 @@ import io
 import os
 import re
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -14,8 +17,12 @@ from psgdsim.base.system import files
 
 _TEMP_NAME: Final = re.compile(r"\.(.+)\.[0-9a-f]{12}")
 
+_written: ContextVar[set[Path]] = ContextVar("written")
 
-def write_atomically(path: Path, write: Callable[[io.BufferedIOBase], object], *, is_durable: bool = True) -> None:
+
+def write_atomically(
+    path: Path, write: Callable[[io.BufferedIOBase], object], *, is_durable: bool = True, is_private: bool = False
+) -> None:
     """Write a file atomically: it appears complete or not at all, even after a crash.
 
     The content goes to a temporary file in the same folder, which is synced and then replaces the old file.
@@ -24,10 +31,11 @@ def write_atomically(path: Path, write: Callable[[io.BufferedIOBase], object], *
         path: the file, replaced if it exists.
         write: writes the content to a binary file.
         is_durable: whether to sync to disk; otherwise the file survives a crash of this process, but not a power loss.
+        is_private: whether only this user may read the file; otherwise the umask decides.
     """
-    temp_path = temp_path_for(path)  # the umask sets the permissions
+    temp_path = temp_path_for(path)
     try:
-        with temp_path.open("xb") as file:
+        with open(temp_path, "xb", opener=partial(os.open, mode=0o600 if is_private else 0o666)) as file:
             write(file)
             file.flush()
             if is_durable:
@@ -36,8 +44,19 @@ def write_atomically(path: Path, write: Callable[[io.BufferedIOBase], object], *
     except BaseException:
         temp_path.unlink(missing_ok=True)
         raise
+    _written.get(set()).add(path)
     if is_durable:
         files.sync_folder(path.parent)
+
+
+@contextmanager
+def recording_writes() -> Iterator[set[Path]]:
+    """Yield a set that collects the files that `write_atomically` writes within a block."""
+    token = _written.set(set())
+    try:
+        yield _written.get()
+    finally:
+        _written.reset(token)
 
 
 def temp_path_for(path: Path) -> Path:

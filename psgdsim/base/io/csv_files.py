@@ -46,17 +46,17 @@ def read_table(path: Path, *, is_growing: bool = False) -> dict[str, np.ndarray]
     """
     if path.stat().st_size > LARGE_NBYTES and (table := _read_numeric_table(path, is_growing=is_growing)):
         return table
-    with path.open(newline="", encoding="utf-8") as file:
+    with path.open(newline="", encoding="utf-8-sig") as file:
         table = read_lines(line for line in file if line.endswith("\n") or not is_growing)
     if not table:
-        raise ValueError(f"{path}: expected a table with a header; the file is empty")
+        raise ValueError("expected a table with a header; the file is empty")
     return table
 
 
 def _read_numeric_table(path: Path, *, is_growing: bool) -> dict[str, np.ndarray] | None:
     """Return the columns of a table that has only numbers and empty cells; None for any other file."""
     pieces = []
-    with path.open(newline="", encoding="utf-8") as file:
+    with path.open(newline="", encoding="utf-8-sig") as file:
         header = file.readline()
         names = list(read_lines([header]))
         while lines := file.readlines(LARGE_NBYTES):

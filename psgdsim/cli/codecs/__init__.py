@@ -59,8 +59,11 @@ def bench(
     """
     from psgdsim.base.units import BANDWIDTH
     from psgdsim.cli.codecs.bench import default_specs, label_of, measure_all, read_codec
+    from psgdsim.runs.results.outputs import check_output
     from psgdsim.scenario.parts.families import import_plugin
 
+    for file in filter(None, (json_file, picture)):
+        check_output(file, [Path(f"{module}.py") for module in plugins or ()])
     with value_errors_as(PsgdsimError, "--link: "):
         bandwidth = BANDWIDTH.parse(link)
     for module in plugins or ():

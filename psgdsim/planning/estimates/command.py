@@ -162,10 +162,8 @@ def estimate(
         selected = _select_methods(job, shortlist, names, method_changes)
         time_method = partial(compute_row, job, experiment, tokens=length, axis=axis, runs=StepSimulations())
         timed, left_out = _time_methods(selected, time_method)
-    rows = _write_scenarios(job, timed, out)
+    rows = _write_files(job, timed, axis, out)
     folder = rows[0].scenario.parent
-    if axis.key:
-        figure.save(job.title, rows, axis, folder)
     remarks = [*notes.omission_notes(left_out), *notes.notes(job, experiment, rows, axis)]
     assumed = {
         **job.assumptions,
@@ -293,12 +291,15 @@ def _time_methods(
     return timed, left_out
 
 
-def _write_scenarios(
-    job: EstimateJob, timed: Sequence[TimedMethod], out: str | os.PathLike[str] | None
+def _write_files(
+    job: EstimateJob, timed: Sequence[TimedMethod], axis: PlanAxis, out: str | os.PathLike[str] | None
 ) -> list[EstimateRow]:
-    """Write each method's scenarios, and return the finished rows."""
+    """Write each method's scenarios and the plot, and return the finished rows."""
     texts = {
         name: files.scenario_text(job, row.method, keys) for row, scenarios in timed for name, keys in scenarios.items()
     }
-    folder = files.write_folder(job, texts, out)
-    return with_break_even([replace(row, scenario=folder / row.scenario) for row, _ in timed])
+    with files.writing_folder(job, texts, out) as folder:
+        rows = with_break_even([replace(row, scenario=folder / row.scenario) for row, _ in timed])
+        if axis.key:
+            figure.save(job.title, rows, axis, folder)
+    return rows

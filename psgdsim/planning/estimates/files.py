@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import itertools
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 from psgdsim import scenario
 from psgdsim.planning.estimates.arguments import argument_error
+from psgdsim.planning.estimates.figure import FILES as PLOT_FILES
 from psgdsim.planning.estimates.job import EstimateJob
 from psgdsim.runs.results import write_text
+from psgdsim.runs.results.claim import claim_folder
+from psgdsim.runs.results.outputs import is_replaceable
 from psgdsim.scenario.yaml.writer import write_flow
 
 ROUNDS: Final = 3
@@ -24,18 +28,20 @@ def scenario_text(job: EstimateJob, method: str, keys: Mapping[str, Any]) -> str
     return "\n".join([f"# Question: how long is a step of {job.title} with {method}?", *lines, ""])
 
 
-def write_folder(job: EstimateJob, texts: Mapping[str, str], out: str | os.PathLike[str] | None) -> Path:
-    """Write the scenario files and return the folder, by default the first without conflicting files."""
+@contextmanager
+def writing_folder(job: EstimateJob, texts: Mapping[str, str], out: str | os.PathLike[str] | None) -> Iterator[Path]:
+    """Write the scenario files, and yield the claimed folder; by default the first without conflicting files."""
     try:
         folder = _free_folder(job, texts) if out is None else Path(out)
-        if other := _conflicting_file(folder, texts):
-            raise argument_error("out", f"{other} holds another scenario; choose another folder, or delete this one")
-        folder.mkdir(parents=True, exist_ok=True)
-        for name, text in texts.items():
-            write_text(folder / name, text)
+        with claim_folder(folder):
+            if other := _conflicting_file(folder, texts):
+                content = "another scenario" if other.name in texts else "a plot that may be your own"
+                raise argument_error("out", f"{other} holds {content}; choose another folder, or delete this one")
+            for name, text in texts.items():
+                write_text(folder / name, text)
+            yield folder
     except OSError as error:
         raise argument_error("out", f"{error.filename}: cannot be written: {error.strerror}") from None
-    return folder
 
 
 def _free_folder(job: EstimateJob, texts: Mapping[str, str]) -> Path:
@@ -46,4 +52,6 @@ def _free_folder(job: EstimateJob, texts: Mapping[str, str]) -> Path:
 
 def _conflicting_file(folder: Path, texts: Mapping[str, str]) -> Path | None:
     files = {folder / name: text.encode() for name, text in texts.items()}
-    return next((file for file, text in files.items() if file.exists() and file.read_bytes() != text), None)
+    edited = [file for file, text in files.items() if file.exists() and file.read_bytes() != text]
+    foreign = [folder / name for name in PLOT_FILES if not is_replaceable(folder / name)]
+    return next(iter(edited + foreign), None)

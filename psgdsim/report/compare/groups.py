@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias, runtime_checkabl
 
 from psgdsim.base.errors import PsgdsimError, format_value
 from psgdsim.base.grouping import group_pairs
+from psgdsim.base.io.file_list import DamagedFile
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import logger
 from psgdsim.report.compare import plans
@@ -234,7 +235,11 @@ def _load_sweep_runs(sweep: StoredSweep, warnings: list[str]) -> Iterator[tuple[
             continue
         try:
             result = load_run(path)
+        except DamagedFile:
+            raise
         except PsgdsimError:
+            if status == "completed" and (path / RECORD_FILE).exists():
+                raise DamagedFile(path / "summary.json", "no such file") from None
             counts[f"failed: {error}".partition("\n")[0] if status == "failed" else "are missing"] += 1
             continue
         is_as_listed = status == "failed" and (result.folder / RECORD_FILE).exists()  # it has not been resumed since

@@ -8,9 +8,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol, runtime_checkable
 
+from psgdsim.base.io.file_list import checked, read_list
 from psgdsim.report.compare.differences import swept_settings
 from psgdsim.report.large_models import probe_warnings
-from psgdsim.runs.results import write_text
+from psgdsim.runs.results import write_listed
 from psgdsim.runs.sweeps import StoredSweep
 
 ANSWER_FILE: Final = "plan.txt"
@@ -53,7 +54,7 @@ class PlanListing(NamedTuple):
 
     def write(self, folder: Path) -> None:
         """Write the listing to the plan's folder."""
-        write_text(folder / LISTING_FILE, json.dumps(self._asdict(), indent=2) + "\n")
+        write_listed(folder / LISTING_FILE, json.dumps(self._asdict(), indent=2) + "\n")
 
 
 @runtime_checkable
@@ -70,7 +71,7 @@ def read_listing(folder: str | os.PathLike[str]) -> PlanListing | None:
     if isinstance(folder, HasListing):
         return folder.listing
     try:
-        data = json.loads(Path(folder, LISTING_FILE).read_text(encoding="utf-8"))
+        data = json.loads(checked(Path(folder, LISTING_FILE)).read_text(encoding="utf-8"))
         return PlanListing(*(data[name] for name in PlanListing._fields))
     except (OSError, ValueError, LookupError, TypeError):
         return None
@@ -83,7 +84,7 @@ def single_plan_listing(folders: Sequence[str | os.PathLike[str]]) -> PlanListin
 
 def is_plan(folder: Path) -> bool:
     """Whether a sweep's folder belongs to a plan."""
-    return (folder / ANSWER_FILE).exists()
+    return (folder / ANSWER_FILE).exists() or ANSWER_FILE in read_list(folder)
 
 
 def counted_runs(plan: StoredSweep, runs: Iterable[Path]) -> list[Path]:

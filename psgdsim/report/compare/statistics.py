@@ -9,6 +9,7 @@ from statistics import fmean, stdev
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.file_list import suppress_unless_damaged
 from psgdsim.core.privacy import EPSILON_COLUMN
 from psgdsim.report.metrics import Quantity, is_minimised, metric_over, rows_per_second, worker_seconds
 from psgdsim.runs.results import StoredRun
@@ -121,10 +122,9 @@ def cost_to_target(target: float, x: Quantity, metric: str = "test_accuracy") ->
 
 def model_throughput(result: StoredRun) -> float:
     """Return one model's throughput [samples/s]; NaN if no time passed or the run did not record its samples."""
-    try:
+    with suppress_unless_damaged():
         return rows_per_second(result, all_models=False)
-    except PsgdsimError:
-        return math.nan
+    return math.nan
 
 
 def summary_number(result: StoredRun, key: str) -> float:

@@ -6,12 +6,12 @@ import itertools
 import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.file_list import suppress_unless_damaged
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
@@ -274,7 +274,7 @@ def _scaling_measures(runs: Sequence[groups.LabelledRun]) -> dict[str, Measure]:
     has_models = any(num_models(run.result) > 1 for run in runs)
     measures: dict[str, Measure] = {MODELS: num_models} if has_models else {}
     if len({run.result.summary[groups.WORLD_SIZE] for run in runs}) > 1 or added_baselines(run.result for run in runs):
-        with suppress(PsgdsimError):
+        with suppress_unless_damaged():
             units = baselines_by_mode(runs)
             measures["speed-up"] = speedup_measure(units)
             if has_models:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.file_list import checked, suppress_unless_damaged
 from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,
     COMPUTE_LESS,
@@ -36,7 +37,7 @@ _limits: dict[tuple[Path, int, int], tuple[str, Bound] | None] = {}
 
 def main_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
     """Return the goal of the advice and the main bottleneck, from a run's critical path or else from its totals."""
-    with suppress(PsgdsimError, OSError):
+    with suppress(OSError), suppress_unless_damaged():
         return _traced_bottleneck(run)
     largest = max(_estimate_bottlenecks(run), key=lambda bound: bound.part)
     goal = largest.advice
@@ -51,7 +52,7 @@ def _goal_advice(run: StoredRun, goal: str) -> str:
 
 def _traced_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
     """Return the critical path's bottleneck, cached. Reuses the tables of `run`, which are slow to read."""
-    key = run.folder.absolute(), (run.folder / TRACE_FILE).stat().st_mtime_ns, run.summary["steps"]
+    key = run.folder.absolute(), checked(run.folder / TRACE_FILE).stat().st_mtime_ns, run.summary["steps"]
     with suppress(KeyError):
         return _limits[key]
     if len(_limits) >= MAX_CACHED:

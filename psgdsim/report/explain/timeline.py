@@ -11,6 +11,7 @@ import msgspec
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import write_atomically
+from psgdsim.base.io.file_list import DamagedFile, checked, rewriting
 from psgdsim.core.delay_causes import FREEZE
 from psgdsim.core.trace import Outcome, TraceEvent
 from psgdsim.runs.chrome_trace import EVENT_KINDS
@@ -69,11 +70,11 @@ def read_timeline(folder: Path) -> StoredTimeline:
         PsgdsimError: the timeline is missing or damaged.
     """
     try:
-        timeline = msgspec.json.decode((folder / TRACE_FILE).read_bytes(), type=_TraceDocument)
+        timeline = msgspec.json.decode(checked(folder / TRACE_FILE).read_bytes(), type=_TraceDocument)
     except OSError as error:
         raise PsgdsimError(f"{folder / TRACE_FILE}: cannot be read: {error.strerror}") from None
-    except msgspec.MsgspecError as error:
-        raise PsgdsimError(f"{folder / TRACE_FILE}: not a timeline of psgdsim: {error}") from None
+    except (msgspec.MsgspecError, UnicodeError) as error:
+        raise DamagedFile(folder / TRACE_FILE, f"not a timeline of psgdsim: {error}") from None
     rows = (row for row in timeline.traceEvents if row.cat)
     events = ((row.pid, _trace_event(row)) for row in rows)
     end = timeline.otherData.get("complete_until_ns")
@@ -121,4 +122,5 @@ def mark_critical_path(folder: Path, spans: Iterable[tuple[int, int, str]]) -> N
     ]
     text = (folder / TRACE_FILE).read_bytes().partition(_MARKS_PREFIX)[0].removesuffix(_END)
     marks = b"".join(f", {json.dumps(row)}".encode() for row in rows)
-    write_atomically(folder / TRACE_FILE, lambda file: file.write(text + _MARKS_PREFIX + marks + _END))
+    with rewriting(folder / TRACE_FILE) as path:
+        write_atomically(path, lambda file: file.write(text + _MARKS_PREFIX + marks + _END))

@@ -14,6 +14,7 @@ from statistics import fmean, median
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psgdsim.base.errors import format_count
+from psgdsim.base.io.file_list import rewriting
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.output.text_tables import VerbatimText
@@ -25,7 +26,7 @@ from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.prediction import plot_prediction
 from psgdsim.report.results import SweepResult
 from psgdsim.report.units import number_text
-from psgdsim.runs.results import StoredRun, write_text
+from psgdsim.runs.results import StoredRun, write_listed
 from psgdsim.runs.results.summary import replace_nonfinite
 from psgdsim.runs.sweeps import outcome
 from psgdsim.runs.sweeps.table import added_baselines
@@ -185,10 +186,11 @@ class CurveComparison(DisplayableResult):
         csv.writer(text, lineterminator="\n").writerows(
             [CurvePoint._fields, *replace_nonfinite([self.baseline, *self.points])]
         )
-        write_text(self.folder / ERRORS_FILE, text.getvalue())
+        write_listed(self.folder / ERRORS_FILE, text.getvalue())
         if self._curves_by_method("simulated_speedup"):
             canvas = FigureCanvasAgg(Figure(layout="constrained"))  # pyplot would show it in a notebook
-            save_plot(self._draw(canvas.figure), self.folder / PLOT_FILE)
+            with rewriting(self.folder / PLOT_FILE) as file:
+                save_plot(self._draw(canvas.figure), file)
 
     def _display_blocks(self) -> Iterator[DisplayBlock]:
         head = ("method", "workers", "simulated step", "measured step", "error", "measured speed-up")

@@ -14,19 +14,20 @@ from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.report.fidelity.calibration import calibrate_hosts
 from psgdsim.report.fidelity.cluster import GUESS_PREFIX, MeasuredCluster, measure_cluster
-from psgdsim.report.fidelity.curve_errors import CurveComparison
+from psgdsim.report.fidelity.curve_errors import ERRORS_FILE, PLOT_FILE, CurveComparison
 from psgdsim.report.results import SweepResult
 from psgdsim.runs import preflight
 from psgdsim.runs.console import console
 from psgdsim.runs.importing import require_importable
-from psgdsim.runs.results import write_text
+from psgdsim.runs.results import write_listed, write_text
+from psgdsim.runs.results.claim import claim_folder
 from psgdsim.runs.results.identity import compute_identity
 from psgdsim.runs.results.progress import CALIBRATIONS
 from psgdsim.runs.sweeps import baseline, outcome
 from psgdsim.runs.sweeps.arguments import Settings, parse_axes
 from psgdsim.runs.sweeps.executors import use_executor
 from psgdsim.runs.sweeps.plan import ScenarioSource, SweepJob, job_from_settings, mode_in_key, name_jobs, plan
-from psgdsim.runs.sweeps.run import lock_folder, sweep_session
+from psgdsim.runs.sweeps.run import sweep_session
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks, ranks_fit
@@ -103,7 +104,7 @@ def compare_curves(
         measurable = _jobs_that_fit(whole, wanted, machines)
         folder = Path("runs", f"{file_stem(wanted[0].resolved.name)}-fidelity") if out is None else Path(out)
         log_progress(f"results go to {folder}; after an interruption, the same command continues")
-        with lock_folder(folder):
+        with claim_folder(folder, [ERRORS_FILE, PLOT_FILE]):
             calibrations = _CalibrationCache(whole, machines, folder, measurable)
             simulated = _run_sweep(calibrations, wanted, folder / "sim", None)
             real = _run_sweep(calibrations, measurable, folder / "real", machines)
@@ -215,9 +216,12 @@ def _run_sweep(
     jobs = list(name_jobs([make_job(job.settings) for job in wanted]))
     log_progress(f"{'simulating' if hosts is None else 'measuring'} {len(jobs)} runs: {folder}")
     # One real run at a time takes the first machines, as its simulation does.
-    with use_executor("local") as executor, sweep_session(folder, mode, executor, 1 if hosts else None, hosts) as run:
+    with (
+        use_executor("local") as executor,
+        sweep_session(folder, mode, executor, 1 if hosts else None, hosts, own_files=[CALIBRATIONS]) as run,
+    ):
         ended = run(jobs)
-        write_text(folder / CALIBRATIONS, "".join(f"{file.name}\n" for file in calibrations.files))
+        write_listed(folder / CALIBRATIONS, "".join(f"{file.name}\n" for file in calibrations.files))
         result = SweepResult(folder)
         baseline.run_baselines(make_job, ended, result, run)
     return result

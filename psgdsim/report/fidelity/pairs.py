@@ -17,11 +17,16 @@ import numpy as np
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.output.log import logger
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.real.launchers.launch import ensure_fork_server
 from psgdsim.report.compare.statistics import cost_to_target, model_throughput
+from psgdsim.runs.preflight import require_unused
 from psgdsim.runs.results import StoredRun
+from psgdsim.runs.results.claim import claim_folder
+from psgdsim.runs.results.recovery import holds_run
 from psgdsim.runs.run import run
+from psgdsim.runs.sweeps import outdated
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
 from psgdsim.scenario.script import refuse_script
@@ -107,7 +112,7 @@ def compare(
             with hosts.
         overrides: changes of settings.
         hosts: a file with the machines of the real runs.
-        out: a folder in which the runs are kept, as `sim`, `real-1`, ...
+        out: a folder in which the runs are kept, as `sim`, `real-1`, ...; earlier ones move to `outdated/` in it.
         announce: called with messages for the user.
 
     Raises:
@@ -121,7 +126,7 @@ def compare(
     changes = [f"real.emulate={emulation}", *(f"{key}=null" for key in NULL_IN_REAL_MODE)]
     if original.trace == "off":
         changes.append("trace=steps")
-    with folder_for(out) as folder, ensure_fork_server():
+    with folder_for(out) as folder, claim_for_pairs(folder, repeat), ensure_fork_server():
         simulated = run(original, quiet=True, out=folder / "sim", overrides=changes)
         resolved = scenario.load(simulated.folder / "scenario.yaml")  # a measured compute time is measured once
         real = [
@@ -129,6 +134,20 @@ def compare(
             for i in range(repeat)
         ]
         return pair(simulated, real)
+
+
+@contextlib.contextmanager
+def claim_for_pairs(folder: Path, repeat: int, own_files: Sequence[str] = ()) -> Iterator[None]:
+    """Claim the folder of a comparison, and move earlier runs aside: a machine's speed may have changed since."""
+    with claim_folder(folder, own_files):
+        earlier = [run for run in (folder / "sim", *folder.glob("real-[0-9]*")) if holds_run(run)]
+        for name in ("sim", *(f"real-{i + 1}" for i in range(repeat))):
+            if folder / name not in earlier:
+                require_unused(folder / name)
+        if earlier:
+            outdated.move_aside(earlier, folder / outdated.FOLDER)
+            logger.info(f"{folder}: measuring again; the earlier runs are in {folder / outdated.FOLDER}")
+        yield
 
 
 @contextlib.contextmanager

@@ -11,9 +11,9 @@ from psgdsim.base.system.limits import num_cores
 from psgdsim.real.launchers.launch import ensure_fork_server
 from psgdsim.report.explain import what_if
 from psgdsim.report.fidelity.calibration import calibrate
-from psgdsim.report.fidelity.pairs import Comparison, Emulation, Quantity, compare, folder_for, pair
+from psgdsim.report.fidelity.pairs import Comparison, Emulation, Quantity, claim_for_pairs, compare, folder_for, pair
 from psgdsim.runs.emulation.kernel_links import MTU
-from psgdsim.runs.results import write_text
+from psgdsim.runs.results import write_listed
 from psgdsim.runs.run import run
 
 STRATEGIES: Final[dict[str, dict[str, Any]]] = {
@@ -118,13 +118,18 @@ def compare_cells(
 def _compare_cell(cell: Cell, emulate: Emulation, repeat: int, folder: Path) -> Comparison:
     if cell.network != "loopback":
         return compare(cell.scenario(emulate), emulate=emulate, repeat=repeat, out=folder)
+    with claim_for_pairs(folder, repeat, ["machine.yaml"]):
+        return _compare_on_loopback(cell, repeat, folder)
+
+
+def _compare_on_loopback(cell: Cell, repeat: int, folder: Path) -> Comparison:
     # A machine's speed drifts, so calibrations and runs alternate, and the median of each is used.
     calibrations, real = [], []
     for turn in range(repeat):
         calibrations.append(calibrate(cell.scenario()))
         real.append(run(cell.scenario(), mode="real", quiet=True, out=folder / f"real-{turn + 1}"))
     calibrations.sort(key=lambda calibration: calibration.batch.median)
-    write_text(folder / "machine.yaml", str(calibrations[repeat // 2]))
+    write_listed(folder / "machine.yaml", str(calibrations[repeat // 2]))
     return pair(run(cell.scenario() | {"include": str(folder / "machine.yaml")}, quiet=True, out=folder / "sim"), real)
 
 

@@ -6,7 +6,6 @@ import html
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from threading import Lock
@@ -14,6 +13,7 @@ from typing import Final
 from urllib.parse import quote
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.file_list import DamagedFile, suppress_unless_damaged
 from psgdsim.base.units import time_left_text, time_text
 from psgdsim.report.compare.groups import SeedGroup, group_runs, read_runs
 from psgdsim.report.html import index, sections
@@ -76,6 +76,8 @@ class DashboardPages:
         for name, place in places.items():
             try:
                 curves += self._load_seed_groups(name.rpartition("/")[2] if is_one_folder else name, place)
+            except DamagedFile:
+                raise
             except PsgdsimError:
                 empty.append(name)
         content = ["<nav><a href='/'>All runs</a></nav><h1>Overlay</h1>"]
@@ -106,7 +108,7 @@ class DashboardPages:
         if now.status == "running" and not index.is_sweep(place):
             content += sections.run_sections(self._live.open(place))
         else:
-            with suppress(PsgdsimError):  # a sweep of which no run has completed
+            with suppress_unless_damaged():  # a sweep of which no run has completed
                 content.append(_cached_report(place, now.changed))
         if index.is_sweep(place):
             runs = index.sweep_run_folders(place)

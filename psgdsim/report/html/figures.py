@@ -5,11 +5,10 @@ from __future__ import annotations
 import math
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.grouping import group_pairs
+from psgdsim.base.io.file_list import suppress_unless_damaged
 from psgdsim.base.lazy import np
 from psgdsim.core.columns import STEP_COLUMNS, Activity
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
@@ -83,7 +82,7 @@ def run_plots(run: StoredRun) -> Iterator[ReportPlot]:
     yield ReportPlot("Loss", _loss_figure(run))
     for metric in _extra_metrics([run]):
         if metric.endswith(STATISTIC_SUFFIXES[1]):
-            with suppress(PsgdsimError):  # an active run may not have written them yet
+            with suppress_unless_damaged():  # an active run may not have written them yet
                 name = metric.removesuffix(STATISTIC_SUFFIXES[1])
                 yield ReportPlot(
                     f"{escape_markup(keys_in_words(name).capitalize())} of each worker", _workers_figure(run, name)
@@ -270,7 +269,7 @@ def speedup_plots(runs: Sequence[LabelledRun], among: Sequence[LabelledRun]) -> 
 def _speedup_curves(runs: Sequence[LabelledRun]) -> dict[str, dict[int, Interval]]:
     """Return the speed-up of each setting over the number of ranks; empty without a baseline."""
     sizes = {run.result.summary["world_size"] for run in runs}
-    with suppress(PsgdsimError):  # the baseline is missing, has failed, or has not run yet
+    with suppress_unless_damaged():  # the baseline is missing, has failed, or has not run yet
         return series.speedup_curves(runs) if len(sizes) > 1 else {}
     return {}
 

@@ -11,13 +11,13 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, format_count
 from psgdsim.base.grouping import group_pairs
+from psgdsim.base.io import file_list
 from psgdsim.report.compare.differences import differing_settings
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.runs.results import load_run
-from psgdsim.runs.results.liveness import is_alive
+from psgdsim.runs.results.claim import is_claimed
 from psgdsim.runs.results.time_left import completed_fraction, is_paused
 from psgdsim.runs.sweeps import load_sweep
-from psgdsim.runs.sweeps.run import LOCK_FILE
 from psgdsim.runs.sweeps.table import TABLE_FILE, num_planned
 
 MAX_DEPTH: Final = 4
@@ -82,11 +82,16 @@ def _walk_folders(folder: Path, prefix: str, depth: int) -> Iterator[tuple[str, 
 
 def is_sweep(folder: Path) -> bool:
     """Whether a folder holds a sweep."""
-    return (folder / TABLE_FILE).is_file()
+    return _has_file(folder, TABLE_FILE)
 
 
 def _is_run(folder: Path) -> bool:
-    return any((folder / name).is_file() for name in _SUMMARY_FILES)
+    return any(_has_file(folder, name) for name in _SUMMARY_FILES)
+
+
+def _has_file(folder: Path, name: str) -> bool:
+    """Whether a folder has a file, or has lost it and is to be shown as damaged."""
+    return (folder / name).is_file() or name in file_list.read_list(folder)
 
 
 def read_progress(folder: Path) -> FolderProgress:
@@ -94,7 +99,8 @@ def read_progress(folder: Path) -> FolderProgress:
     try:
         if is_sweep(folder):
             return _sweep_progress(folder)
-        file = next(folder / name for name in _SUMMARY_FILES if (folder / name).is_file())
+        summary_file = file_list.checked(folder / _SUMMARY_FILES[0])
+        file = summary_file if summary_file.is_file() else folder / _SUMMARY_FILES[1]
         changed = file.stat().st_mtime
         read = _finished_run_progress if file.name == _SUMMARY_FILES[0] else _run_progress
         return read(folder, changed)
@@ -160,7 +166,7 @@ def _sweep_progress(folder: Path) -> FolderProgress:
     left = None
     if num_ended == num:
         status, detail = ("failed", f"{num_failed} of {num} runs") if num_failed else ("completed", "")
-    elif is_alive(folder / LOCK_FILE):
+    elif is_claimed(folder):
         status, detail = "running", f"{num_ended} of {num} runs" + (f" ({num_failed} failed)" if num_failed else "")
         left = float(seconds.mean()) * (num - done) / max(1, len(running)) if len(seconds) else None
     else:

@@ -14,6 +14,7 @@ from psgdsim.report.html import scripts, sections
 from psgdsim.report.html.question import ReportOptions
 from psgdsim.report.html.style import STYLE
 from psgdsim.runs.results import write_text
+from psgdsim.runs.results.outputs import SIGNATURE, check_output
 from psgdsim.scenario.keywords import explains_keywords
 
 
@@ -45,6 +46,7 @@ def save_report(
     Raises:
         PsgdsimError: there is no run that completed.
     """
+    check_output(out)
     question = ReportOptions(*resolve_options(folders, (target, metric, best_of, by)))
     text, page = page_text(source_folders(folders), question, title), Path(out)
     with explain_os_error(f"{page}: cannot be written"):
@@ -67,7 +69,8 @@ def html_document(heading: str, content: Iterable[str], head: str) -> str:
     """Return a page with the HTML of `content` and the scripts in `head`; the heading is plain text."""
     parts = [
         "<!doctype html>",
-        f'<html lang="en"><head><meta charset="utf-8"><title>{html.escape(heading)}</title>',
+        f'<html lang="en"><head><meta charset="utf-8"><meta name="generator" content="{SIGNATURE}">',
+        f"<title>{html.escape(heading)}</title>",
         '<meta name="viewport" content="width=device-width, initial-scale=1">',
         f"<style>{STYLE}</style>{head}</head><body>",
         *content,

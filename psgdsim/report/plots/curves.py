@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.grouping import group_pairs
+from psgdsim.base.io.file_list import checked
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import setting_advice
 from psgdsim.base.units import time_text
@@ -24,6 +25,7 @@ from psgdsim.report.plots.text import collapse_ranges, escape_label, keys_in_wor
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
 from psgdsim.report.units import axis_time_unit
 from psgdsim.runs.results.provenance import provenance_warnings
+from psgdsim.runs.results.read import reading
 from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS
 
 if TYPE_CHECKING:
@@ -242,7 +244,8 @@ def plot_timeline(
     """
     axes = new_axes(ax)
     try:
-        trace = json.loads((result.folder / "trace.json").read_text(encoding="utf-8"))
+        with reading(checked(result.folder / "trace.json")) as path:
+            trace = json.loads(path.read_bytes())
     except FileNotFoundError:
         raise PsgdsimError(f"{result.folder}: no trace.json; expected a run that has ended") from None
     events = trace["traceEvents"]

@@ -25,6 +25,7 @@ from psgdsim.report.plots.targets import default_over, plot_target, time_to_targ
 from psgdsim.report.plots.utilisation import plot_utilisation
 from psgdsim.report.plots.workers import plot_workers
 from psgdsim.runs.results import StoredRun, write_text
+from psgdsim.runs.results.outputs import check_output
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -85,6 +86,7 @@ def write_numbers(
 ) -> None:
     """Write the plotted numbers as CSV: one row per point, with the curve, the panel and the tuned values."""
     assert kind.numbers is not None
+    check_output(file)
     rows = []
     omitted = [*tuned, *within, *(mode_specific_keys(request.runs) if kind is KINDS["speedup"] else ())]
     for part in parts.values():

@@ -14,7 +14,9 @@ params.npz      the final parameters, by name
 personal.npz    the clients' final local parameters and `worker.state`
 meaning.json    the names of classes and clients, the scales of a table, and the privacy spent
 sites.json      what the sites have agreed on, with `data.sites`
+network.json    the network, if the user's code has built it
 log.txt         the messages of the run
+psgdsim-files.json the size and the checksum of each of these files
 live/           partial results while the run is active
 
 During a run, `live` appends partial results. At the end, `summary` condenses the driver's outcome, and `write_outcome`
@@ -33,6 +35,7 @@ from typing import Any
 from psgdsim.base.arrays import trees
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.io.csv_files import rows_to_csv, write_table
+from psgdsim.base.io.file_list import rewriting
 from psgdsim.base.io.model_metadata import METADATA_FILE as MEANING
 from psgdsim.base.io.model_metadata import ModelMetadata, TrainingStage
 from psgdsim.base.io.row_series import chain_rows, sorted_table
@@ -41,7 +44,7 @@ from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.core.trace import LinkBin, LinkReport, Outcome, TraceEvent
 from psgdsim.core.views.rules import format_rank_list
 from psgdsim.runs.chrome_trace import chrome_trace, json_chunks
-from psgdsim.runs.results import personal
+from psgdsim.runs.results import network, personal
 from psgdsim.runs.results.read import StoredRun as StoredRun
 from psgdsim.runs.results.read import load_run as load_run
 from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, worker_rows
@@ -52,6 +55,12 @@ def write_text(path: Path, text: str) -> None:
     write_atomically(path, lambda file: file.write(text.encode("utf-8")))
 
 
+def write_listed(path: Path, text: str) -> None:
+    """Write a text file atomically, and enter it into its folder's list of files."""
+    with rewriting(path):
+        write_text(path, text)
+
+
 def write_outcome(
     folder: Path,
     summary: dict[str, Any],
@@ -59,6 +68,7 @@ def write_outcome(
     log: Iterable[str],
     on_written: Callable[[str], None] = lambda _: None,
     meaning: ModelMetadata | None = None,
+    network_json: str | None = None,
 ) -> dict[str, OSError]:
     """Write all results except `scenario.yaml`: small, valuable files first and `summary.json` last.
 
@@ -70,12 +80,13 @@ def write_outcome(
         log: the lines of `log.txt`.
         on_written: called with the name of each completed file.
         meaning: the model's metadata before the run.
+        network_json: the content of `network.json`, if the run needs that file.
 
     Returns:
         The error for each file that could not be written, by file name.
     """
     missing: dict[str, OSError] = {}
-    for name, write in _file_writers(summary, outcome, log, meaning or ModelMetadata()).items():
+    for name, write in _file_writers(summary, outcome, log, meaning or ModelMetadata(), network_json).items():
         try:
             write(folder / name)
         except OSError as error:
@@ -94,7 +105,7 @@ def write_outcome(
 
 
 def _file_writers(
-    summary: dict[str, Any], outcome: Outcome, log: Iterable[str], before: ModelMetadata
+    summary: dict[str, Any], outcome: Outcome, log: Iterable[str], before: ModelMetadata, network_json: str | None
 ) -> dict[str, Callable[[Path], None]]:
     """Return a writer for each file except the summary, in writing order."""
 
@@ -132,6 +143,7 @@ def _file_writers(
         "links.csv": lambda path: write_text(path, rows_to_csv(LinkReport._fields, outcome.links)),
         "steps.csv": write_steps,
         "link_series.csv": lambda path: write_text(path, rows_to_csv(LinkBin._fields, outcome.link_bins)),
+        **({network.FILE: partial(write_text, text=network_json)} if network_json else {}),
         "trace.json": write_timeline,
         "log.txt": write_log,
     }

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io import file_list
 from psgdsim.base.io.files import read_json_object
 from psgdsim.base.system import files
 from psgdsim.runs.results import identity
@@ -35,12 +36,13 @@ SETTINGS_FILES: Final = (SCENARIO, AS_WRITTEN, identity.FILE)
 """An attempt's settings files; `scenario.yaml` marks an attempt, so is written last and removed first."""
 
 RESULT_FILES: Final = (
-    *(SUMMARY, "live", "steps.csv", "evals.csv", "worker_evals.csv", "links.csv", "link_series.csv", "trace.json"),
+    *(file_list.FILE, SUMMARY, "live"),
+    *("steps.csv", "evals.csv", "worker_evals.csv", "links.csv", "link_series.csv", "trace.json", "network.json"),
     *("params.npz", "personal.npz", "meaning.json", *SETTINGS_FILES, "log.txt", "output", "record", "sweep.json"),
 )
 """The files that one attempt writes. Other files in a run folder may belong to the user and are left alone.
 
-The summary and `live/` are moved out first and moved back last, so a reader never finds a run that lacks files.
+The list, the summary and `live/` are moved out first and back last, so a reader never finds a run that lacks files.
 """
 
 _BACKUP_MARKER: Final = ".psgdsim"

@@ -58,7 +58,7 @@ class _StoredNetwork(msgspec.Struct):
             lambda host, is_upload: route(host, _RELAY) if is_upload else route(_RELAY, host),
             self.switches,
             host_of=self.host_of.__getitem__,
-            between_hosts=self.between_hosts and self.between_hosts.topology(),
+            between_hosts=None if self.between_hosts is None else self.between_hosts.topology(),
             relay_host=self.relay_host,
         )
 
@@ -93,7 +93,7 @@ def _store(topology: Topology, num_ranks: int, rank_pairs: Collection[tuple[int,
         topology.relay_host,
         host_of,
         [(src, dst, tuple(map(int, route_between_hosts(topology, src, dst)))) for src, dst in both_ways],
-        topology.between_hosts and _store(topology.between_hosts, num_ranks, ()),
+        None if topology.between_hosts is None else _store(topology.between_hosts, num_ranks, ()),
     )
 
 

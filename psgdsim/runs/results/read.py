@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import os
+import zipfile
+import zlib
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -15,6 +18,7 @@ from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
+from psgdsim.base.io.file_list import DamagedFile, check_files, checked, read_list, suppress_unless_damaged
 from psgdsim.base.lazy import np
 from psgdsim.base.output.log import warn
 from psgdsim.base.output.wording import cli_or_python
@@ -22,6 +26,7 @@ from psgdsim.base.types import WORKER_STATE, PersonalParams
 from psgdsim.runs.results import backup, best, personal
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.liveness import is_alive
+from psgdsim.runs.results.table_checks import check_table
 from psgdsim.scenario.stored import has_personal_models
 
 if TYPE_CHECKING:
@@ -91,7 +96,7 @@ class StoredRun:
 
     @cached_property
     def scenario(self) -> Scenario:
-        """The scenario that ran, with all defaults, as accepted by `psgdsim.run`. Imports the run's plugins."""
+        """The scenario that ran, with all defaults, as accepted by `psgdsim.run`. Needs plugins, as `module` does."""
         from psgdsim.runs.results.trained import requested_scenario
 
         return requested_scenario(self.folder, self._objects)
@@ -128,7 +133,7 @@ class StoredRun:
         """The final parameters by name; with several models, the names are `model0/...`, `model1/...`."""
         self._warn_if_resumed("params.npz")
         try:
-            with np.load(self.folder / "params.npz", allow_pickle=False) as archive:
+            with reading(checked(self.folder / "params.npz")) as path, np.load(path, allow_pickle=False) as archive:
                 return {name: trees.from_storable(array) for name, array in archive.items()}
         except FileNotFoundError:
             raise self._missing_file_error("params.npz") from None
@@ -220,13 +225,15 @@ class StoredRun:
 
     @cached_property
     def _personal_params(self) -> PersonalParams:
-        return personal.read(self.folder / personal.FILE)
+        with reading(checked(self.folder / personal.FILE)) as path:
+            return personal.read(path)
 
     def module(self, *, model: Model | None = None, data: Data | None = None, client: int | str | None = None) -> Any:
         """Return the trained PyTorch module, in eval mode; each call builds a new module.
 
         The module includes frozen parameters and the running means used in evaluation. As for `save_model`, the run's
-        data, plugins and initial weights must be where the scenario says.
+        data, plugins and initial weights must be where the scenario says. A plugin is imported only if you have run it
+        before; import any other yourself.
 
         Args:
             model: the model object passed to the run, if the object cannot be imported and this result is from
@@ -270,15 +277,23 @@ class StoredRun:
         """Read the final table, or else the partial one in `live/`."""
         self._warn_if_resumed(name)
         for _ in range(2):  # the run may end meanwhile
-            if (self.folder / name).exists():
-                return read_table(self.folder / name)
+            with suppress(FileNotFoundError):
+                return self._read_final_table(name)
             try:
-                table = read_table(self.folder / "live" / name, is_growing=True)
+                with reading(self.folder / "live" / name) as path:
+                    table = read_table(path, is_growing=True)
             except FileNotFoundError:
                 continue
             order = np.lexsort([table[key] for key in ("worker", "model", "rank", "step") if key in table])
             return {key: column[order] for key, column in table.items()}
         raise self._missing_file_error(name)
+
+    def _read_final_table(self, name: str) -> dict[str, np.ndarray]:
+        with reading(checked(self.folder / name)) as path:
+            table = read_table(path)
+        if name not in read_list(self.folder):
+            check_table(path, table, backup.read_summary(self.folder))
+        return table
 
     def _warn_if_resumed(self, name: str) -> None:
         """Warn that a file is newer than `summary`, which is never reloaded."""
@@ -302,6 +317,19 @@ class StoredRun:
         return MissingFile(f"{self.folder / name}: no such file: {reasons.get(status, f'the run has {status}')}")
 
 
+@contextmanager
+def reading(path: Path) -> Iterator[Path]:
+    """Raise `DamagedFile` if a block cannot parse a file; the caller decides what a missing file means."""
+    try:
+        yield path
+    except (FileNotFoundError, NotADirectoryError):
+        raise
+    except OSError as error:
+        raise DamagedFile(path, f"cannot be read: {error.strerror}") from None
+    except (ValueError, EOFError, csv.Error, zipfile.BadZipFile, zlib.error) as error:
+        raise DamagedFile(path, f"damaged, or saved by another program: {error}") from None
+
+
 def merge_user_objects(run: object, model: Model | None, data: Data | None) -> UserObjects:
     """Return the model and data objects of a call; a `StoredRun` supplies its objects as defaults."""
     from psgdsim.scenario.reading.objects import wrap_objects
@@ -317,22 +345,27 @@ def load_run(folder: str | os.PathLike[str]) -> StoredRun:
         folder: the run folder.
 
     Raises:
-        PsgdsimError: the folder contains no run.
+        PsgdsimError: the folder contains no run, or a file is damaged. Large files are checked when they are read.
     """
-    path, damage = Path(folder), ""
+    path, damage = Path(folder), None
+    listed = read_list(path)
+    check_files(path, filter(_is_read_at_once, listed), listed)
     for name in ("summary.json", "live/status.json") * 3:  # the run may end meanwhile, or be writing its status
         try:
-            summary = json.loads((path / name).read_text(encoding="utf-8"))
+            summary = _read_summary(path / name)
         except (FileNotFoundError, NotADirectoryError):
             continue
-        except ValueError as error:
-            damage = f"{path / name}: not valid JSON: {error}"
+        except DamagedFile as error:
+            damage = error
             continue
         if summary.get("status") == "running" and not is_alive(path / name):
             if name != "summary.json" and (path / "summary.json").exists():  # it has just ended
                 continue
             summary["status"] = "killed"
         return StoredRun(path, summary if name == "summary.json" else _PartialSummary(summary))
+    if damage is not None:
+        raise damage
+    checked(path / "sweep.csv")
     one_run = cli_or_python("its runs", "its runs, such as psgdsim.load_sweep(folder).runs[0]")
     sweep_hint = f"; it is a sweep: name one of {one_run}, or repeat the sweep to continue it"
     hint = sweep_hint if any((path / subfolder / "sweep.csv").exists() for subfolder in ("", "real")) else ""
@@ -340,11 +373,24 @@ def load_run(folder: str | os.PathLike[str]) -> StoredRun:
         hint = (
             f"; if a run was killed as it started, {cli_or_python('`psgdsim resume`', 'psgdsim.resume')} continues it"
         )
-    raise PsgdsimError(damage or f"{path}: no run here: expected a folder with summary.json{hint}")
+    raise PsgdsimError(f"{path}: no run here: expected a folder with summary.json{hint}")
+
+
+def _is_read_at_once(name: str) -> bool:
+    """Whether a file describes the run, so that any reader may need it, and is small."""
+    return name.endswith((".json", ".yaml")) and name != "trace.json"
+
+
+def _read_summary(path: Path) -> dict[str, Any]:
+    with reading(path):
+        summary = json.loads(path.read_bytes())
+        if not isinstance(summary, dict) or "status" not in summary:
+            raise ValueError("expected the summary of a run")
+    return summary
 
 
 def load_existing_runs(folders: Iterable[Path]) -> Iterator[StoredRun]:
     """Open the runs in some folders, and skip the folders that have no results."""
     for folder in folders:
-        with suppress(PsgdsimError):
+        with suppress_unless_damaged():
             yield load_run(folder)

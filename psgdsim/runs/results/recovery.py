@@ -8,9 +8,11 @@ from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import leftover_temp_files
+from psgdsim.base.io.file_list import DamagedFile
 from psgdsim.base.output.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.runs.results import backup, liveness
+from psgdsim.runs.results.claim import LOCK_FILE
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.read import StoredRun, load_run
 from psgdsim.scenario.stored import scenario_data
@@ -31,6 +33,7 @@ def reopen_run(folder: Path) -> StoredRun:
         if (checkpoint := scenario_data(folder).get("checkpoint")) is not None:
             suspects = run_checkpoints.saved_steps(folder)
             run_checkpoints.prune_intact(folder, run.summary["steps"], checkpoint["keep"], suspects)
+        remove_drafts(folder)
         shutil.rmtree(folder / "live")
     return run
 
@@ -39,6 +42,8 @@ def load_partial_run(folder: Path) -> StoredRun:
     """Open a run like `load_run`, even if the folder has only settings and no status."""
     try:
         return load_run(folder)
+    except DamagedFile:
+        raise
     except PsgdsimError:
         identity = read_identity(folder)
         if identity is None or (folder / backup.SUMMARY).exists() or not (folder / backup.SCENARIO).exists():
@@ -59,9 +64,14 @@ def _require_not_running(folder: Path) -> None:
         raise PsgdsimError(f"{folder}: the run is still running")
 
 
+def holds_run(folder: Path) -> bool:
+    """Whether a run has begun in a folder; the user may have a `scenario.yaml` or a `summary.json` too."""
+    return read_identity(folder) is not None or all((folder / name).exists() for name in (backup.SCENARIO, "steps.csv"))
+
+
 def is_unused(folder: Path) -> bool:
-    """Whether a folder is empty, apart from the files of a run killed before writing `scenario.yaml`."""
-    names = {path.name for path in set(folder.iterdir()).difference(_draft_files(folder))}
+    """Whether a folder is empty, apart from a claim and the files of a run killed before writing `scenario.yaml`."""
+    names = {path.name for path in set(folder.iterdir()).difference(_draft_files(folder))} - {LOCK_FILE}
     is_ours = names.issubset(backup.SETTINGS_FILES) and read_identity(folder) is not None
     return not names or (is_ours and backup.SCENARIO not in names)
 

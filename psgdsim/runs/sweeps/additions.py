@@ -7,9 +7,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.file_list import DamagedFile
 from psgdsim.runs.sweeps.plan import ScenarioSource, SweepJob, job_from_settings
 from psgdsim.runs.sweeps.result import load_sweep
-from psgdsim.runs.sweeps.table import SweepRecord, read_added, read_record
+from psgdsim.runs.sweeps.table import SweepRecord, read_added, read_record, read_records
 from psgdsim.scenario.sweep import standard_axes
 
 
@@ -41,6 +42,8 @@ def earlier_jobs(source: ScenarioSource, axes: Mapping[str, Sequence[str]], mode
 def _completed_records(folder: Path) -> list[SweepRecord]:
     try:
         names = load_sweep(folder).settings
+    except DamagedFile:  # the table is about to be written again
+        names = {record.folder.name: {} for record in read_records(folder)}
     except PsgdsimError:
         return []
     records = (read_record(folder / name) for name in names)

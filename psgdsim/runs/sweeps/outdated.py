@@ -31,10 +31,9 @@ def reuse_warning(runs: Sequence[StoredRun]) -> str:
     )
 
 
-def move_aside(runs: Iterable[StoredRun], folder: Path) -> None:
-    """Move runs to the sweep's `FOLDER`, one rename per run, so that an interruption leaves every run intact."""
-    archive = folder / FOLDER
+def move_aside(runs: Iterable[Path], archive: Path) -> None:
+    """Move runs into a subfolder, one rename per run, so that an interruption leaves every run intact."""
     archive.mkdir(exist_ok=True)
     taken = {path.name.lower() for path in archive.iterdir()}
     for run in runs:
-        run.folder.rename(archive / reserve_name(run.folder.name, taken))
+        run.rename(archive / reserve_name(run.name, taken))

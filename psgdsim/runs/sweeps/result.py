@@ -10,11 +10,20 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from psgdsim.base.io.file_list import checked
 from psgdsim.base.lazy import np
 from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.frames import read_frame
 from psgdsim.runs.sweeps.plan import Refused
-from psgdsim.runs.sweeps.table import RECORD_FILE, num_planned, read_columns, read_settings, read_text, text_columns
+from psgdsim.runs.sweeps.table import (
+    PLAN_FILE,
+    RECORD_FILE,
+    num_planned,
+    read_columns,
+    read_settings,
+    read_text,
+    text_columns,
+)
 from psgdsim.scenario.reading.objects import UserObjects
 
 if TYPE_CHECKING:
@@ -37,6 +46,7 @@ class StoredSweep:
     num_planned: int = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
+        checked(self.folder / PLAN_FILE)
         vars(self).update(_text=read_text(self.folder), num_planned=num_planned(self.folder))  # the class is frozen
 
     def __getstate__(self) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
@@ -14,16 +14,19 @@ from pathlib import Path
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, format_list
+from psgdsim.base.io.atomic import leftover_temp_files
 from psgdsim.base.output.log import warn
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.xla.plugins import has_accelerator_plugin
 from psgdsim.compat.sweeps import LegacySweepRun
 from psgdsim.data.sites.agreement import AGREEMENT_FILE
 from psgdsim.runs.results import backup, load_run
+from psgdsim.runs.results.claim import LOCK_FILE, is_claimed
 from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity, with_former_hashes
 from psgdsim.runs.results.read import load_existing_runs
+from psgdsim.runs.results.recovery import is_unused
 from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
-from psgdsim.runs.sweeps.table import RECORD_FILE, SweepRecord, read_records
+from psgdsim.runs.sweeps.table import SweepRecord, read_records
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.file_digests import file_hash, has_changed
 from psgdsim.scenario.non_defaults import non_default_settings
@@ -43,8 +46,8 @@ def match_finished_runs(
     Runs are matched by fingerprint, not by name. The device counts only if the jobs would compute on this machine
     (`is_local`): remote devices are not known in advance. The runs in `stale` match no job.
     """
-    _adopt_orphan_runs(folder, {job.key: job for job in planned})
     records = {record.folder.name: record for record in read_records(folder)}
+    records |= {record.folder.name: record for record in _adopt_orphan_runs(folder, planned, records)}
     by_key: dict[str, list[SweepRecord]] = {}
     for record in records.values():
         if record.error is None and record.folder not in stale and (record.folder / backup.SUMMARY).exists():
@@ -72,30 +75,35 @@ def changed_inputs(earlier: Sequence[SweepRecord], jobs: Sequence[SweepJob]) -> 
     return list(names)
 
 
-def _adopt_orphan_runs(folder: Path, jobs: Mapping[str, SweepJob]) -> None:
-    """Write the missing records of completed runs: the sweep was killed, or `resume` completed the runs."""
+def _adopt_orphan_runs(folder: Path, planned: Sequence[SweepJob], recorded: Container[str]) -> Iterator[SweepRecord]:
+    """Write and yield the missing records of completed runs: the sweep was killed, or `resume` completed the runs."""
+    jobs = {job.key: job for job in planned}
     for summary in folder.glob(f"*/{backup.SUMMARY}"):
         run = summary.parent
-        identity = None if (run / RECORD_FILE).exists() else read_identity(run)
+        identity = None if run.name in recorded else read_identity(run)
         if identity is not None and (job := jobs.get(identity.key)) is not None:
             with suppress(PsgdsimError):
                 if load_run(run).summary["status"] == "completed":
-                    SweepRecord(run, job.key, job.settings, None).write()
+                    record = SweepRecord(run, job.key, job.settings, None)
+                    record.write()
+                    yield record
 
 
 def _is_disposable(folder: Path, record: SweepRecord | None, keys: set[str]) -> bool:
     """Whether a folder holds only a failed or interrupted attempt at a job in `keys`, without a checkpoint."""
-    if not folder.is_dir() or any(
-        path.name not in backup.RESULT_FILES and path.name[0] != "." for path in folder.iterdir()
-    ):
+    if not folder.is_dir() or is_claimed(folder):
+        return False
+    paths = set(folder.iterdir()).difference(leftover_temp_files(folder))
+    if any(path.name not in (*backup.RESULT_FILES, LOCK_FILE) for path in paths):
         return False
     if record is not None:
         return record.error is not None and record.key in keys
     identity = read_identity(folder)
     try:
         status = load_run(folder).summary["status"]
-    except PsgdsimError:  # it had not begun
-        return not (folder / backup.SUMMARY).exists() and not (folder / "params.npz").exists()
+    except PsgdsimError:  # it had not begun, or the files are the user's
+        has_results = any((folder / name).exists() for name in (backup.SUMMARY, "params.npz"))
+        return is_unused(folder) or (identity is not None and not has_results)
     if status in ("completed", "running") or identity is None:
         return False
     return identity.key in keys or (identity.mode == "real" and replace(identity, mode=ON_HOSTS).key in keys)

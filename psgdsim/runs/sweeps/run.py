@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import itertools
-import json
 import os
 import shutil
 import signal
-import socket
-import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -16,20 +13,19 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import fmean
-from typing import Final, Literal, TextIO
+from typing import Literal
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error, first_line, format_count, format_list
+from psgdsim.base.errors import PsgdsimError, ScenarioError, first_line, format_count, format_list
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import log_progress, logger
 from psgdsim.base.output.wording import cli_or_python
-from psgdsim.base.system.locks import try_lock
-from psgdsim.base.system.pid import describe_process
 from psgdsim.base.system.signals import route_interrupts
 from psgdsim.base.units import time_left_text
 from psgdsim.models.base import Model
 from psgdsim.runs.console import console
 from psgdsim.runs.preflight import hosts_for_mode
-from psgdsim.runs.results import liveness
+from psgdsim.runs.results.claim import claim_folder
+from psgdsim.runs.results.recovery import holds_run
 from psgdsim.runs.sweeps import baseline as baselines
 from psgdsim.runs.sweeps import outcome
 from psgdsim.runs.sweeps.additions import earlier_jobs
@@ -56,6 +52,7 @@ from psgdsim.runs.sweeps.reuse import changed_inputs, warn_of_other_machines
 from psgdsim.runs.sweeps.row_warnings import row_warnings
 from psgdsim.runs.sweeps.session import ReusableRuns, ReusePolicy, SweepSession
 from psgdsim.runs.sweeps.table import (
+    SWEEP_FILES,
     TABLE_FILE,
     SweepRecord,
     SweepTableWriter,
@@ -72,11 +69,6 @@ from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import DataOrSamples, SourceWithObjects
 from psgdsim.scenario.reading.overrides import Overrides
 from psgdsim.scenario.sweep import overruled_settings
-
-LOCK_FILE: Final = ".lock"
-
-LOCK_TIMEOUT: Final = 10.0
-"""How long to wait for the workers of a killed sweep to exit [s]."""
 
 
 @pins_digests
@@ -106,7 +98,8 @@ def sweep(
     Finished runs in the sweep's folder are reused if the fingerprint is unchanged: scenario, inputs, plugins,
     objects, mode and kind of device. With the user's code, the first updates and a small evaluation must also come out
     the same again. So the same call continues an interrupted sweep, and further settings extend the sweep.
-    No finished run is ever removed. Runs from before a corrected result are reused with a warning.
+    No finished run is ever removed; a damaged one moves to `damaged/`, and is computed again. Runs from before a
+    corrected result are reused with a warning.
 
     Args:
         source: a scenario, a scenario file or name, or a mapping with a file's content; any `sweep` section also
@@ -227,15 +220,18 @@ def sweep_session(
     is_quiet: bool = False,
     policy: ReusePolicy | None = None,
     on_done: Callable[[str], None] = lambda _key: None,
+    own_files: Sequence[str] = (),
 ) -> Iterator[RunJobs]:
     """Yield a function that runs jobs; `on_done` gets the key of each job that has been computed.
 
     The folder stays locked, and the workers keep their compiled programs, from one call to the next. A quiet session
-    says what it has reused only at its end.
+    says what it has reused only at its end. `own_files` are the files that the caller adds to the folder.
     """
     num_without_hosts = 1 if mode == "real" else place.num_cores
     num = num or (len(hosts.hosts) if hosts else num_without_hosts)
-    with lock_folder(folder) as lock, route_interrupts(_raise_on_signal):
+    with claim_folder(folder, [*SWEEP_FILES, *own_files]) as lock, route_interrupts(_raise_on_signal):
+        if holds_run(folder):
+            raise PsgdsimError(f"{folder}: holds a single run; choose another {cli_or_python('--out', 'out=')}")
         workers = [place.make_worker(lock) for _ in range(num)]
         is_local = place.is_local and hosts is None
         session = SweepSession(folder, place, workers, policy or ReusePolicy(), is_local=is_local)
@@ -255,36 +251,9 @@ def _read_hosts(path: str | os.PathLike[str], mode: str, executor: str) -> Hosts
     return hosts_for_mode(path, mode)
 
 
-@contextmanager
-def lock_folder(folder: Path) -> Iterator[TextIO]:
-    """Lock a folder against other sweeps until the block and every process that holds the lock file have ended."""
-    with explain_os_error(f"cannot write to {folder}"):
-        folder.mkdir(parents=True, exist_ok=True)
-        with (folder / LOCK_FILE).open("a") as file:
-            _acquire_lock(file, folder)
-            file.truncate(0)
-            json.dump(describe_process() or {"machine": socket.gethostname()}, file)
-            file.flush()
-            heartbeat = liveness.FileHeartbeat(folder / LOCK_FILE)
-            try:
-                yield file
-            finally:
-                heartbeat.stop()
-                file.truncate(0)
-
-
 def _raise_on_signal(signum: int) -> None:
     """Turn a signal into an exception, so that the sweep saves the results before exiting."""
     raise KeyboardInterrupt if signum == signal.SIGINT else SystemExit(128 + signum)
-
-
-def _acquire_lock(file: TextIO, folder: Path) -> None:
-    end = time.monotonic() + LOCK_TIMEOUT
-    while (is_ours := try_lock(file)) is False and time.monotonic() < end:
-        time.sleep(0.1)
-    is_elsewhere = is_ours is not False and liveness.seems_alive(folder / LOCK_FILE, has_locks=bool(is_ours))
-    if is_ours is False or (is_elsewhere and not liveness.confirm_dead(folder / LOCK_FILE, has_locks=bool(is_ours))):
-        raise PsgdsimError(f"{folder}: another sweep is running in this folder")
 
 
 def _run_missing(

@@ -14,6 +14,7 @@ from psgdsim.runs.probe import has_user_code, stored_probe
 from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.sweeps import outdated
+from psgdsim.runs.sweeps.damaged import set_damaged_aside
 from psgdsim.runs.sweeps.executors import SweepExecutor
 from psgdsim.runs.sweeps.fixed_rates import FixedGroupRates
 from psgdsim.runs.sweeps.plan import SweepJob
@@ -64,6 +65,7 @@ class SweepSession:
         self.workers = workers
         self.reused: dict[Path, SweepJob] = {}
         self._computed: set[Path] = set()
+        self._checked: set[Path] = set()
         self._stale: dict[Path, str] = {}
         self._group_rates = FixedGroupRates()
         self._probes = SweepProbes(folder, workers)
@@ -71,6 +73,9 @@ class SweepSession:
     def find_reusable(self, folder: Path, mode: str, planned: Sequence[SweepJob], *, is_quiet: bool) -> ReusableRuns:
         """Find the runs to reuse in the sweep's folder or a subfolder."""
         self._group_rates.note(planned)
+        if folder not in self._checked:  # a plan calls this many times
+            self._checked.add(folder)
+            set_damaged_aside(folder)
         known_stale = set(self._stale)
         found = self._match(folder, mode, planned)
         if self._needs_this_process(found.jobs):
@@ -108,7 +113,7 @@ class SweepSession:
             runs = outdated.outdated_runs(earlier) if self._policy.recompute_old else []
             description = f"runs of psgdsim {count_versions(runs)}"
         if runs:
-            outdated.move_aside(runs, folder)
+            outdated.move_aside([run.folder for run in runs], folder / outdated.FOLDER)
             logger.info(f"recomputing {description}; the old ones are in {folder / outdated.FOLDER}")
         return bool(runs)
 

@@ -16,11 +16,12 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import dicts_to_csv, read_lines, unescape_formula
+from psgdsim.base.io.file_list import DamagedFile, checked, rewriting
 from psgdsim.base.io.files import read_json_object
 from psgdsim.base.io.numbered_copies import newest_version, write_or_copy
 from psgdsim.base.lazy import np
 from psgdsim.base.output.log import warn
-from psgdsim.runs.results import StoredRun, write_text
+from psgdsim.runs.results import StoredRun, write_listed, write_text
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.frames import write_parquet
 from psgdsim.runs.results.read import load_existing_runs
@@ -39,6 +40,9 @@ MIN_WRITE_INTERVAL: Final = 1.0
 
 PLAN_FILE: Final = "plan.json"
 """The file in the sweep's folder that holds the number of `runs`, and the names of any `added` or `left_out` ones."""
+
+SWEEP_FILES: Final = (TABLE_FILE, "sweep.parquet", "sweep.new*.csv", "sweep.new*.parquet", PLAN_FILE)
+"""The files that a sweep writes beside its runs, including the numbered copies of its table."""
 
 BASELINE_FOLDER: Final = "baseline"
 """The subfolder for the single-worker runs that a sweep adds."""
@@ -80,7 +84,7 @@ class SweepRecord(NamedTuple):
         content = {"key": self.key, "settings": self.settings, "error": self.error}
         if self.baseline is not None:
             content["baseline"] = self.baseline
-        write_text(self.folder / RECORD_FILE, json.dumps(content, indent=2) + "\n")
+        write_listed(self.folder / RECORD_FILE, json.dumps(content, indent=2) + "\n")
 
 
 class SweepTableWriter:
@@ -116,7 +120,11 @@ class SweepTableWriter:
         self._next_write = ended + max(MIN_WRITE_INTERVAL, 20 * (ended - started))
 
     def _write_or_warn(self, path: Path, write: Callable[[Path], None]) -> None:
-        if write_or_copy(path, write) != path and path not in self._locked_files:
+        def write_and_list(target: Path) -> None:
+            with rewriting(target):
+                write(target)
+
+        if write_or_copy(path, write_and_list) != path and path not in self._locked_files:
             self._locked_files.add(path)
             warn(
                 "stale-result",
@@ -133,7 +141,7 @@ def table_file(folder: Path) -> Path:
 def write_planned(folder: Path, num: int, added: Sequence[str]) -> None:
     """Write a sweep's planned number of runs, and the names of the runs added by later calls."""
     planned = {"runs": num, "added": added} if added else {"runs": num}
-    write_text(folder / PLAN_FILE, json.dumps(planned) + "\n")
+    write_listed(folder / PLAN_FILE, json.dumps(planned) + "\n")
 
 
 def _plan_entry(folder: Path, key: str, default: T) -> T:
@@ -155,7 +163,7 @@ def write_left_out(folder: Path, names: Sequence[str]) -> None:
     """Add the names of the invalid settings, if there are any, to the file that `write_planned` has written."""
     if names:
         planned = read_json_object(folder / PLAN_FILE)
-        write_text(folder / PLAN_FILE, json.dumps(planned | {"left_out": list(dict.fromkeys(names))}) + "\n")
+        write_listed(folder / PLAN_FILE, json.dumps(planned | {"left_out": list(dict.fromkeys(names))}) + "\n")
 
 
 def read_left_out(folder: Path) -> list[str]:
@@ -178,18 +186,16 @@ def read_text(folder: Path) -> str:
         PsgdsimError: the table is missing, or was saved in another format by another program.
     """
     try:
-        content = table_file(folder).read_bytes()
+        content = checked(table_file(folder)).read_bytes()
     except OSError:
         raise PsgdsimError(f"{folder}: expected the folder of a sweep; it has no {TABLE_FILE}") from None
     with suppress(ValueError, csv.Error):
-        text = content.decode("utf-8-sig").strip() + "\n"
+        text = content.decode("utf-8-sig").replace("\r\n", "\n").strip() + "\n"
         header, *rows = csv.reader(io.StringIO(text, newline=""))
         if {"status", "folder"} <= {*header} and all(len(row) == len(header) for row in rows):
             return text
-    raise PsgdsimError(
-        f"{table_file(folder)}: expected the table as psgdsim wrote it, in UTF-8 with commas and the columns status "
-        "and folder; repeat the sweep to restore it from its runs"
-    )
+    expected = "expected the table as psgdsim wrote it, in UTF-8 with commas and the columns status and folder"
+    raise DamagedFile(table_file(folder), expected)
 
 
 def read_columns(text: str) -> dict[str, np.ndarray]:

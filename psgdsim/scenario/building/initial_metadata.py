@@ -10,6 +10,7 @@ from typing import Any
 
 from psgdsim.base.errors import PsgdsimError, format_list
 from psgdsim.base.io import model_metadata
+from psgdsim.base.io.file_list import checked
 from psgdsim.base.io.model_metadata import ColumnScale, ModelMetadata, TrainingStage
 from psgdsim.base.lazy import np
 from psgdsim.core.task import Task
@@ -49,10 +50,11 @@ def _weights_metadata(source: object, visited: tuple[Path, ...] = ()) -> ModelMe
 
 def run_metadata(folder: Path, visited: tuple[Path, ...] = ()) -> ModelMetadata:
     """Return a run's model metadata, stored or else derived from this and earlier runs' summaries."""
+    checked(folder / model_metadata.METADATA_FILE)
     if (stored := model_metadata.read_metadata(folder)) is not None:
         return stored
     try:
-        summary = json.loads((folder / "summary.json").read_bytes())
+        summary = json.loads(checked(folder / "summary.json").read_bytes())
         earlier = (
             _weights_metadata(scenario_data(folder)["model"].get("weights"), (*visited, folder.absolute()))
             or ModelMetadata()

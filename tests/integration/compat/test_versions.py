@@ -10,6 +10,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import small_scenario
 
 import psgdsim
@@ -59,6 +60,7 @@ def backdate(run: Path, **changes: float) -> None:
     del identity["version"]
     (run / "summary.json").write_text(json.dumps(summary | changes))
     (run / "fingerprint.json").write_text(json.dumps(identity))
+    accept_edits(run)
 
 
 def files(folder: Path) -> dict[Path, bytes]:

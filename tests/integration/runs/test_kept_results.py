@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import small_scenario, star
 
 import psgdsim
@@ -16,7 +17,7 @@ from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
 from psgdsim.core import run_checkpoints
 from psgdsim.runs import strategy_workload
 from psgdsim.runs.results import backup, liveness
-from psgdsim.runs.sweeps.run import lock_folder
+from psgdsim.runs.results.claim import claim_folder
 
 SCENARIO = small_scenario(
     "kept", world_size=2, batch_size=2, max_steps=4,
@@ -58,6 +59,7 @@ def files(folder: Path) -> dict[str, bytes]:
 def test_a_refused_resume_leaves_everything(run, file, change, message):
     if file is not None:
         Path(file).write_text(Path(file).read_text().replace("0.01", "0.02").replace("0.5", "0.6"))
+        accept_edits(run)
     before = files(run)
     with pytest.raises(ScenarioError, match=message):
         psgdsim.resume(run, overrides=["max_steps=6", change])
@@ -127,12 +129,12 @@ def test_a_run_on_another_machine_lives_while_it_touches_its_status(tmp_path, mo
 
 
 def test_sweeps_take_turns_without_locks(tmp_path, monkeypatch):
-    monkeypatch.setattr("psgdsim.runs.sweeps.run.try_lock", lambda *_, **__: None)
+    monkeypatch.setattr("psgdsim.runs.results.claim.try_lock", lambda *_, **__: None)
     monkeypatch.setattr(liveness, "HEARTBEAT_INTERVAL", 0.01)
     for _ in range(2):
         with (
-            lock_folder(tmp_path),
-            pytest.raises(PsgdsimError, match="another sweep is running"),
-            lock_folder(tmp_path),
+            claim_folder(tmp_path),
+            pytest.raises(PsgdsimError, match="another command is still running"),
+            claim_folder(tmp_path),
         ):
             pass

@@ -17,6 +17,7 @@ from instruments.kill_points import kill_points, listing
 
 import psgdsim
 from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
+from psgdsim.base.io import file_list
 from psgdsim.cli.launched import should_resume
 from psgdsim.report.compare.groups import read_runs
 from psgdsim.report.html import index
@@ -52,7 +53,8 @@ def results(folder: Path) -> dict[str, Any]:
     """Return all that must not depend on interruptions."""
     summary = json.loads((folder / "summary.json").read_bytes()) | {"wall_s": None, "compile_s": None}
     files = {file.name: file.read_bytes() for file in folder.iterdir() if file.is_file()}
-    return files | {"summary.json": summary, "log.txt": None, "paths": listing(folder)}
+    paths = listing(folder) - {file_list.FILE}  # a run that is killed just after its summary has no list
+    return files | {"summary.json": summary, "log.txt": None, file_list.FILE: None, "paths": paths}
 
 
 def has_ended(folder: Path) -> bool:
@@ -187,10 +189,15 @@ def test_a_limit_before_the_checkpoint_is_refused(tmp_path: Path) -> None:
     assert listing(killed) == before
 
 
-def test_a_second_resume_does_not_disturb_the_first(tmp_path: Path) -> None:
+def test_a_second_resume_does_not_disturb_the_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     killed = killed_at_the_end(SCENARIO, tmp_path / "run")
-    with pytest.raises(PsgdsimError, match="another process has resumed the run meanwhile"):
-        psgdsim.resume(killed, stage=lambda _: psgdsim.resume(killed))
+    monkeypatch.setattr("psgdsim.runs.results.claim.RELEASE_TIMEOUT", 0.0)
+
+    def resume_again(_stage: str) -> None:
+        with pytest.raises(PsgdsimError, match="another command is still running in this folder"):
+            psgdsim.resume(killed)
+
+    psgdsim.resume(killed, stage=resume_again)
     assert results(killed) == results(tmp_path / "run")
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import small_scenario, star
 
 import psgdsim
@@ -325,6 +326,7 @@ def test_a_global_that_only_shares_an_attributes_name_does_not_count_and_older_r
         old.write(run.folder)
         record = run.folder / "sweep.json"
         record.write_text(json.dumps(json.loads(record.read_bytes()) | {"key": old.key}), encoding="utf-8")
+        accept_edits(run.folder)
     again, said = sweep(_with_an_attribute)
     assert len(again.reused) == 2
     assert "for 2 of them, only the hash of your code could be compared" in said

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import PATIENT, small_scenario
 
 import psgdsim
@@ -86,6 +87,7 @@ def test_the_column_of_an_early_release_is_not_taken_for_a_count(tmp_path):
     result = run(tmp_path, name="samples")
     table = result.folder / "steps.csv"
     table.write_text(table.read_text().replace(",samples", ",other").replace("recorded_samples", "samples"))
+    accept_edits(result.folder)
     summary = {key: value for key, value in result.summary.items() if key != "samples"}
     early = replace(result, summary=summary | {"versions": {"psgdsim": "0.1.0"}})
     assert metric_over(early, "train_loss", "samples")[0] == pytest.approx(BATCH * STEPS)

@@ -197,7 +197,7 @@ def test_loading_a_folder_without_a_run_names_the_folder(tmp_path: Path) -> None
 
 def test_loading_a_damaged_summary_names_the_file(tmp_path: Path) -> None:
     (tmp_path / "summary.json").write_text('{"status": ', encoding="utf-8")
-    with pytest.raises(PsgdsimError, match=r"summary\.json: not valid JSON: .*line 1"):
+    with pytest.raises(PsgdsimError, match=r"summary\.json: damaged, .*line 1"):
         psgdsim.load_run(tmp_path)
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import sized_scenario, star
 
 import psgdsim
@@ -69,6 +70,7 @@ def test_an_older_folder_has_the_mean_of_its_steps_and_a_note(runs: list[StoredR
     folder = shutil.copytree(runs[1].folder, tmp_path / "older")
     older = {key: each for key, each in runs[1].summary.items() if key not in ("step_s", "step_basis", "utilisation")}
     (folder / "summary.json").write_text(json.dumps(older))
+    accept_edits(folder)
     found = psgdsim.compare(runs[0], folder)
     assert [found.rows[1].measures[name].mean for name in (found.by, "utilisation")] == pytest.approx([0.4, 0.25], 1e-3)
     assert "in 1 of 2 runs: those unfinished or of an older psgdsim" in str(found)

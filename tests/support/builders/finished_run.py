@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+from psgdsim.base.io import file_list
 from psgdsim.base.io.csv_files import rows_to_csv
 from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.runs.results.summary import EVAL_COLUMNS
@@ -31,6 +32,12 @@ SUMMARY: dict[str, Any] = {
     "final": {"train_loss": 0.5, "test_loss": 0.75, "test_accuracy": 0.9},
     "seconds": {"compute": 1.5, "encode": 0.0, "transfer": 0.75, "wait": 0.75}, "staleness": {"mean": 0, "max": 0},
 }  # fmt: skip
+
+
+def accept_edits(folder: Path) -> None:
+    """List the files of a run as they are now, so that a test's edits do not count as damage."""
+    names = {*file_list.read_list(folder), *(path.name for path in folder.iterdir() if path.is_file())}
+    file_list.list_files(folder, names - {file_list.FILE})
 
 
 def write_run(folder: Path, **summary: Any) -> Path:

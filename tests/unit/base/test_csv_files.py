@@ -26,7 +26,7 @@ def test_a_table_is_read_back_with_its_types(tmp_path: Path) -> None:
 
 
 def test_an_empty_file_is_no_table(tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match=r"t\.csv: expected a table with a header; the file is empty"):
+    with pytest.raises(ValueError, match=r"expected a table with a header; the file is empty"):
         _through_a_file(tmp_path, "")
 
 

@@ -9,7 +9,7 @@ import re
 from pathlib import Path
 
 import pytest
-from builders.finished_run import SCENARIO, write_run
+from builders.finished_run import SCENARIO, accept_edits, write_run
 
 import psgdsim
 from psgdsim.base.io.csv_files import rows_to_csv
@@ -35,6 +35,7 @@ def made(top: Path, name: str, seed: int, pace: float, accuracies, every: int = 
     rows = [(i * every * pace, i * every, 0, 1 - each, 1 - each, each) for i, each in enumerate(accuracies, 1)]
     (folder / "evals.csv").write_text(rows_to_csv(EVAL_COLUMNS, rows))
     SweepRecord(folder, "", {"name": name, **(settings or {}), "seed": str(seed)}, None).write()
+    accept_edits(folder)
     return folder
 
 
@@ -158,6 +159,7 @@ def test_one_model_is_never_compared_with_another(tmp_path):
         evaluations = {1: (0.5, 2.0), 3: last_losses}
         rows = [(step, step, i, x, x, 1 - x / 4) for step, each in evaluations.items() for i, x in enumerate(each)]
         (folder / "evals.csv").write_text(rows_to_csv(EVAL_COLUMNS, rows))
+        accept_edits(folder)
         return page_text([folder])
 
     falling = page("falling", (0.49, 1.0))

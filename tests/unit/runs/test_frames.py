@@ -63,7 +63,7 @@ def test_missing_pandas_is_an_error_and_missing_pyarrow_skips_parquet(
     write_parquet(tmp_path / "a.parquet", TABLE)
     for module in ("pandas", "pyarrow"):
         monkeypatch.setitem(sys.modules, module, None)
-    (tmp_path / "evals.csv").write_text("step\n1\n")
+    (tmp_path / "evals.csv").write_text("time,step,train_loss,test_loss,test_accuracy\n0.5,1,,,\n")
     with pytest.raises(PsgdsimError, match=r'^to_pandas needs pandas: .* install .*"pandas>=[\d.]+" -r '):
         psgdsim.RunResult(tmp_path, {}).to_pandas()
     write_parquet(tmp_path / "a.parquet", TABLE)

@@ -1,0 +1,44 @@
+"""Check the tables of a run that has no list of files, as far as its summary allows."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.io.file_list import DamagedFile
+from psgdsim.base.lazy import np
+
+_NUMERIC_COLUMNS: Final = {
+    "steps.csv": ("rank", "step", "time", "loss", "bytes"),
+    "evals.csv": ("time", "step", "train_loss", "test_loss", "test_accuracy"),
+    "worker_evals.csv": ("time", "step", "worker"),
+    "links.csv": ("nbytes", "utilisation"),
+    "link_series.csv": ("start", "end", "nbytes", "utilisation"),
+}
+"""Columns that every release has written."""
+
+
+def check_table(path: Path, table: Mapping[str, np.ndarray], summary: Mapping[str, Any]) -> None:
+    """Raise `DamagedFile` if a table cannot be the one that was written with a summary."""
+    for name in _NUMERIC_COLUMNS[path.name]:
+        if name not in table or table[name].dtype.kind not in "if":
+            raise DamagedFile(path, f"expected a column {name} of numbers, with commas between the cells")
+    if "step" in table and (np.diff(table["step"]) < 0).any():
+        raise DamagedFile(path, "expected the rows in the order of steps")
+    if path.name == "link_series.csv" and len(set(np.unique(table["name"], return_counts=True)[1])) > 1:
+        raise DamagedFile(path, "cut off: expected the same number of rows for each link")
+    if summary.get("status") == "completed" and (lacking := _lacking_rows(path.name, table, summary)):
+        raise DamagedFile(path, f"cut off or changed: expected {lacking}, as in summary.json")
+
+
+def _lacking_rows(name: str, table: Mapping[str, np.ndarray], summary: Mapping[str, Any]) -> str | None:
+    """Describe the rows that the summary refers to and the table lacks, if any."""
+    if name in ("steps.csv", "worker_evals.csv") and table["step"].max(initial=0) < summary["steps"]:
+        return f"rows up to step {summary['steps']}"
+    if name == "evals.csv":
+        final = {key: value for key, value in summary["final"].items() if key in table and value is not None}
+        return next((f"a last {key} of {value}" for key, value in final.items() if value not in table[key]), None)
+    if name == "links.csv":
+        return next((f"the link {link}" for link in summary.get("links", ()) if link not in table["name"]), None)
+    return None
