@@ -176,6 +176,6 @@ def _save_file(content: bytes, suffix: str) -> str:
     path = FOLDER / f"{hashlib.sha256(content).hexdigest()[:_DIGEST_LENGTH]}{suffix}"
     with explain_os_error(f"data: cannot save the samples as {path}"):
         if not path.exists() or path.read_bytes() != content:
-            FOLDER.mkdir(parents=True, exist_ok=True)
-            write_atomically(path, lambda file: file.write(content))
+            FOLDER.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_atomically(path, lambda file: file.write(content), is_private=True)
     return path.as_posix()

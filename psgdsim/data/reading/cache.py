@@ -97,7 +97,7 @@ def save(entry: Path, matrix: np.ndarray, metadata: Mapping[str, Any]) -> None:
     with contextlib.suppress(OSError):
         entry.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         _evict_oldest(entry, MAX_TABLES_NBYTES - matrix.nbytes)
-        write_atomically(entry, lambda file: file.writelines([line, matrix.data]), is_durable=False)
+        write_atomically(entry, lambda file: file.writelines([line, matrix.data]), is_durable=False, is_private=True)
 
 
 def get_or_compute(key: object, compute: Callable[[], Any]) -> Any:
@@ -111,7 +111,7 @@ def get_or_compute(key: object, compute: Callable[[], Any]) -> Any:
     with contextlib.suppress(OSError):
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         _evict_oldest(path, MAX_RESULTS_NBYTES)
-        write_atomically(path, lambda file: file.write(json.dumps(result).encode()), is_durable=False)
+        write_atomically(path, lambda file: file.write(json.dumps(result).encode()), is_durable=False, is_private=True)
     return result
 
 

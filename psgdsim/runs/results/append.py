@@ -29,7 +29,7 @@ class AppendOnlyFile:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.error: int | None = None
-        self._handle = os.open(path, files.WRITE_ONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
+        self._handle = os.open(path, files.WRITE_ONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o666)
         self._size, self._buffer = 0, b""
 
     def add(self, text: str) -> None:
@@ -77,7 +77,7 @@ class StatusFile:
         self.path = path
         # A reader must not find it empty or without its lock; but Windows cannot rename an open file.
         draft = path.with_name(f".{path.name}") if files.CAN_RENAME_OPEN else path
-        self._handle = os.open(draft, files.WRITE_ONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        self._handle = os.open(draft, files.WRITE_ONLY | os.O_CREAT | os.O_EXCL, 0o666)
         self._size = 0
         try_lock(self._handle)
         self.write(text)
@@ -125,4 +125,4 @@ class AppendOnlyTable(AppendOnlyFile):
         with contextlib.suppress(OSError):
             write_atomically(self.path, lambda file: file.write(text), is_durable=False)
             self._columns, self._size, self._buffer = columns, len(text), b""
-        self._handle = os.open(self.path, files.WRITE_ONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        self._handle = os.open(self.path, files.WRITE_ONLY | os.O_APPEND | os.O_CREAT, 0o666)
