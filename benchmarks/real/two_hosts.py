@@ -1,8 +1,10 @@
 """Measure real mode at a real size between two hosts, beside DDP over gloo: CPU time, memory and the time of a step.
 
-The hosts are two network namespaces of this machine, joined by a virtual cable, so psgdsim seals its messages as it
-does on a cluster. Ranks alternate between them, and the coordinator is on the first. Needs Linux, root, `ip` and
-PyTorch. The model is a perceptron of `--millions` million float32 parameters with 8 samples per rank, as a module of
+The hosts are two network namespaces of this machine, joined by a virtual cable, so psgdsim uses TLS as it does on a
+cluster; the program `unencrypted` has `real.encrypt: false`. Ranks alternate between the hosts, and the coordinator is
+on the first. Needs Linux, root, `ip` and PyTorch.
+
+The model is a perceptron of `--millions` million float32 parameters with 8 samples per rank, as a module of
 PyTorch; `--jax` takes psgdsim's own instead. The rows are:
 
 - `sums`: a rank's CPU seconds for each GB that it sends, and receives, in all-reduces of the model's size.
@@ -14,7 +16,7 @@ Each is the median over `--turns`, in which the programs take turns. `ratio` is 
 psgdsim evaluates only 8 samples, at the end, and its heartbeat timeout is 60 s instead of 10 s.
 
     python benchmarks/real/two_hosts.py [--millions 100] [--turns 3] [--rows sums,plain,saved,saved_4]
-                                        [--programs ddp,tcp,gloo] [--jax]
+                                        [--programs ddp,tcp,unencrypted,gloo] [--jax]
 
 Prints JSON.
 """
@@ -47,7 +49,8 @@ PORT = 29400
 DEPTH = 7
 NUM_STEPS = 10
 ROWS = ("sums", "plain", "saved", "saved_4")
-PROGRAMS = ("ddp", "tcp", "gloo")
+REAL_KEYS = {"tcp": {}, "unencrypted": {"encrypt": False}, "gloo": {"collectives": "gloo"}}
+PROGRAMS = ("ddp", *REAL_KEYS)
 
 Found = dict[str, float]
 
@@ -146,7 +149,7 @@ def scenario_of(row: str, program: str, training: dict[str, Any]) -> dict[str, A
         "strategy": {"kind": "all_reduce", "algorithm": "ring"},
         "topology": {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "50 us"},
         "evaluate": {"every": None, "max_rows": 8},
-        "real": real if program == "tcp" else real | {"collectives": program},
+        "real": real | REAL_KEYS[program],
         **training,
     }
     if row.startswith("saved"):

@@ -9,11 +9,13 @@ import sys
 import numpy as np
 import pytest
 from builders.scenarios import HEARTBEAT_TIMEOUT
-from builders.site_files import MARKER, SITES, PlainFedAvg, scenario, set_cell, write_sites
+from builders.site_files import MARKER, SITES, SPECIES, PlainFedAvg, scenario, set_cell, write_sites
 from clusters import machines
 
 import psgdsim
+from psgdsim.core.wire import frame
 from psgdsim.real.net.certificates import make_certificates
+from psgdsim.real.net.token import new_token
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
@@ -42,14 +44,14 @@ def disks(tmp_path):
     return tmp_path / "disks"
 
 
-def run_everywhere(cluster, disks):
+def run_everywhere(cluster, disks, credentials="PSGDSIM_CERTS=certs"):
     """Return the output and the exit code of each machine; its own disk is mounted over all others."""
     commands = {"coordinator": "run s.yaml --mode real --out run"}
     commands |= {site: f"worker --connect 10.98.0.1:5800 --site {site}" for site in SITES}
     processes = {}
     for number, (name, command) in enumerate(commands.items(), start=1):
         mounted = f"mount --bind {shlex.quote(str(disks / name))} {(top := shlex.quote(str(disks)))} && cd {top}"
-        line = f"{mounted} && PSGDSIM_CERTS=certs exec {shlex.quote(sys.executable)} -m psgdsim {command}"
+        line = f"{mounted} && {credentials} exec {shlex.quote(sys.executable)} -m psgdsim {command}"
         processes[name] = cluster.start(number, "unshare", "--mount", "sh", "-c", line)
     return {name: (process.communicate(timeout=200)[0], process.returncode) for name, process in processes.items()}
 
@@ -69,6 +71,20 @@ def test_the_result_is_that_of_a_plain_loop_and_of_the_simulation(cluster, disks
     assert abs(as_matrix(real) - expected).max() < 1e-5
     for key in ("params_sha256", "sites"):
         assert real.summary[key] == simulated.summary[key]
+
+
+@pytest.mark.parametrize("keys", [{}, {"encrypt": False}], ids=["default", "unencrypted"])
+def test_an_eavesdropper_sees_no_class_name_and_by_default_no_message(cluster, disks, tmp_path, keys):
+    (disks / "coordinator" / "s.yaml").write_text(json.dumps(scenario(real=REAL | keys)))
+    with cluster.recorded(tmp_path / "traffic"):
+        ended = run_everywhere(cluster, disks, f"PSGDSIM_TOKEN={new_token()}")
+    assert [code for _, code in ended.values()] == [0] * 4, ended
+    traffic = (tmp_path / "traffic").read_bytes()
+    run = psgdsim.load_run(disks / "coordinator" / "run")
+    assert len(traffic) > run.summary["bytes"]["total"]
+    assert "Gentoo" in (run.folder / "sites.json").read_text()
+    assert [word for word in (*SPECIES, "species", "train.csv") if word.encode() in traffic] == []
+    assert (frame.MAGIC + bytes([frame.VERSION]) in traffic) == bool(keys)
 
 
 @pytest.mark.parametrize(

@@ -66,6 +66,16 @@ Host *
     LogLevel ERROR
 """
 
+RECORDER = """\
+import socket, sys
+tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))  # every protocol
+tap.setsockopt(socket.SOL_SOCKET, 33, 2**26)  # SO_RCVBUFFORCE, so that no packet is dropped
+with open(sys.argv[1], "wb", buffering=0) as file:
+    print(flush=True)
+    while True:
+        file.write(tap.recv(2**17))
+"""
+
 
 def missing() -> str:
     """Return what these machines need and is not there."""
@@ -184,6 +194,17 @@ class Machines:
         """Return what all machines have sent so far, by the counters of their network cards."""
         counter = ["cat", "/sys/class/net/eth0/statistics/tx_bytes"]
         return sum(int(subprocess.check_output([*self._within(i + 1), *counter])) for i in range(self._number))
+
+    @contextlib.contextmanager
+    def recorded(self, file: Path) -> Iterator[None]:
+        """Write every packet that crosses the switch to a file."""
+        recorder = self.start(0, sys.executable, "-c", RECORDER, str(file))
+        try:
+            assert recorder.stdout.readline() == "\n"
+            yield
+        finally:
+            recorder.kill()
+            recorder.communicate()
 
     def translate(self, i: int, other: int) -> None:
         """Let another machine answer at a machine's address, except to ssh."""
