@@ -126,7 +126,7 @@ def _check_scenario(file: Path, overrides: Sequence[str], site: str | None = Non
     for note in with_code("spelling", source.interpretations):
         output.print_message(note)
     if site is not None:
-        _check_site(file, scenario, site)
+        _check_site(file, scenario, site, overrides)
         return scenario
     read_files(scenario)
     sweep_note = "" if scenario.sweep is None else _check_sweep(file, overrides)
@@ -137,11 +137,12 @@ def _check_scenario(file: Path, overrides: Sequence[str], site: str | None = Non
     return scenario
 
 
-def _check_site(file: Path, scenario: Scenario, site: str) -> None:
-    from psgdsim.runs.site_check import check_site
+def _check_site(file: Path, scenario: Scenario, site: str, overrides: Sequence[str]) -> None:
+    from psgdsim.runs.site_check import check_site, pinning_line
 
     for line in check_site(scenario, site):
         output.print_message(line)
+    output.print_message(pinning_line(file, site, has_overrides=bool(overrides)))
     output.show(f"{file}: ok: the data of site {site}; a run also checks that it fits the other sites'")
 
 

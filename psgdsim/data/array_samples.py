@@ -8,12 +8,12 @@ from typing import Any, Final
 
 import msgspec
 
-from psgdsim.base.errors import DatasetError
+from psgdsim.base.errors import DatasetError, SiteError
 from psgdsim.base.lazy import np
 from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.data.base import Dataset
 from psgdsim.data.preprocessing import ImageOptions, PixelMoments, measure_pixels, transform_images
-from psgdsim.data.rare_words import WordCounts
+from psgdsim.data.rare_words import MIN_SAMPLES, WordCounts
 from psgdsim.data.sample_hash import SampleHash, hash_rows
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import StreamedRows, row_chunks
@@ -73,9 +73,9 @@ class ArraySummary(SampleSummary, frozen=True, tag="arrays"):
         """Return the forms of the arrays."""
         return msgspec.structs.replace(self, classes=None, answers=None, pixels=None)
 
-    def with_other_sites(self) -> ArraySummary:
-        """Return the summary with two classes or more."""
-        return msgspec.structs.replace(self, classes=self.classes and self.classes.with_two_classes())
+    def with_other_sites(self, rare_classes: Sequence[str], /) -> ArraySummary:
+        """Return the summary with the rare classes, and two at least."""
+        return msgspec.structs.replace(self, classes=self.classes and self.classes.with_other_sites(rare_classes))
 
     def without_measurements(self) -> ArraySummary:
         """Return the summary without the numbers of tokens and images."""
@@ -111,6 +111,8 @@ class ArraySummary(SampleSummary, frozen=True, tag="arrays"):
             self.classes.describe(source)
         if self.images is not None and self.images.standardize and not self.images.scales:
             source.derive("scales", "the means and spreads of the pixels", "[[MEAN, STD], ...]")
+        if self.pixels is not None and self.pixels.black:
+            source.derive("crop", "the darkest pixels, which fill a crop's border,", "0")
         answer_length = None if self.answers is None else self.answers[1] / self.answers[0]
         data = replace(data, num_outputs=self.num_outputs, source=source, answer_length=answer_length)
         return data if self.images is None else transform_images(data, self.images, self.pixels)
@@ -154,6 +156,7 @@ class ArrayReader:
         images: the preprocessing of images.
         classes: the classes in the scenario; empty for those that occur.
         are_numbers: whether the data's classes are sorted as numbers.
+        is_site: whether the summary leaves a site, and must hold nothing about few samples.
     """
 
     def __init__(
@@ -163,13 +166,14 @@ class ArrayReader:
         classes: Sequence[str] = (),
         *,
         are_numbers: bool = False,
+        is_site: bool = False,
     ) -> None:
         self.source = data.source or DataProvenance()
         self.sizes = len(data.train_inputs), len(data.test_inputs)
         self._data = replace(data, source=self.source, has_images=data.has_images or images is not None)
         self._images = images
         self._names, self._written = data.class_names, tuple(classes)
-        self._are_numbers = are_numbers
+        self._are_numbers, self._is_site = are_numbers, is_site
 
     def digest(self) -> str:
         """Return a hash of the samples; of streamed samples, only the first."""
@@ -184,10 +188,12 @@ class ArrayReader:
         return SampleHash.merge(hash_rows(inputs, targets) for inputs, targets in splits)
 
     def word_counts(self) -> list[WordCounts]:
-        """Return the classes of images; the user's code names other classes."""
-        if self._images is None or (classes := self._summarize_classes()) is None:
-            return []
-        return classes.word_counts("the names of the classes", "move the image, or list data.classes")
+        """Return the classes that the data names, unless the scenario lists them."""
+        return [self._count_classes().word_counts("the list of classes")] if self._names and not self._written else []
+
+    def rare_classes(self) -> list[str]:
+        """Return the classes of few samples."""
+        return [name for counts in self.word_counts() for name in counts.rare]
 
     def summary(self) -> ArraySummary:
         """Return the summary of the samples."""
@@ -202,6 +208,10 @@ class ArrayReader:
         classes, num = self._summarize_classes(), len(data.train_inputs)
         answers = (num, mean_answer_length(data) * num) if data.has_masks else None
         pixels = measure_pixels(data.train_inputs, images) if images is not None and images.changes_pixels else None
+        if self._is_site and pixels is not None and pixels.means and num < MIN_SAMPLES:
+            raise SiteError(
+                f"data: the mean of fewer than {MIN_SAMPLES} images does not leave the site; write data.scales"
+            )
         num_outputs = int(data.num_outputs) if classes is None else len(classes.names)
         return ArraySummary(inputs, targets, num_outputs, facts, scaling, classes, answers, images, pixels)
 
@@ -212,6 +222,10 @@ class ArrayReader:
             return written
         if not self._names:
             return None
+        classes = self._count_classes()
+        return classes.only(self.word_counts()[0].frequent("write data.classes")) if self._is_site else classes
+
+    def _count_classes(self) -> ClassSummary:
         splits = self._data.train_targets[:], self._data.test_targets[:]
         return ClassSummary.count(self._names, *splits, are_numbers=self._are_numbers)
 

@@ -30,12 +30,14 @@ def common_spellings(words_of_sites: Sequence[Sequence[str]]) -> dict[str, str]:
     return {word: word for word in words}
 
 
-def places_among(names: Sequence[str], known: Sequence[str], on_unknown: Callable[[str], Exception]) -> list[int]:
-    """Return the index of each name among the known names, in whichever spelling of a number."""
+def places_among(
+    names: Sequence[str], known: Sequence[str], on_unknown: Callable[[str], Exception] | None
+) -> list[int]:
+    """Return the index of each name among the known names, in any spelling of a number; -1 without `on_unknown`."""
     exact = {name: place for place, name in enumerate(known)}
     respelled = {normalize_label(name): place for place, name in enumerate(known)}
     places = [exact.get(name, respelled.get(normalize_label(name), -1)) for name in names]
-    if -1 in places:
+    if -1 in places and on_unknown is not None:
         raise on_unknown(names[places.index(-1)])
     return places
 

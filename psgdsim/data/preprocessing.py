@@ -126,7 +126,7 @@ def measure_pixels(images: Any, options: ImageOptions) -> PixelMoments:
     for chunk in row_chunks(len(ids), 8 * size):
         pixels = images[ids[chunk]].reshape(-1, channels).astype(float)
         sums += [pixels.sum(axis=0), (pixels * pixels).sum(axis=0)]
-        black = min(black, float(pixels.min()))
+        black = min(black, float(pixels.min())) if options.crop else black
     if options.scales or not options.standardize:
         return PixelMoments(len(images), black)
     means, squares = (sums / (len(ids) * size // channels)).tolist()

@@ -1,93 +1,68 @@
-"""Keep a word that only one row has at its site, because it may be a misplaced cell, such as a patient's name.
+"""A site's rule for the words in its data: they leave only if they are few, and each covers many samples.
 
-Sites first send the words that several of their rows have. A rare word may follow only if it is among those of some
-site, because it then tells nothing new.
+A rare word may be a diagnosis of one patient, or a misplaced cell. Many words may be names or record numbers. The
+limits are the site's own, so no scenario key changes them; words that the scenario lists are not sent at all.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import re
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import SiteError, format_list, format_value
-from psgdsim.base.output.diagnostics import Diagnostic
-from psgdsim.data.labels import are_truth_values, normalize_label
+from psgdsim.base.errors import SiteError, format_list
+from psgdsim.data.labels import are_truth_values
 
-MIN_IDENTIFIERS: Final = 4
-"""A column with fewer different words is never taken for a column of identifiers."""
+MIN_SAMPLES: Final = 10
+"""The least number of samples behind a word or a mean that leaves a site."""
 
-WordsByPlace = dict[str, list[str]]
+MANY_SAMPLES: Final = f"{MIN_SAMPLES} samples (or groups, with data.group)"
+
+MAX_WORDS: Final = 20
+"""The most frequent words that a column may have."""
+
+_RECORD_NUMBER: Final = re.compile(r"\d{5}")
+_IDENTIFIER_TITLE: Final = re.compile(r"(.*[ _.-])?(id|mrn|ssn)|patient|subject|person|user|name", re.IGNORECASE)
 
 
 class WordCounts(NamedTuple):
-    """The categories or the classes that a site would send.
+    """The categories or the classes in a site's data.
 
     Attributes:
-        place: where they are, such as `the column 'sex'`; the same at all sites.
-        counts: the number of samples that have each word.
-        advice: how to let a rare word leave.
+        place: where they are, such as `the column 'sex'`.
+        counts: the number of samples that have each word; of groups, if the samples have groups.
+        title: the title of their column, if any.
     """
 
     place: str
     counts: Mapping[str, int]
-    advice: str
+    title: str = ""
 
+    @property
+    def rare(self) -> list[str]:
+        """The words that stay at the site; truth values say nothing by themselves."""
+        return sorted(word for word, num in self.counts.items() if num < MIN_SAMPLES and not are_truth_values([word]))
 
-def are_identifiers(num_words: int, num_rows: int) -> bool:
-    """Whether a column has a different word in most rows, as names and record numbers do."""
-    return num_words >= MIN_IDENTIFIERS and 2 * num_words > num_rows
+    def frequent(self, advice: str) -> list[str]:
+        """Return the words that may leave the site; raise `SiteError` with the `advice` if they may name persons."""
+        words = sorted(self.counts.keys() - self.rare)
+        if reason := self._sign_of_identifiers(words):
+            raise SiteError(f"data: {self.place} may identify persons, so it stays at the site: {reason}; {advice}")
+        return words
 
-
-def frequent_words(columns: Iterable[WordCounts]) -> WordsByPlace:
-    """Return the words that a site may send without knowing the other sites'."""
-    return {column.place: sorted(word for word, num in column.counts.items() if num > 1) for column in columns}
-
-
-def merge_words(words_of_sites: Iterable[WordsByPlace]) -> WordsByPlace:
-    """Return the words that any site has sent."""
-    merged: dict[str, set[str]] = {}
-    for own in words_of_sites:
-        for place, words in own.items():
-            merged.setdefault(place, set()).update(words)
-    return {place: sorted(words) for place, words in merged.items()}
-
-
-def refuse_rare_words(columns: Iterable[WordCounts], sent: WordsByPlace) -> None:
-    """Raise `SiteError` if only one sample has a word, and no site has sent it; only the private message quotes it."""
-    rare = [(column, words) for column in columns if (words := _rare_words(column, sent.get(column.place, ())))]
-    if not rare:
-        return
-    (first, words), *others = rare
-    rest = f"in {first.place}, and no site has it twice, so it does not leave the site: {first.advice}"
-    if others:
-        rest += f"; likewise in {format_list([column.place for column, _ in others])}"
-    raise SiteError(
-        f"data: only one sample has a certain value {rest}", f"data: only one sample has {_quote(words)} {rest}"
-    )
-
-
-def rare_word_warnings(columns: Iterable[WordCounts]) -> Iterator[Diagnostic]:
-    """Yield what a site can foresee of `refuse_rare_words` without the other sites."""
-    for column in columns:
-        if words := _rare_words(column, ()):
-            problem = f"only one sample has {_quote(words)} in {column.place}"
-            yield Diagnostic("suspect-column", f"{problem}; unless a site has it twice, no run starts: {column.advice}")
+    def _sign_of_identifiers(self, frequent: list[str]) -> str:
+        if len(frequent) > MAX_WORDS:
+            return f"it has more than {MAX_WORDS} different values"
+        if len(self.counts) > MAX_WORDS and 2 * sum(map(self.counts.__getitem__, frequent)) < sum(self.counts.values()):
+            return f"most samples have a value that fewer than {MIN_SAMPLES} share"
+        # A few patients with many samples each have the counts of categories.
+        if _IDENTIFIER_TITLE.fullmatch(self.title) or any(map(_RECORD_NUMBER.search, frequent)):
+            return "its title or its values look like those of identifiers"
+        return ""
 
 
 def withheld_lines(columns: Iterable[WordCounts]) -> Iterator[str]:
-    """Yield the exceptions to a list of all that leaves a site."""
+    """Yield the rare words of each column, for the site's owner alone."""
     for column in columns:
-        if words := _rare_words(column, ()):
-            listed = format_list(words, len(words))
-            yield f"of these, in {column.place}, the site keeps what no other site has twice: {listed}"
-
-
-def _rare_words(column: WordCounts, sent: Sequence[str]) -> list[str]:
-    known = set(map(normalize_label, sent))
-    once = (word for word, num in column.counts.items() if num == 1)
-    return [word for word in once if normalize_label(word) not in known and not are_truth_values([word])]
-
-
-def _quote(words: Sequence[str]) -> str:
-    quoted = format_list([format_value(word) for word in words], 5)
-    return quoted if len(words) == 1 else f"each of {quoted}"
+        if words := column.rare:
+            yield f"stays at the site, as fewer than {MIN_SAMPLES} share it: in {column.place}: {format_list(words)}"

@@ -6,7 +6,7 @@ own summary. Sites merge theirs first, and so encode their samples as if the fil
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, Protocol, Self
 
 import msgspec
@@ -15,7 +15,7 @@ from psgdsim.base.errors import SiteError, format_list, format_value
 from psgdsim.base.lazy import np
 from psgdsim.data.base import DataDemand, Dataset
 from psgdsim.data.labels import common_spellings, places_among
-from psgdsim.data.rare_words import WordCounts
+from psgdsim.data.rare_words import MANY_SAMPLES, WordCounts
 from psgdsim.data.source import DataProvenance
 
 NUM_MADE_UP: Final = 256
@@ -34,8 +34,8 @@ class SampleSummary(msgspec.Struct, frozen=True, tag_field="kind", forbid_unknow
         """Return the part that shows whether sites fit together, without any value from a sample."""
         return self
 
-    def with_other_sites(self) -> Self:
-        """Return the summary with whatever one site may lack, for a trial without the other sites."""
+    def with_other_sites(self, _rare_classes: Sequence[str], /) -> Self:
+        """Return the summary with whatever one site may lack or keep, for a trial without the other sites."""
         return self
 
     def without_measurements(self) -> Self:
@@ -66,7 +66,10 @@ class SampleReader(Protocol):
         """Return a hash of the samples, for data whose files are not known."""
 
     def word_counts(self) -> list[WordCounts]:
-        """Return the categories and classes that the summary takes from files, unless rare ones may leave a site."""
+        """Return the categories and classes that the summary takes from files, including the rare ones."""
+
+    def rare_classes(self) -> list[str]:
+        """Return the classes that a site's summary leaves out."""
 
     def summary(self) -> Any:
         """Return the `SampleSummary` of the samples."""
@@ -126,23 +129,34 @@ class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         names = sorted(totals, key=float if are_numbers else str)
         return cls(tuple(names), are_numbers, tuple(totals[name] for name in names))
 
-    def word_counts(self, place: str, advice: str) -> list[WordCounts]:
-        """Return the classes for `SampleReader.word_counts`, unless the scenario lists them."""
-        if self.counts is None:
-            return []
-        return [WordCounts(place, dict(zip(self.names, map(sum, self.counts), strict=True)), advice)]
+    def word_counts(self, place: str) -> WordCounts:
+        """Return the number of samples of each class."""
+        return WordCounts(place, dict(zip(self.names, map(sum, self.counts or ()), strict=True)))
 
-    def with_two_classes(self) -> ClassSummary:
-        """Return the classes with a second one, if there is only one, which another site may have."""
-        if len(self.names) > 1 or self.counts is None:
+    @property
+    def advice(self) -> str:
+        """The lines with which no class needs to leave a site."""
+        return f"{'data.predict: number, or ' if self.are_numbers else ''}a list of all in data.classes"
+
+    def only(self, names: Collection[str]) -> ClassSummary:
+        """Return the summary of some of the classes."""
+        kept = {name: pair for name, pair in zip(self.names, self.counts or (), strict=True) if name in names}
+        return ClassSummary(tuple(kept), self.are_numbers, tuple(kept.values()))
+
+    def with_other_sites(self, rare: Sequence[str]) -> ClassSummary:
+        """Return the classes with those that other sites may send: this site's `rare` ones, and two at least."""
+        if self.counts is None:
             return self
-        return ClassSummary((*self.names, "(another class)"), counts=(*self.counts, (0, 0)))
+        others = [*rare] if len(self.names) + len(rare) > 1 else [*rare, "(another class)"]
+        return ClassSummary((*self.names, *others), counts=(*self.counts, *[(0, 0)] * len(others)))
 
     def renumber(self, names: Sequence[str], place: str) -> np.ndarray:
         """Return the class number of each name; `place` is the data's name in messages."""
 
         def unknown(name: str) -> SiteError:
             expected = f"expected one of data.classes, {format_list(self.names)}"
+            if self.counts is not None:
+                expected = f"expected classes that {MANY_SAMPLES} of some site share, or {self.advice}"
             return SiteError(
                 f"{place}: {expected}; got another class", f"{place}: {expected}; got {format_value(name)}"
             )

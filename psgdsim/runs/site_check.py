@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_error, format_value, name_hint
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.output.diagnostics import Diagnostic
+from psgdsim.base.system import shell
 from psgdsim.core.site_evaluation import SiteEvaluator
-from psgdsim.data.rare_words import rare_word_warnings, withheld_lines
+from psgdsim.data.rare_words import withheld_lines
 from psgdsim.data.report import example_lines, form_lines, prefixed, source_lines, source_warnings
 from psgdsim.data.sites.report import disclosure_lines
+from psgdsim.real.worker.permissions import describe_inputs
 from psgdsim.runs.without_accelerator import without_accelerator
 from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.building.sites import rehearsal_access
@@ -38,14 +42,25 @@ def check_site(scenario: Scenario, name: str) -> list[str]:
     dataset = experiment.task.dataset
     source = dataset.sites[rank].source
     assert source is not None
-    notes = [*source_lines(source), *source_warnings(source), *rare_word_warnings(site.word_counts)]
+    notes = [*source_lines(source), *source_warnings(source)]
+    if site.rare_classes:
+        text = "some classes are too rare to leave the site; unless another site sends them, write data.classes"
+        notes.append(Diagnostic("suspect-column", text))
     without_classes = replace(dataset, source=replace(source, classes=[]))  # other sites may have more
     return [
+        describe_inputs(scenario, name),
         *prefixed("data: ", [*form_lines(without_classes), *notes]),
         *example_lines(replace(dataset, source=source)),
         *disclosure_lines(access.agreement.sites[rank], site.summary),
         *withheld_lines(site.word_counts),
     ]
+
+
+def pinning_line(file: Path, site: str, *, has_overrides: bool) -> str:
+    """Return the command with which the site's worker accepts only the scenario that was checked."""
+    command = f"psgdsim worker --scenario {shell.quote(file)} --site {shell.quote(site)} --connect HOST:PORT"
+    first = "write the values of --set into the file, and " if has_overrides else ""
+    return f"to accept only this scenario, {first}start the site with: {command}"
 
 
 def _try_samples(experiment: Experiment, rank: int) -> None:

@@ -92,6 +92,7 @@ def test_tables_are_encoded_as_if_they_had_been_pooled(tmp_path, keys):
 
 def test_libsvm_files_get_the_features_that_any_site_has(tmp_path):
     texts = {"a": "1 1:2 2:1\n-1 1:4\n1 2:3\n", "b": "-1 1:1 4:5\n-1 3:2\n", "c": "1 1:7\n1 1:3\n"}
+    texts = {name: text * 10 for name, text in texts.items()}  # so that no value is rare
     for name, text in {**texts, "all": "".join(texts.values())}.items():
         (tmp_path / f"{name}.libsvm").write_text(text, encoding="utf-8")
     table = {"kind": "table", "test_share": 0, "in_order": True}
@@ -105,7 +106,7 @@ def test_images_get_the_classes_and_the_scales_of_all_sites(tmp_path):
     generator, pixels = np.random.default_rng(0), []
     classes = {"biscoe": ["ant", "cat", "cat"], "dream": ["bee"] * 4, "torgersen": ["bee", "cat"]}
     for rank, (site, names) in enumerate(classes.items()):
-        for i, name in enumerate(names):
+        for i, name in enumerate(sorted(names * 5), start=10):
             pixels.append(generator.integers(80 * (rank + 1), size=(4, 4, 3), dtype=np.uint8))
             for split in ("train", "test"):
                 (folder := tmp_path / "images" / site / split / name).mkdir(parents=True, exist_ok=True)
@@ -113,7 +114,7 @@ def test_images_get_the_classes_and_the_scales_of_all_sites(tmp_path):
     data = dataset({"kind": "images", "path": "images/${site}", "standardize": True, "sites": SITES})
     expected = (pixels - np.mean(pixels, axis=(0, 1, 2))) / np.std(pixels, axis=(0, 1, 2))
     np.testing.assert_allclose(all_rows(data, "train_inputs"), expected, atol=1e-5)
-    assert all_rows(data, "train_targets").tolist() == [0, 2, 2, 1, 1, 1, 1, 1, 2]
+    assert all_rows(data, "train_targets").tolist() == np.repeat([0, 2, 2, 1, 1, 1, 1, 1, 2], 5).tolist()
 
 
 def test_the_loss_of_conversations_is_that_of_the_pooled_tokens(tmp_path):

@@ -83,12 +83,11 @@ def test_an_asynchronous_run_scores_every_site_at_its_end(sites, kind):
     ("column", "keys"),
     [
         ("body_mass_g", {}),
-        ("sex", {}),
         ("species", {}),
         ("sex", {"categories": {"sex": SEXES}}),
         ("species", {"classes": SPECIES}),
     ],
-    ids=["number", "category", "class", "listed category", "listed class"],
+    ids=["number", "class", "listed category", "listed class"],
 )
 def test_a_bad_cell_is_quoted_only_at_its_site(sites, column, keys):
     set_cell(sites.folder / "dream" / "train.csv", column, MARKER)
@@ -97,6 +96,14 @@ def test_a_bad_cell_is_quoted_only_at_its_site(sites, column, keys):
     assert MARKER in sites.output("dream")
     assert MARKER.encode() not in sites.all_at_coordinator()
     assert MARKER not in sites.output("biscoe")
+
+
+def test_a_rare_category_stays_at_its_site_in_a_run_with_the_bits_of_the_simulation(sites):
+    set_cell(sites.folder / "dream" / "train.csv", "sex", MARKER)
+    assert sites.run() == 0, sites.output("coordinator")
+    assert MARKER.encode() not in sites.all_at_coordinator()
+    assert "'sex' has 1 word that fewer than 10 samples share" in sites.output("dream")
+    assert sites.result().summary["params_sha256"] == psgdsim.run("s.yaml", out="sim").summary["params_sha256"]
 
 
 def test_what_users_code_prints_or_raises_stays_at_a_site_that_the_coordinator_has_started(sites, monkeypatch):

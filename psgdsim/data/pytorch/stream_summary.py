@@ -137,6 +137,10 @@ class StreamReader:
         """Return none, because the summary has no words."""
         return []
 
+    def rare_classes(self) -> list[str]:
+        """Return none, because the user's code numbers the classes."""
+        return []
+
     def summary(self) -> StreamSummary:
         """Return the summary of the stream."""
         order, batches = self._data.order, list(self._batches(self._slots[0], NUM_INSPECTED))

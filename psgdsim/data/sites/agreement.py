@@ -12,6 +12,7 @@ from psgdsim.base.errors import DatasetError, SiteError
 from psgdsim.data.array_samples import ArraySummary
 from psgdsim.data.base import Dataset
 from psgdsim.data.pytorch.stream_summary import StreamSummary
+from psgdsim.data.rare_words import MANY_SAMPLES
 from psgdsim.data.sample_hash import SampleHash
 from psgdsim.data.streams import StreamedRows
 from psgdsim.data.summaries import NUM_MADE_UP, common_value
@@ -114,6 +115,10 @@ def merge_summaries(summaries: Mapping[str, AnySummary]) -> AnySummary:
     """
     common_value("kind of data", {site: summary.__struct_config__.tag for site, summary in summaries.items()})
     merged: AnySummary = type(next(iter(summaries.values()))).merge(summaries)  # type: ignore[arg-type]
-    if isinstance(merged, TableSummary) and merged.classes is not None and len(merged.classes.names) == 1:
-        raise SiteError(f"data.sites: {merged.target.name}: expected two classes or more; all sites have the same one")
+    classes = None if isinstance(merged, StreamSummary) else merged.classes
+    if classes is not None and len(classes.names) < (2 if isinstance(merged, TableSummary) else 1):
+        raise SiteError(
+            f"data.sites: expected two classes or more that {MANY_SAMPLES} of some site share, or "
+            f"{classes.advice}; got {len(classes.names)}"
+        )
     return merged

@@ -5,28 +5,26 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from psgdsim.base.errors import SiteError, format_list, format_value
+from psgdsim.base.errors import SiteError, format_count, format_list, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.tables.cells import HEADER_GUESS, as_numbers, as_texts, has_long_ids, is_number
 from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.data.base import Dataset
 from psgdsim.data.labels import places_among
 from psgdsim.data.language.tokens import Vocabulary
-from psgdsim.data.rare_words import WordCounts, are_identifiers
+from psgdsim.data.rare_words import MIN_SAMPLES, WordCounts
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import some_rows
 from psgdsim.data.summaries import ClassSummary
 from psgdsim.data.tabular.missing import record_missing
-from psgdsim.data.tabular.moments import ColumnMoments, column_moments, scaling_moments
+from psgdsim.data.tabular.moments import ColumnMoments, column_moments, scaling_moments, without_rare_values
 from psgdsim.data.tabular.reading import Request, read_table
 from psgdsim.data.tabular.review import review_columns
 from psgdsim.data.tabular.samples import choose_samples
 from psgdsim.data.tabular.store import ColumnEncoder
 from psgdsim.data.tabular.summary import MAX_CLASSES, ColumnSummary, TableForm, TableSummary
-
-_ALLOW_RARE: Final = "set data.send_rare_values: true"
 
 RowReader = Callable[["np.ndarray"], "np.ndarray"]
 """Maps rows of the matrix to the model's inputs."""
@@ -46,7 +44,7 @@ class TableOptions(NamedTuple):
 
 
 class TableReader:
-    """The `SampleReader` of a table; a site refuses to list words that would identify its rows."""
+    """The `SampleReader` of a table; a site's summary has no word or number that only few rows have."""
 
     def __init__(self, request: Request, options: TableOptions, *, is_site: bool = False) -> None:
         self._request, self._options = replace(request, is_site=is_site), options
@@ -92,37 +90,45 @@ class TableReader:
         left_out = {name: name in table.left_out for name in self._request.leave_out}
         num_sparse_rows = len(samples.train) if table.is_sparse else None
         target = self._summarize_target()
-        self._check_means([*columns, target])
         return TableSummary(form, tuple(columns), target, classes, left_out, num_sparse_rows)
 
     def word_counts(self) -> list[WordCounts]:
         """Return the classes and the categories that the scenario does not list."""
-        if self._request.sends_rare_values:
-            return []
+        return [*self._class_counts(), *map(self._category_counts, self._unlisted_columns)]
+
+    def rare_classes(self) -> list[str]:
+        """Return the classes of few rows."""
+        return [name for counts in self._class_counts() for name in counts.rare]
+
+    @property
+    def _unlisted_columns(self) -> list[ColumnEncoder]:
         columns = self._features if self._options.tokens is None else ()
-        unlisted = [column for column in columns if column.name not in self._request.categories]
-        categories = [self._count_words(column) for column in unlisted if column.kind == "text"]
-        if (classes := self._summarize_classes()) is None:
-            return categories
-        remedies = "set data.predict: number, " if classes.are_numbers else ""
-        advice = f"correct the cell, {remedies}list data.classes, or {_ALLOW_RARE}"
-        return [*classes.word_counts(_column_place(self._table.target), advice), *categories]
+        return [column for column in columns if column.kind == "text" and column.name not in self._request.categories]
 
-    def _count_words(self, column: ColumnEncoder) -> WordCounts:
-        codes = self._table.values(column)
-        counts = np.bincount(codes[np.isfinite(codes)].astype(int), minlength=len(column.codes))
-        advice = f"correct the cell, list the column's data.categories, or {_ALLOW_RARE}"
-        return WordCounts(_column_place(column), {word: int(counts[i]) for word, i in column.codes.items()}, advice)
+    def _class_counts(self) -> list[WordCounts]:
+        if self._request.classes or (found := self._find_classes()) is None:
+            return []
+        return [self._count_words(self._table.target, _class_names(found[0]), found[1])]
 
-    def _check_means(self, columns: Sequence[ColumnSummary]) -> None:
-        """Raise `SiteError` if a mean that would leave the site is a single cell."""
-        single = [column.name for column in columns if column.moments.count == 1]
-        if single and self._request.is_site and not self._request.sends_rare_values:
-            raise SiteError(
-                f"data table: {self._table.path}: only one training row has a number in the column "
-                f"{format_value(single[0])}, which would leave the site as its mean: write its data.scales, name it in "
-                f"data.leave_out, or {_ALLOW_RARE}"
-            )
+    def _category_counts(self, column: ColumnEncoder) -> WordCounts:
+        return self._count_words(column, list(column.codes), self._table.values(column)[self._samples.rows])
+
+    def _count_words(self, column: ColumnEncoder, words: Sequence[str], codes: np.ndarray) -> WordCounts:
+        """Count the samples with each word, given each sample's code; the samples of a group count once."""
+        # A test file does not count, because a scenario could name the training file again.
+        is_known = np.isfinite(codes) & (self._samples.rows < self._table.num_train)
+        known = codes[is_known].astype(np.int64)
+        if self._table.group:
+            known = np.unique(self._samples.groups[is_known].astype(np.int64) * len(words) + known) % max(1, len(words))
+        counts = np.bincount(known, minlength=len(words)).tolist()
+        return WordCounts(f"the column {format_value(column.name)}", dict(zip(words, counts, strict=True)), column.name)
+
+    def _sendable_moments(self, column: ColumnEncoder, moments: ColumnMoments) -> ColumnMoments:
+        """Return a column's moments; at a site, without the values that they would give away."""
+        if not self._request.is_site:
+            return moments
+        cells = self._table.matrix[:, self._table.columns.index(column)]
+        return without_rare_values(moments, cells, self._samples.rows[self._samples.train])
 
     def _check_titles(self) -> None:
         """Raise `SiteError` if the titles, which leave the site, may be a sample that was taken for a header."""
@@ -133,25 +139,43 @@ class TableReader:
             is_doubtful = (target is None or is_number(target)) and (has_numbers or has_only_words)
         else:
             is_doubtful = bool(self._request.header) and target is None and has_numbers
-        if is_doubtful:
+        if is_doubtful or self._are_titles_cells():
             raise SiteError(
                 f"data table: {self._table.path}: the first row may be titles, which leave the site, or a sample: set "
                 "data.header, and name data.target"
             )
 
+    def _are_titles_cells(self) -> bool:
+        """Whether the target's title is one of its own values, and another title looks like a cell too."""
+
+        def is_own_value(column: ColumnEncoder) -> bool:
+            is_equal = is_number(column.name) and self._table.values(column) == as_numbers([column.name], ".")
+            return column.name in column.codes or bool(np.any(is_equal))
+
+        columns, target = self._table.columns, self._table.target
+        has_row = HEADER_GUESS in self.source.guesses or self._request.header
+        are_numbered = all(column.name.isdigit() for column in columns) and columns[0].name in ("0", "1")
+        others = (column for column in columns if column is not target)
+        if not has_row or are_numbered or not is_own_value(target):
+            return False
+        return any(is_number(column.name) or column.name in column.codes for column in others)
+
     def _summarize_column(self, column: ColumnEncoder, statistics: Sequence[float]) -> ColumnSummary:
         name = column.name
         if name in self._request.categories:
             written = tuple(self._request.categories[name])
-            self._category_codes(column, written)
+            self._category_codes(column, written, is_complete=True)
             return ColumnSummary(name, "text", written, is_written=True)
         if column.kind != "text":
             marks = tuple(sorted(column.codes)) if column.kind is None and self._request.is_site else ()
-            return ColumnSummary(name, column.kind, marks, moments=self._written_scale(name) or _as_moments(statistics))
+            moments = self._written_scale(name) or self._sendable_moments(column, _as_moments(statistics))
+            return ColumnSummary(name, column.kind, marks, moments=moments)
         if name in self._request.scales:
             raise self._table.error(f"scales: expected columns of numbers; got {format_value(name)}, which has words")
-        self._check_anonymous(name, len(column.codes), "name it in data.leave_out, or list its data.categories")
-        return ColumnSummary(name, "text", tuple(sorted(column.codes)), is_boolean=_is_boolean(column))
+        words = sorted(column.codes)
+        if self._request.is_site:
+            words = self._category_counts(column).frequent(f"write data.leave_out: [{name}], or its data.categories")
+        return ColumnSummary(name, "text", tuple(words), is_boolean=_is_boolean(column))
 
     def _summarize_target(self) -> ColumnSummary:
         column, is_scaled = self._table.target, self._options.scale_target
@@ -160,7 +184,9 @@ class TableReader:
             raise self._table.error(f"scales: expected none for {format_value(column.name)} without scale_target: true")
         if column.kind == "text" or not is_scaled:
             return ColumnSummary(column.name, column.kind, is_boolean=_is_boolean(column))
-        return ColumnSummary(column.name, column.kind, moments=written or self._target_moments())
+        return ColumnSummary(
+            column.name, column.kind, moments=written or self._sendable_moments(column, self._target_moments())
+        )
 
     def _target_moments(self) -> ColumnMoments:
         return _as_moments([*np.ravel(column_moments(self._targets[:, None], self._samples.train)).tolist(), False])
@@ -179,9 +205,11 @@ class TableReader:
             written = ClassSummary(tuple(self._request.classes))
             written.renumber(_class_names(names), self._target_place)
             return written
-        self._check_anonymous(self._table.target.name, len(names), "set data.predict: number, or list data.classes")
         splits = targets[self._samples.train], targets[self._samples.test]
-        return ClassSummary.count(_class_names(names), *splits, are_numbers=names.dtype != object)
+        classes = ClassSummary.count(_class_names(names), *splits, are_numbers=names.dtype != object)
+        if not self._request.is_site:
+            return classes
+        return classes.only(self._class_counts()[0].frequent(f"write {classes.advice}"))
 
     def _find_classes(self) -> tuple[np.ndarray, np.ndarray] | None:
         """Return the table's sorted classes, and the index of each row's class; None for numbers to predict."""
@@ -201,13 +229,6 @@ class TableReader:
                 names = numbers
         names, classes = np.unique(names, return_inverse=True)
         return names, classes[values.astype(int)]
-
-    def _check_anonymous(self, name: str, num_words: int, advice: str) -> None:
-        if self._request.is_site and are_identifiers(num_words, len(self._samples.rows)):
-            raise SiteError(
-                f"data table: {self._table.path}: most rows have a value of their own in the column "
-                f"{format_value(name)}, and the list of these would leave the site: {advice}"
-            )
 
     @property
     def _target_place(self) -> str:
@@ -243,9 +264,30 @@ class TableReader:
         )
         data = summary.as_dataset((train_inputs, targets[train], test_inputs, targets[test]), table.source)
         review_columns(table, self._features, len(rows))
+        if self._request.is_site:
+            self._review_withheld(summary)
         if self._options.tokens is None:
             record_missing(table, self._features, rows)
         return replace(data, train_groups=groups[train], test_groups=groups[test]) if table.group else data
+
+    def _review_withheld(self, summary: TableSummary) -> None:
+        """Warn of the rare words that no site has sent; refuse numbers for which no site has sent a scale."""
+        agreed = {column.name: column for column in summary.columns}
+        for column in (column for column in self._features if column.kind == "text"):
+            if num := places_among(list(column.codes), agreed[column.name].words, None).count(-1):
+                self.source.warn(
+                    "suspect-column",
+                    f"the column {format_value(column.name)} has {format_count(num, 'word')} that fewer than "
+                    f"{MIN_SAMPLES} samples share; these stay at the site, and count as missing unless "
+                    "data.categories lists them",
+                )
+        scaled = [*summary.columns, *([summary.target] if summary.target_scale else ())]
+        unscaled = [column.name for column in scaled if column.kind in ("number", "date") and column.moments.count == 0]
+        if unscaled:
+            raise SiteError(
+                f"data: no site has {MIN_SAMPLES} training rows with a number in {format_list(unscaled)}, and the mean "
+                "of fewer does not leave a site; write data.scales, or data.leave_out"
+            )
 
     def _encode_targets(self, summary: TableSummary) -> np.ndarray:
         """Return the class numbers, or float32; scaled first, as rounding would lose differences beside an offset."""
@@ -302,26 +344,27 @@ class TableReader:
 
     def _input_codes(self, own: ColumnEncoder, column: ColumnSummary) -> list[int]:
         """Return the code that each input of a column stands for; -1 for a number."""
-        return self._category_codes(own, column.words) if column.kind == "text" else [-1]
+        is_complete = column.is_written or column.is_boolean
+        return self._category_codes(own, column.words, is_complete=is_complete) if column.kind == "text" else [-1]
 
-    def _category_codes(self, column: ColumnEncoder, words: Sequence[str]) -> list[int]:
-        """Return the code of each word in a column; a word that does not occur gets a code that no cell has."""
+    def _category_codes(self, column: ColumnEncoder, words: Sequence[str], *, is_complete: bool) -> list[int]:
+        """Return the code of each word in a column; a word that does not occur gets a code that no cell has.
+
+        Unless the words are complete, the column may have other words, which count as missing.
+        """
         start = f"data table: {self._table.path}: {column.name}: expected one of data.categories, {format_list(words)}"
 
         def unknown(word: str) -> SiteError:
             return SiteError(f"{start}; got another word", f"{start}; got {format_value(word)}")
 
         texts = list(column.codes)
-        codes = dict(zip(places_among(texts, words, unknown), column.codes.values(), strict=True))
-        if len(codes) < len(texts):
+        places = places_among(texts, words, unknown if is_complete else None)
+        codes = {place: code for place, code in zip(places, column.codes.values(), strict=True) if place >= 0}
+        if len(codes) + places.count(-1) < len(texts):
             raise self._table.error(
                 f"{column.name}: expected one spelling of each of data.categories; got {format_list(texts)}"
             )
         return [codes.get(place, len(texts)) for place in range(len(words))]
-
-
-def _column_place(column: ColumnEncoder) -> str:
-    return f"the column {format_value(column.name)}"
 
 
 def _as_moments(statistics: Sequence[float]) -> ColumnMoments:

@@ -9,10 +9,13 @@ from typing import Any, Final
 import msgspec
 
 from psgdsim.base.lazy import np
+from psgdsim.data.rare_words import MIN_SAMPLES
 from psgdsim.data.streams import row_chunks
 
 _MAX_ESTIMATE_ROWS: Final = 2**13
 """The most rows that a first estimate of the means takes."""
+
+_NUM_FIRST_ROWS: Final = 256
 
 
 class ColumnMoments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -59,6 +62,26 @@ class ColumnMoments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """The divisor of an input: `std`, or 1 for a column that is constant in training but for rounding errors."""
         is_rounding = self.std < 1e-14 * abs(self.mean) or (self.is_dwarfed and _is_small(self.std, self.mean))
         return 1.0 if is_rounding and self.count is not None else self.std
+
+
+NO_VALUES: Final = ColumnMoments(0, 0.0, 0.0)
+
+
+def without_rare_values(moments: ColumnMoments, cells: np.ndarray, rows: np.ndarray) -> ColumnMoments:
+    """Return the moments of a column's `rows` that may leave a site.
+
+    The moments of few values give these values away. So do those of a column that is constant but for a few values,
+    unless all are 0 or 1; such a column is sent as the constant.
+    """
+    if (moments.count or 0) < MIN_SAMPLES:
+        return NO_VALUES
+    if len(np.unique(cells[rows[:_NUM_FIRST_ROWS]])) > MIN_SAMPLES + 3:  # the quick answer; 3 may be NaN or infinite
+        return moments
+    values = (cells := cells[rows])[np.isfinite(cells)]
+    usual = float(np.median(values))
+    if np.count_nonzero(values != usual) >= MIN_SAMPLES or np.isin(values, (0, 1)).all():
+        return moments
+    return ColumnMoments(moments.count, usual, 0.0) if np.count_nonzero(values == usual) >= MIN_SAMPLES else NO_VALUES
 
 
 def _is_small(std: Any, mean: Any) -> Any:

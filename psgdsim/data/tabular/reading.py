@@ -58,7 +58,6 @@ class Request:
     categories: Mapping[str, Sequence[str]] = field(default_factory=dict, metadata=HASHED_IF_SET)
     scales: Mapping[str, tuple[float, float]] = field(default_factory=dict, metadata=HASHED_IF_SET)
     is_site: bool = field(default=False, metadata=HASHED_IF_SET)
-    sends_rare_values: bool = field(default=False, metadata=HASHED_IF_SET)
     indices: range | None = field(default=None, metadata=HASHED_IF_SET)
 
     def with_written(

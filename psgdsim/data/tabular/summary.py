@@ -22,14 +22,13 @@ from psgdsim.data.summaries import (
     made_up_rows,
     num_made_up,
 )
-from psgdsim.data.tabular.moments import ColumnMoments
+from psgdsim.data.tabular.moments import NO_VALUES, ColumnMoments
 from psgdsim.data.tabular.review import spelling_warning
 from psgdsim.data.tabular.store import ColumnKind
 
 MAX_CLASSES: Final = 100
 """Whole numbers with more different values than this are numbers, unless a scenario says otherwise."""
 
-_NO_VALUES: Final = ColumnMoments(0, 0.0, 0.0)
 _TRUTH_VALUES: Final = ("False", "True")
 _PLURALS: Final = {"number": "numbers", "date": "dates", "text": "words"}
 
@@ -52,7 +51,7 @@ class ColumnSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     kind: ColumnKind | None
     words: tuple[str, ...] = ()
     is_written: bool = False
-    moments: ColumnMoments = _NO_VALUES
+    moments: ColumnMoments = NO_VALUES
     is_boolean: bool = False
     is_disjoint: bool = False
 
@@ -78,6 +77,10 @@ class ColumnSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     def outline(self) -> ColumnSummary:
         """Return the title and the kind."""
         return ColumnSummary(self.name, self.kind, is_boolean=self.is_boolean)
+
+    def with_a_scale(self) -> ColumnSummary:
+        """Return the column with a scale that another site may send, if this site sends none."""
+        return replace(self, moments=ColumnMoments(1, 0.0, 1.0)) if self.moments.count == 0 else self
 
     @property
     def input_names(self) -> list[str]:
@@ -132,10 +135,13 @@ class TableSummary(SampleSummary, frozen=True, tag="table"):
         columns = tuple(column.outline() for column in self.columns)
         return replace(self, columns=columns, target=self.target.outline(), classes=None)
 
-    def with_other_sites(self) -> TableSummary:
-        """Return the summary with two classes or more, and with all columns that are left out."""
-        classes = self.classes and self.classes.with_two_classes()
-        return replace(self, classes=classes, left_out=dict.fromkeys(self.left_out, True))
+    def with_other_sites(self, rare_classes: Sequence[str], /) -> TableSummary:
+        """Return the summary with the rare classes, two at least, all scales, and all columns that are left out."""
+        classes = self.classes and self.classes.with_other_sites(rare_classes)
+        columns, target = tuple(column.with_a_scale() for column in self.columns), self.target.with_a_scale()
+        return replace(
+            self, columns=columns, target=target, classes=classes, left_out=dict.fromkeys(self.left_out, True)
+        )
 
     @classmethod
     def merge(cls, summaries: Mapping[str, TableSummary]) -> TableSummary:
@@ -224,9 +230,10 @@ class TableSummary(SampleSummary, frozen=True, tag="table"):
             f"{column.name} ({_PLURALS.get(column.kind or '', 'empty')})" for column in (*self.columns, self.target)
         ]
         lines = [f"columns: {format_list(names, len(names))}", *(self.classes.disclosed() if self.classes else ())]
-        for column in self._categorical:
-            if not column.is_written:
-                lines.append(f"categories of {column.name}: {format_list(column.words, len(column.words))}")
+        for column in (column for column in self.columns if column.words and not column.is_written):
+            lines.append(f"categories of {column.name}: {format_list(column.words, len(column.words))}")
+        if left_out := [name for name, is_found in self.left_out.items() if is_found]:
+            lines.append(f"the titles of the columns that are left out: {format_list(left_out, len(left_out))}")
         for column in (*self.columns, self.target):
             if count := (moments := column.moments).count:
                 lines.append(f"{column.name}: {count:,} values, mean {moments.mean:g}, variance {moments.variance:g}")

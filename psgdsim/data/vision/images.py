@@ -176,7 +176,9 @@ def images(
     @within_memory(f"data images: {path}")
     def load(_seed: int, *, demand: DataDemand | None = None, written: tuple[Any, Any] = ((), ())) -> Any:
         (data, are_numbers), options = read(), ImageOptions(standardize, crop, flip, written[1])
-        return dataset_or_reader(ArrayReader(data, options, written[0], are_numbers=are_numbers), demand)
+        is_site = demand is not None and demand.is_site
+        reader = ArrayReader(data, options, written[0], are_numbers=are_numbers, is_site=is_site)
+        return dataset_or_reader(reader, demand)
 
     # Stored runs hash the closure of `load`, so it must not gain a variable.
     written = tuple(map(str, classes)), tuple((mean, spread) for mean, spread in scales)

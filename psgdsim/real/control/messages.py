@@ -24,7 +24,7 @@ Address = tuple[str, int]
 
 PartKind = Literal["report", "models", "rank", "record", "best", "personal", "last", "site"]
 
-SiteQuestion = Literal["outline", "words", "summary", "facts"]
+SiteQuestion = Literal["outline", "summary", "facts"]
 
 
 MAX_CAUSE_LENGTH: Final = 10_000
@@ -87,7 +87,7 @@ class SiteRequest(ControlMessage):
     """The coordinator asks a site about its data before a run; the answer comes as parts of the kind `site`.
 
     Attributes:
-        question: what is asked; the merged answers to `words` and `summary` precede the next one, in such parts too.
+        question: what is asked; the merged answers to `summary` precede the next one, in such parts too.
         rank: the rank that the process must ask for when it returns for the run.
         site: the site's name; empty for a server, which does not answer.
         scenario: as in `Welcome`.
@@ -124,6 +124,7 @@ class Welcome(ControlMessage):
         inputs: the data whose digests the rank must report.
         store_port: where the coordinator's machine has the store of `real.collectives`; 0 if there is none.
         steps_per_epoch: the length of an epoch, which must be the same for all ranks even if their data is not.
+        repeated_rounds: the rounds that a private run has lost to interruptions, which its epsilon counts.
         relay_neighbours: the ranks on the relay's machine.
         site: the name of the rank's site, if it has one.
         should_encrypt: whether connections to ranks on other machines use TLS; those to the coordinator always do.
@@ -148,6 +149,7 @@ class Welcome(ControlMessage):
     inputs: list[str] = []
     store_port: int = 0
     steps_per_epoch: int = 1
+    repeated_rounds: int = 0
     relay_neighbours: list[int] = []
     site: str = ""
     should_encrypt: bool = True

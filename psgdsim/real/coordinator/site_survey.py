@@ -1,8 +1,8 @@
 """Ask the sites about their data before a run, because the coordinator needs their agreement to build the model.
 
-The sites are asked four times: for an outline, so that no value leaves a site whose data does not fit the others'; for
-their frequent words; given all of these, for their summaries; and, given the merged summary, for the facts about their
-encoded samples. The workers then join again, for the run itself.
+The sites are asked three times: for an outline, so that no value leaves a site whose data does not fit the others';
+for their summaries; and, given the merged summary, for the facts about their encoded samples. The workers then join
+again, for the run itself.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ import msgspec
 from psgdsim.base.errors import DatasetError, Interrupted, ProtocolError, PsgdsimError, RankFailed
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.signals import route_interrupts
-from psgdsim.data.rare_words import WordsByPlace, merge_words
 from psgdsim.data.sites.agreement import AnySummary, SiteAgreement, SiteFacts, merge_summaries
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.group import ProcessGroup
@@ -111,8 +110,7 @@ class _SiteSurvey:
 
     async def _agree(self) -> SiteAgreement:
         merge_summaries(await self._ask("outline", AnySummary))
-        words = merge_words((await self._ask("words", WordsByPlace)).values())
-        summary = merge_summaries(await self._ask("summary", AnySummary, msgspec.json.encode(words)))
+        summary = merge_summaries(await self._ask("summary", AnySummary))
         facts = await self._ask("facts", SiteFacts, msgspec.json.encode(summary))
         logger.info("the sites have agreed on the form of their data, and join again for the run")
         return SiteAgreement(summary, tuple(facts.values()))

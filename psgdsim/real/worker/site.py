@@ -25,7 +25,6 @@ from psgdsim.base.errors import (
 )
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.user_cache import user_cache_folder
-from psgdsim.data.rare_words import WordsByPlace, frequent_words
 from psgdsim.data.report import source_lines, source_warnings
 from psgdsim.data.sites.agreement import AnySummary, SiteFacts
 from psgdsim.real import inputs
@@ -114,10 +113,8 @@ class WorkerSite:
         site = self._open
         if request.question == "outline":
             return msgspec.json.encode(site.summary.outline())
-        if request.question == "words":
-            return msgspec.json.encode(frequent_words(site.word_counts))
         if request.question == "summary":
-            return msgspec.json.encode(site.summary_to_send(msgspec.json.decode(agreed, type=WordsByPlace)))
+            return msgspec.json.encode(site.summary)
         self._open = None
         return msgspec.json.encode(self._report_facts(site, msgspec.json.decode(agreed, type=AnySummary)))
 

@@ -16,7 +16,7 @@ from psgdsim.data.array_samples import ArrayReader
 from psgdsim.data.base import Dataset
 from psgdsim.data.memory import within_memory
 from psgdsim.data.pytorch.stream_summary import StreamReader, StreamSummary
-from psgdsim.data.rare_words import WordCounts, WordsByPlace, frequent_words, merge_words, refuse_rare_words
+from psgdsim.data.rare_words import WordCounts
 from psgdsim.data.sample_hash import SampleHash
 from psgdsim.data.sites.agreement import AnySummary, SiteAgreement, SiteFacts, merge_summaries, read_agreement
 from psgdsim.data.sites.joining import join_sites
@@ -85,16 +85,14 @@ class OpenSite:
 
     @cached_property
     def word_counts(self) -> list[WordCounts]:
-        """The words of the summary that come from the site's files."""
+        """The categories and classes in the site's files, of which the summary has the frequent ones."""
         with self._naming_errors():
             return self._reader.word_counts()
 
-    def summary_to_send(self, sent_words: WordsByPlace) -> AnySummary:
-        """Return the summary, given the `frequent_words` of all sites; raise `SiteError` if it has other rare words."""
-        summary, columns = self.summary, self.word_counts
-        with self._naming_errors():
-            refuse_rare_words(columns, sent_words)
-        return summary
+    @property
+    def rare_classes(self) -> list[str]:
+        """The classes that the summary leaves out, so that another site must have them."""
+        return self._reader.rare_classes()
 
     @cached_property
     def summary(self) -> AnySummary:
@@ -124,7 +122,7 @@ def _as_reader(loaded: Any) -> SampleReader:
             "data: with data at sites, expected from_torch(train) with a function of the rank that returns the site's "
             "DataLoader; got a Dataset, or a function that does not take the rank"
         )
-    return ArrayReader(replace(loaded, train_groups=None, test_groups=None))
+    return ArrayReader(replace(loaded, train_groups=None, test_groups=None), is_site=True)
 
 
 def load_sites(scenario: Scenario, access: SiteAccess, align: Callable[[Dataset], Dataset]) -> Dataset:
@@ -151,8 +149,7 @@ def load_sites(scenario: Scenario, access: SiteAccess, align: Callable[[Dataset]
 def _agree(sites: Sequence[OpenSite]) -> AnySummary:
     """Return the merged summary, in the steps of a real run, so that the same error comes first."""
     merge_summaries({site.name: site.summary.outline() for site in sites})
-    words = merge_words(frequent_words(site.word_counts) for site in sites)
-    return merge_summaries({site.name: site.summary_to_send(words) for site in sites})
+    return merge_summaries({site.name: site.summary for site in sites})
 
 
 def _with_own_source(aligned: Dataset, data: Dataset) -> Dataset:
@@ -170,7 +167,7 @@ def _made_up(scenario: Scenario, summary: AnySummary) -> Dataset:
 def rehearsal_access(scenario: Scenario, rank: int) -> tuple[SiteAccess, OpenSite]:
     """Return the access of a site that takes all other sites to be like itself, and the site."""
     site = OpenSite(scenario, rank)
-    summary = merge_summaries(dict.fromkeys(scenario.data.sites, site.summary.with_other_sites()))
+    summary = merge_summaries(dict.fromkeys(scenario.data.sites, site.summary.with_other_sites(site.rare_classes)))
     facts = site.encode(summary)[1]
     return SiteAccess([rank], SiteAgreement(summary, tuple(facts.renamed(name) for name in scenario.data.sites))), site
 
@@ -183,7 +180,12 @@ def stored_access(folder: Path) -> SiteAccess | None:
 
 def access_for_timing(scenario: Scenario, folder: Path) -> SiteAccess | None:
     """Return the access with which a run is timed again: the sites' files are read only if they are all here."""
-    return stored_access(folder) if absent_sites(scenario) else None
+    access = stored_access(folder)
+    if access is None or access.agreement is None or absent_sites(scenario):
+        return access
+    # A coordinator may have made-up files in the sites' places, from a rehearsal.
+    are_same = all(OpenSite(scenario, rank).digest == site.digest for rank, site in enumerate(access.agreement.sites))
+    return SiteAccess(None, access.agreement) if are_same else access
 
 
 def absent_sites(scenario: Scenario) -> list[str]:

@@ -16,6 +16,7 @@ from builders.site_files import (
     SITES,
     SPECIES,
     edit_site,
+    read_rows,
     scenario,
     set_cell,
     write_rows,
@@ -24,12 +25,14 @@ from builders.site_files import (
 from PIL import Image
 
 import psgdsim
+from psgdsim.base.errors import SiteError
 from psgdsim.cli import main
 from psgdsim.data import Dataset, sample_hash
 from psgdsim.data.sites.agreement import read_agreement
 from psgdsim.data.streams import StreamedRows
 from psgdsim.errors import PsgdsimError
 from psgdsim.scenario import from_dict
+from psgdsim.scenario.building.sites import access_for_timing
 from psgdsim.scenario.experiment import build
 
 PRIVATE = {**FEDAVG, "privacy": {"clip": 1.0, "noise": 1.0}}
@@ -111,7 +114,7 @@ def test_a_column_that_is_empty_at_one_site_is_filled_and_reported(tmp_path):
         (lambda row: row | {"body_mass_g": "heavy"}, "got numbers at site biscoe and words at site dream"),
         (
             lambda row: row | {"sex": "x" + "".join(row.values())},
-            "site dream: .*a value of their own in the column 'sex'",
+            "site dream: .*the column 'sex' may identify persons",
         ),
     ],
     ids=["input", "title", "target", "kind", "names"],
@@ -172,50 +175,133 @@ def test_sites_without_a_common_category_cause_a_warning(tmp_path):
     assert any(warning in line for line in psgdsim.run(scenario()).summary["remarks"])
 
 
-@pytest.mark.parametrize("split", ["train", "test"])
-@pytest.mark.parametrize("column", ["sex", "species"])
-def test_a_word_that_only_one_row_has_is_refused(command, column, split):
-    set_cell(Path(f"dream/{split}.csv"), column, MARKER)
-    problem = f"only one sample has '{MARKER}' in the column '{column}'"
+def saved_bytes(folder):
+    return b"".join(path.read_bytes() for path in Path(folder).rglob("*") if path.is_file())
+
+
+def give_cells(site, column, cells):
+    """Replace the first cells of a column in a site's training file."""
+    rows = read_rows(Path(site, "train.csv"))
+    for row, cell in zip(rows, cells, strict=False):
+        row[column] = cell
+    write_rows(Path(site, "train.csv"), rows)
+
+
+def agreed(**keys):
+    return build(from_dict(scenario(data=DATA | keys))).task.dataset.agreement.summary
+
+
+@pytest.mark.parametrize("keys", [{}, {"send_rare_values": True}], ids=["default", "the former switch"])
+def test_a_rare_category_stays_at_its_site_and_counts_as_missing(command, keys):
+    give_cells("dream", "sex", [""] * 9)
+    expected = bits()
+    give_cells("dream", "sex", [MARKER] * 9)
+    code, said = command("check", "s.yaml", "--site", "dream", data=DATA | keys)
+    assert (code, [line.split(",")[0] for line in said.splitlines() if MARKER in line]) == (0, ["stays at the site"])
+    run = psgdsim.run("s.yaml", out="run")
+    assert run.summary["params_sha256"] == expected
+    assert any("'sex' has 1 word that fewer than 10 samples share" in line for line in run.summary["remarks"])
+    assert MARKER.encode() not in saved_bytes("run")
+
+
+def test_a_rare_category_counts_if_it_is_listed_or_frequent_at_another_site():
+    def num_rows_with_it(**keys):
+        data = build(from_dict(scenario(data=DATA | keys))).task.dataset
+        return data.train_inputs[np.arange(len(data.train_inputs))][:, 6:].sum()
+
+    give_cells("dream", "sex", ["other"])
+    assert (num_rows_with_it(), num_rows_with_it(categories=WRITTEN["categories"])) == (0, 1)
+    give_cells("biscoe", "sex", ["other"] * 10)
+    assert num_rows_with_it() == 11
+
+
+def test_a_scenario_cannot_count_rows_twice_by_testing_on_the_training_file():
+    give_cells("dream", "sex", [MARKER] * 9)
+    for site in SITES:
+        shutil.copytree(site, f"copies/{site}")
+    assert agreed(test_path="copies/${site}/train.csv").columns[-1].words == ("female", "male")
+
+
+def test_check_names_the_files_of_a_site_and_the_command_that_pins_the_scenario(command):
+    lines = command("check", "s.yaml", "--site", "dream")[1].splitlines()
+    assert "site dream reads dream/train.csv, dream/test.csv" in lines
+    pinned = "start the site with: psgdsim worker --scenario s.yaml --site dream --connect HOST:PORT"
+    assert f"to accept only this scenario, {pinned}" in lines
+    assert f"into the file, and {pinned}" in command("check", "s.yaml", "--site", "dream", "--set", "seed=1")[1]
+
+
+def test_a_run_is_timed_again_with_its_own_agreement_and_only_with_its_own_files():
+    folder = psgdsim.run(scenario(), out="run").folder
+    assert access_for_timing(from_dict(scenario()), folder) == (None, read_agreement(folder))
+    give_cells("dream", "sex", [MARKER])
+    assert access_for_timing(from_dict(scenario()), folder) == ((), read_agreement(folder))
+
+
+def test_the_rows_of_one_patient_do_not_make_a_word_frequent():
+    for site in SITES:
+        edit_site(Path(), site, lambda row: row | {"who": row["bill_length_mm"]})
+    give_cells("dream", "sex", [MARKER] * 50)
+    give_cells("dream", "who", ["Jane"] * 50)
+    assert agreed(group="who").columns[-1].words == ("female", "male")
+
+
+def test_a_rare_class_needs_a_list_or_another_site_that_has_it_often(command):
+    give_cells("dream", "species", ["Gentoo", MARKER, MARKER])
     code, said = command("check", "s.yaml", "--site", "dream")
-    assert (code, problem in said) == (0, True)
-    assert f"in the column '{column}', the site keeps what no other site has twice: {MARKER}" in said
-    with pytest.raises(PsgdsimError, match=f"site dream: .*{problem}.*send_rare_values"):
-        psgdsim.run(scenario())
+    assert (code, "too rare to leave the site" in said) == (0, True)
+    assert not any("Gentoo" in line for line in said.splitlines() if line.startswith("leaves"))
+    with pytest.raises(SiteError, match=r"site dream: .*a list of all in data\.classes") as refusal:
+        agreed()
+    assert (MARKER in str(refusal.value), MARKER in refusal.value.public) == (True, False)
+    assert agreed(classes=[*SPECIES, MARKER]).classes.counts is None
+    give_cells("dream", "species", ["Gentoo"] * 3)
+    assert agreed().classes.names == SPECIES
 
 
-def test_a_refusal_names_all_columns_of_the_site_with_rare_words():
-    for column in ("sex", "species"):
-        set_cell(Path("dream/train.csv"), column, MARKER)
-    with pytest.raises(PsgdsimError, match=r"in the column 'species'.*likewise in the column 'sex'"):
-        psgdsim.run(scenario())
+@pytest.mark.parametrize("keys", [{}, {"target": "key"}, {"as_text": ["key"]}], ids=["input", "target", "as_text"])
+@pytest.mark.parametrize(
+    ("name", "num_patients", "num_rows"), [("p{}", 60, 2), ("p{}", 21, 10), ("p{}", 21, 50), ("MRN-7100{}", 4, 50)]
+)
+def test_identifiers_are_refused_however_many_rows_a_patient_has(name, num_patients, num_rows, keys):
+    rows = [
+        {"key": name.format(i), "x": str(i + j), "y": "ab"[j % 2]} for i in range(num_patients) for j in range(num_rows)
+    ]
+    write_rows(Path("all.csv"), rows)
+    with pytest.raises(SiteError, match=r"the column 'key' may identify persons.*; write ") as refusal:
+        agreed(**{"path": "all.csv", "test_path": None, "target": "y"} | keys)
+    assert name.format(1) not in refusal.value.public
 
 
-def test_a_rare_word_leaves_if_that_is_allowed_or_if_another_site_has_it_twice():
-    def num_inputs(**keys):
-        return build(from_dict(scenario(data=DATA | keys))).task.dataset.train_inputs.shape[1]
-
-    set_cell(Path("dream/train.csv"), "sex", "other")
-    assert num_inputs(send_rare_values=True) == num_inputs(categories=WRITTEN["categories"]) == 7
-    set_cell(Path("biscoe/train.csv"), "sex", "other")
-    with pytest.raises(PsgdsimError, match=r"site biscoe: .*only one sample has 'other'"):
-        num_inputs()
-    set_cell(Path("biscoe/test.csv"), "sex", "other")
-    assert num_inputs() == 7
+def test_few_patients_are_recognized_by_the_title_of_their_column():
+    for site in SITES:
+        edit_site(Path(), site, lambda row: row | {"Patient ID": row["species"]})
+    with pytest.raises(SiteError, match=r"write data.leave_out: \[Patient ID\]"):
+        agreed()
 
 
-def test_a_mean_of_one_cell_is_refused(tmp_path):
-    edit_site(tmp_path, "dream", lambda row: row | {"body_mass_g": ""})
-    set_cell(Path("dream/train.csv"), "body_mass_g", "4321")
-    with pytest.raises(PsgdsimError, match=r"site dream: .*only one training row has a number in .*'body_mass_g'"):
-        psgdsim.run(scenario())
-    build(from_dict(scenario(data=DATA | {"scales": WRITTEN["scales"]})))
-    build(from_dict(scenario(data=DATA | {"send_rare_values": True})))
+@pytest.mark.parametrize(
+    ("usual", "sent"), [("", None), ("7", "99 values, mean 7, variance 0")], ids=["few values", "few unusual values"]
+)
+def test_no_mean_gives_a_few_values_away(command, usual, sent):
+    edit_site(Path(), "dream", lambda row: row | {"body_mass_g": usual})
+    give_cells("dream", "body_mass_g", [str(4321 + i) for i in range(9)])
+    code, said = command("check", "s.yaml", "--site", "dream")
+    lines = [line.rpartition(": ")[2] for line in said.splitlines() if line.startswith("leaves the site: body_mass_g")]
+    assert (code, lines) == (0, [sent] if sent else [])
+
+
+def test_a_column_of_which_no_site_sends_a_mean_needs_a_scale():
+    for site in SITES:
+        edit_site(Path(), site, lambda row: row | {"body_mass_g": ""})
+    give_cells("dream", "body_mass_g", ["4321"])
+    with pytest.raises(SiteError, match=r"no site has 10 training rows with a number in body_mass_g.*data\.scales"):
+        agreed()
+    assert agreed(scales=WRITTEN["scales"]).columns[3].moments.mean == 4e3
 
 
 def test_sites_with_images_show_what_leaves_and_notice_a_change(command):
     def save(site, pixel):
-        np.savez(site, images=np.full((10, 4, 4), pixel, np.uint8), labels=np.arange(10) % 2)
+        np.savez(site, images=np.full((20, 4, 4), pixel, np.uint8), labels=np.arange(20) % 2)
 
     for site in SITES:
         save(site, 51)
@@ -237,12 +323,12 @@ def test_wrong_labels_are_only_those_of_the_faulty_site():
     assert (flipped == losses()).tolist() == [True, False, True]
 
 
-def test_a_folder_with_one_image_is_refused():
+def test_a_folder_with_few_images_is_refused():
     for site in SITES:
-        for i, name in enumerate(["ant", "bee"] * 4 + [MARKER] * (site == "dream")):
+        for i, name in enumerate(["ant", "bee"] * 10 + [MARKER] * 9 * (site == "dream")):
             (folder := Path("images", site, name)).mkdir(parents=True, exist_ok=True)
             Image.new("L", (4, 4), i).save(folder / f"{i}.png")
-    with pytest.raises(PsgdsimError, match=f"site dream: .*only one sample has '{MARKER}' in the names of the classes"):
+    with pytest.raises(PsgdsimError, match=f"site dream: .*a list of all in data.classes; got '{MARKER}'"):
         psgdsim.run(scenario(data={"kind": "images", "path": "images/${site}", "sites": SITES}))
 
 
@@ -257,6 +343,12 @@ def test_a_first_row_that_may_be_a_sample_does_not_become_the_titles(tmp_path, t
         psgdsim.run(scenario(data={"kind": "table", "path": "all.csv", "header": header, "sites": SITES}))
 
 
+def test_a_scenario_cannot_make_a_sample_the_titles_by_naming_one_of_its_cells(tmp_path):
+    (tmp_path / "all.csv").write_text("Jane,71,yes\nAnn,52,no\nEve,60,yes\n", encoding="utf-8")
+    with pytest.raises(SiteError, match="the first row may be titles"):
+        agreed(path="all.csv", test_path=None, header=True, target="yes")
+
+
 def test_format_1_of_the_agreement_is_read_and_holds_the_same_hashes():
     agreement = read_agreement(Path(__file__).parents[1] / "compat" / "sites_of_0_24_0")
     assert [(site.name, site.num_train) for site in agreement.sites] == [*zip(SITES, (134, 99, 41), strict=True)]
@@ -264,15 +356,10 @@ def test_format_1_of_the_agreement_is_read_and_holds_the_same_hashes():
     assert (today.sites, today.summary.classes) == (agreement.sites, agreement.summary.classes)
 
 
-def test_a_private_run_says_what_its_epsilon_leaves_out():
-    def left_out(data):
-        return [
-            line for line in psgdsim.run(scenario(strategy=PRIVATE, data=data)).summary["remarks"] if "leaves" in line
-        ]
-
-    [line] = left_out(DATA | {"classes": SPECIES})
-    assert "epsilon leaves out the categories of sex; the means and spreads of bill_length_mm" in line
-    assert not left_out(DATA | WRITTEN)
+def test_a_private_run_needs_the_classes_categories_and_scales_in_its_scenario():
+    with pytest.raises(PsgdsimError, match=r"(?s)data.categories: \{sex: .*data.scales: \{bill_length_mm: "):
+        psgdsim.run(scenario(strategy=PRIVATE, data=DATA | {"classes": SPECIES}))
+    assert psgdsim.run(scenario(strategy=PRIVATE, data=DATA | WRITTEN)).summary["privacy"]["unit"] == "site"
 
 
 def test_a_metric_without_sums_has_only_the_scores_of_the_sites(tmp_path, command):
@@ -394,7 +481,7 @@ def test_a_sweep_repeats_its_runs_when_a_sites_file_has_changed():
 def test_65_sites_are_listed_in_full_only_in_the_summary(tmp_path, command):
     names = [f"s{i}" for i in range(65)]
     for i, name in enumerate(names):
-        write_rows(tmp_path / f"{name}.csv", [{"x": str(i + j), "label": "ab"[j % 2]} for j in range(10 + i % 3)])
+        write_rows(tmp_path / f"{name}.csv", [{"x": str(i + j), "label": "ab"[j % 2]} for j in range(20 + i % 3)])
     data = {"kind": "table", "path": "${site}.csv", "sites": names}
     code, said = command("run", "s.yaml", "--out", "run", world_size=65, data=data, max_steps=1, batch_size=4)
     assert (code, said.count("45 more sites")) == (0, 2)
