@@ -7,9 +7,11 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Literal, SupportsFloat
 
 from psgdsim.base.errors import PsgdsimError, name_hint
+from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.base.lazy import np
 from psgdsim.base.output.log import logger, warn
 from psgdsim.compat.summaries import former_worker_seconds, is_of_early_release
+from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.privacy import EPSILON_COLUMN
 from psgdsim.report.large_models import metric_label_suffix
 from psgdsim.report.personal import metric_column
@@ -28,6 +30,8 @@ LOSSES = ("test_loss", "train_loss")
 def worker_seconds(result: StoredRun) -> dict[str, float]:
     """Return the mean time that a worker has spent on each activity [s]; servers do not count."""
     summary = result.summary
+    if is_protected(summary):
+        return dict.fromkeys(ACTIVITIES, math.nan)
     if "num_servers" not in summary:
         return dict(summary["seconds"])
     return summary.get("worker_seconds") or former_worker_seconds(summary, result.steps)
@@ -195,13 +199,20 @@ def metric_over(result: StoredRun, metric: str, x: Quantity) -> tuple[np.ndarray
         return times, values
     if x == "epsilon":
         return _metric_vs_epsilon(result, steps, values)
+    if is_protected(result.summary):  # it saves neither samples nor bytes
+        return np.full(len(steps), np.nan), values
     if x == "samples":
         return _samples_until(result, steps, times), values
+    return _bytes_until(result, steps, times) / 1e6, values
+
+
+def _bytes_until(result: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
+    """Return the bytes that all ranks have sent until each evaluation."""
     rows = result.steps
     if (traced := _traced_rank_mask(rows)) is not None:  # assume that the others send at the same pace
         sent = np.interp(steps, rows["step"][traced], rows["bytes"][traced], 0) / max(1, rows["bytes"][traced].max())
-        return sent * result.summary["bytes"]["total"] / 1e6, values
-    return progress.cumulative_bytes(result, steps, times) / 1e6, values
+        return np.asarray(sent * result.summary["bytes"]["total"])
+    return progress.cumulative_bytes(result, steps, times)
 
 
 def untraced_notes(results: Iterable[StoredRun]) -> list[str]:
@@ -220,6 +231,14 @@ def _metric_vs_epsilon(result: StoredRun, steps: np.ndarray, values: np.ndarray)
     has_number = np.isfinite(epsilons)
     _, value_indices, epsilon_indices = np.intersect1d(steps, evaluated[has_number], return_indices=True)
     return epsilons[has_number][epsilon_indices], values[value_indices]
+
+
+def require_quantity(results: Mapping[str, Sequence[StoredRun]], x: Quantity) -> None:
+    """Raise `PsgdsimError` if no setting can be drawn over a quantity."""
+    if x == "epsilon":
+        require_epsilon(results)
+    elif x in ("bytes", "samples") and all(is_protected(runs[0].summary) for runs in results.values()):
+        raise PsgdsimError(f"x: a real private run saves no {x}; draw it over steps or epsilon")
 
 
 def require_epsilon(results: Mapping[str, Sequence[StoredRun]]) -> None:

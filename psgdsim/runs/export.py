@@ -182,6 +182,8 @@ def _write_metadata(path: Path, metadata: ModelMetadata) -> None:
         (path / model_metadata.METADATA_FILE).write_text(metadata.as_json(), encoding="utf-8")
     else:
         weights.write_metadata(path, metadata)
+    if any(stage.noise and stage.is_seeded for stage in metadata.stages):
+        warn("privacy", "the model is not private: a run with seeded noise, such as a simulation, has trained it")
     if metadata.inputs is not None:
         logger.info("its inputs are scaled; the file's metadata has their names, means and spreads under `meaning`")
     if metadata.target is not None and metadata.has_units:

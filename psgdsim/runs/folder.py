@@ -75,7 +75,7 @@ def create_run_folder(
         identity.write(folder)
         results.write_text(folder / AS_WRITTEN, start.scenario_text)
         results.write_text(folder / backup.SCENARIO, scenario.dump(experiment.scenario))  # now it can be resumed
-        if (agreement := experiment.task.dataset.agreement) is not None:
+        if (agreement := experiment.saved_agreement) is not None:
             results.write_text(folder / AGREEMENT_FILE, agreement.as_json().decode())
         backup.continue_output(folder)
         if start.state is not None and start.reused_run.source is not None:

@@ -120,6 +120,11 @@ class RestartLoop:
         limit = self._experiment.task.schedule.max_time
         return limit is not None and any(restart.time + restart.wait_s >= limit for restart in self._restarts)
 
+    def with_spent_budget(self, experiment: Experiment) -> Experiment:
+        """Return an experiment that ends where the last attempt had to; repeated rounds shorten a private run."""
+        num = self._experiment.repeated_rounds
+        return experiment.in_real_mode(num) if num else experiment
+
     def complete_summary(self, summary: dict[str, Any], outcome: Outcome) -> dict[str, Any]:
         """Add the interruptions to a summary; a private run counts their rounds, and drops its measurements."""
         summary = summary | self.summary()

@@ -52,7 +52,7 @@ from psgdsim.scenario.warnings.rules import warnings_before
 DISK_RATE_WARNING: Final = "checkpoint.write_rate and read_rate have no effect in emulation, which uses the real disk"
 ENGINE_WARNING: Final = (
     "real.collectives: {engine} chooses its own algorithms, so the last digits differ from a simulation's, "
-    "its bytes are modelled as a ring's and not counted, and the token does not protect its messages"
+    "its bytes are modelled as a ring's and not counted, and its messages are neither authenticated nor encrypted"
 )
 SHARD_WARNING: Final = "strategy.shard is only simulated: real ranks keep whole models, and compute the same values"
 
@@ -170,11 +170,12 @@ class StrategyWorkload(Workload):
 
     def finalize(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
         """Compare the replicas, and summarize the run, including the best model and any interruptions."""
-        validate_outcome(run.experiment, self.mode, outcome)
+        experiment = self._attempts.with_spent_budget(run.experiment)
+        validate_outcome(experiment, self.mode, outcome)
         compiling = None
         if self.mode == "sim":
             compiling = run.start.totals.compiling + compile_clock().seconds - self._compiled_before
-        summary = summarize(run.experiment, self.mode, outcome, wall, compiling)
+        summary = summarize(experiment, self.mode, outcome, wall, compiling)
         return self._attempts.complete_summary(summary | run.live.best.summary(), outcome)
 
     def retime(self, folder: Path, /) -> tuple[Experiment, Outcome]:

@@ -6,6 +6,8 @@ import numpy as np
 import pytest
 from ground_truth.by_hand import RATE, SCENARIO, STEPS, N, agree, gradient, run, shard, start, vector
 
+from psgdsim.base import rng
+from psgdsim.base.io.model_metadata import TrainingStage
 from psgdsim.core.privacy import PrivacyAccountant, PrivacyBudget
 
 PRIVATE = {"kind": "fedavg", "client_fraction": 0.5, "local_epochs": 1, "full_batch": True}
@@ -116,3 +118,18 @@ def test_the_epsilon_of_a_hundredth_of_the_clients_in_a_thousand_rounds():
 def test_the_noise_for_an_epsilon_is_the_least_that_keeps_to_it():
     found = PrivacyBudget(0.01, 1e-6, epsilon=8).accountant(1000)
     assert found.epsilon(1000) <= 8 < PrivacyAccountant(0.01, found.noise - 2e-4, 1e-6).epsilon(1000)
+
+
+def test_the_normal_numbers_of_the_system_have_the_normal_distribution():
+    quantiles = np.quantile(rng.system_normals(10**6), [0.00135, 0.1587, 0.5, 0.8413, 0.99865])
+    np.testing.assert_allclose(quantiles, [-3, -1, 0, 1, 3], atol=0.06)
+
+
+def test_repeated_rounds_and_earlier_runs_compose_as_in_dp_accounting():
+    import dp_accounting
+
+    reference = dp_accounting.rdp.RdpAccountant()
+    for rate, noise, rounds in ((0.2, 3.0, 5), (0.1, 2.0, 10 + 4)):
+        reference.compose(dp_accounting.PoissonSampledDpEvent(rate, dp_accounting.GaussianDpEvent(noise)), rounds)
+    accountant = PrivacyAccountant(0.1, 2.0, 1e-6, (TrainingStage(5, 0.2, 3.0),), repeated_rounds=4)
+    assert accountant.epsilon(10) == pytest.approx(reference.get_epsilon(1e-6), rel=1e-9)

@@ -508,6 +508,14 @@ def test_data_at_sites_keeps_every_law(seed, tmp_path, monkeypatch, capsys):
     _check_laws(Case(drawn.scenario | {"strategy": strategy}, tmp_path), monkeypatch, capsys)
 
 
+def test_privacy_at_sites_keeps_every_law(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    drawn = Draw(0, is_accepted, world_size=3)
+    drawn.scenario["strategy"] = {"kind": "fedavg", "local_steps": 2, "privacy": {"clip": 0.1, "noise": 2}}
+    assert drawn.add_sites()
+    _check_laws(Case(drawn.scenario, tmp_path), monkeypatch, capsys)
+
+
 def test_one_worker_keeps_every_law(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     _check_laws(Case(plain_scenario(1) | {"seed": 0}, tmp_path), monkeypatch, capsys)

@@ -67,7 +67,7 @@ def test_a_real_ringmaster_applies_no_old_gradient_and_is_replayed(tmp_path):
 
 
 def test_personal_models_and_an_adaptive_bound_survive_a_real_resume(tmp_path):
-    privacy = {"clip": {"quantile": 0.5}, "noise": 0.5}
+    privacy = {"clip": {"quantile": 0.5}, "noise": 0}  # a real run's noise would differ from the simulation's
     strategy = {"kind": "fedavg", "client_fraction": 0.5, "local_parameters": ["bias"], "privacy": privacy}
     evaluate = {"every": "4 steps", "per_worker": True}
     scenario = {**SCENARIO, **PATIENT, "world_size": 2, "strategy": strategy, "evaluate": evaluate}

@@ -383,6 +383,7 @@ class Coordinator:
             inputs=[name for name in self._inputs if not is_plugin(name)],
             store_port=self._group.store_port,
             steps_per_epoch=self._schedule.steps_per_epoch,
+            repeated_rounds=self._experiment.repeated_rounds,
             site=member.site,
             # The machines of an emulation are all on this one, whose CPU must keep up with their links.
             should_encrypt=scenario.real.encrypt and scenario.real.emulate == "none",

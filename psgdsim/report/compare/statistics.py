@@ -150,7 +150,7 @@ def _float_or_nan(value: float | None) -> float:
 
 MEASURES: Final[dict[str, Callable[[StoredRun], float]]] = {
     "time [s]": lambda result: _float_or_nan(result.summary["time_s"]),
-    "sent [MB]": lambda result: result.summary["bytes"]["total"] / 1e6,
+    "sent [MB]": lambda result: _float_or_nan(result.summary["bytes"]["total"]) / 1e6,
     "steps": lambda result: float(result.summary["steps"]),
     "test accuracy": lambda result: _float_or_nan(result.summary["final"]["test_accuracy"]),
     "test loss": lambda result: _float_or_nan(result.summary["final"]["test_loss"]),

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import cli_or_python, setting_advice
@@ -74,6 +75,8 @@ def read_run_trace(run: StoredRun) -> RunTrace:
     Raises:
         PsgdsimError: a real run has no timeline, or no step has ended.
     """
+    if is_protected(run.summary):
+        raise PsgdsimError(f"{run.folder}: a real private run saves no steps; explain a simulation of its scenario")
     steps = [StepEnd(*row) for row in zip(run.steps["rank"].tolist(), run.steps["time"].tolist(), strict=True)]
     if not steps:
         raise PsgdsimError(f"{run.folder}: no step has ended; there is nothing to explain")

@@ -28,6 +28,7 @@ from psgdsim.runs.results.recovery import holds_run
 from psgdsim.runs.run import run
 from psgdsim.runs.sweeps import outdated
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.privacy import has_noise
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
 from psgdsim.scenario.script import refuse_script
 
@@ -122,6 +123,10 @@ def compare(
         raise PsgdsimError(f"repeat: expected at least 1; got {repeat}")
     original = scenario.read(source, overrides)
     refuse_script(original)
+    if has_noise(original):
+        raise PsgdsimError(
+            "strategy.privacy: a real private run saves no steps to compare; with noise: 0 it takes the same time"
+        )
     emulation = emulate or ("user" if original.real.emulate == "none" and hosts is None else original.real.emulate)
     changes = [f"real.emulate={emulation}", *(f"{key}=null" for key in NULL_IN_REAL_MODE)]
     if original.trace == "off":

@@ -47,7 +47,8 @@ def run_headline(summary: Mapping[str, Any], *, is_personal: bool = False) -> It
     kind = "simulated time" if summary["mode"] == "sim" else "training time"
     time = summary["time_s"]
     yield HeadlineNumber(time_text(time) if time is not None and math.isfinite(time) else "unknown", kind)
-    yield HeadlineNumber(bytes_text(summary["bytes"]["total"]), "sent by all ranks")
+    if (nbytes := summary["bytes"]["total"]) is not None:
+        yield HeadlineNumber(bytes_text(nbytes), "sent by all ranks")
     yield HeadlineNumber(f"{summary['steps']:,}", "steps")
     if summary.get("efficiency") is not None:
         yield HeadlineNumber(mean_text("efficiency", Interval(summary["efficiency"], math.nan, 1)), "efficiency")

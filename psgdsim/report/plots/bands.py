@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.units import time_unit
-from psgdsim.report.metrics import Quantity, require_epsilon
+from psgdsim.report.metrics import Quantity, require_quantity
 from psgdsim.report.plots.colours import Style
 from psgdsim.report.plots.curves import finish, label_logarithmic, label_metric, new_axes
 from psgdsim.report.plots.legends import legend_below
@@ -44,8 +44,7 @@ def plot_bands(
     `log` names the logarithmic axes, and `until` is the end of the x axis in the default unit. With `is_scaled`, long
     times and many bytes get a larger unit than s and MB.
     """
-    if x == "epsilon":
-        require_epsilon(results)
+    require_quantity(results, x)
     axes, runs = new_axes(ax), [run for seeds in results.values() for run in seeds]
     bands = {name: seed_band(seeds, metric, x) for name, seeds in results.items()}
     bands = {name: curve for name, curve in bands.items() if len(curve.x) or x != "epsilon"}

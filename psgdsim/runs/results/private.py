@@ -65,7 +65,7 @@ def public_entries(summary: Mapping[str, Any]) -> dict[str, Any]:
     entries = {key: value for key, value in summary.items() if key in _PUBLIC_ENTRIES}
     if "error" in summary:
         entries["error"] = {"type": summary["error"]["type"], "message": "not saved, because it may quote samples"}
-    return entries | {"bytes": {"total": None}}
+    return entries | {"bytes": {"total": None}, "links": {}, "staleness": {}}
 
 
 def drop_measurements(outcome: Outcome) -> None:

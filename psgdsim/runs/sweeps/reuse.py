@@ -23,6 +23,7 @@ from psgdsim.data.sites.agreement import AGREEMENT_FILE
 from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.claim import LOCK_FILE, is_claimed
 from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity, with_former_hashes
+from psgdsim.runs.results.private import LEDGER_FILE
 from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.results.recovery import is_unused
 from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
@@ -118,6 +119,8 @@ def _reuse_key(record: SweepRecord, planned: Sequence[SweepJob], mode: str, *, i
         return record.key
     if identity.mode != "sim" and (record.folder / AGREEMENT_FILE).exists():
         return ""  # only the sites know whether their files have changed
+    if identity.mode != "sim" and (record.folder / LEDGER_FILE).exists():
+        return ""  # a private run keeps no hash of its data
     if is_local and not matches_local_device(record.folder, identity):
         return ""
     return _key_with_present_hashes(record, identity, planned) if identity.has_former_hashes else record.key

@@ -39,7 +39,7 @@ def follow(
         has_ended = bool(pause(max(POLL_INTERVAL, (time.monotonic() - began) / MAX_POLL_SHARE)))
         run = load_run(folder)
     rest = [point for point in points(run, has_bytes=has_bytes) if point["step"] > last]
-    totals = {"bytes": run.summary["bytes"]["total"]}
+    totals = {} if (nbytes := run.summary["bytes"]["total"]) is None else {"bytes": nbytes}
     totals |= {"samples": run.summary["samples"]} if "samples" in run.summary else {}
     if rest and "train_loss" not in rest[-1]:  # an evaluation stays at its own time
         totals["time_s"] = run.summary["time_s"]

@@ -67,13 +67,20 @@ def _data_problems(scenario: Scenario, budget: PrivacyBudget, data: Dataset) -> 
             "data: the mean number of tokens to learn would scale every client's loss; write a typical number, such "
             "as strategy.privacy.answer_length: 50"
         )
-    if data.has_masks and (longest := data.input_shape[0]) < (scenario.data.parameters.get("length") or 0):
+    if data.has_masks and (longest := _longest_sample(data)) < (scenario.data.parameters.get("length") or 0):
         yield f"data: the longest sample would set the shape of all samples; write a data.length of at most {longest}"
     if "test" in budget.public and (data.sites or _has_cut_test_split(data)):
         yield (
             "strategy.privacy.public: the test samples are the clients' own; remove test, or give data without sites "
             "a public data.test_path"
         )
+
+
+def _longest_sample(data: Dataset) -> int:
+    """Return the tokens of the longest conversation; for an encoder and a decoder, those of the longest answer."""
+    width: int = data.train_targets.shape[1]
+    is_text_to_text = len(data.input_shape) > 1
+    return width if is_text_to_text else width + 1  # the first token is no target
 
 
 def _has_cut_test_split(data: Dataset) -> bool:

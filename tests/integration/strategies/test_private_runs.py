@@ -1,11 +1,14 @@
-"""Private runs as users meet them: refusals, warnings, the budget as a stop rule, resume and plots."""
+"""Private runs as users meet them: refusals, repeated rounds, the budget as a stop rule, resume and plots."""
 
 from __future__ import annotations
 
 import csv
+import json
 import sys
+from contextlib import nullcontext
 
 import pytest
+from builders.private_study import private_study, write_patients
 from ground_truth.by_hand import SCENARIO
 
 import psgdsim
@@ -13,6 +16,7 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.comparisons import plot
 from psgdsim.core import privacy
 from psgdsim.scenario import from_dict
+from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings.rules import warnings_before
 
@@ -61,26 +65,117 @@ def test_a_missing_library_is_named(monkeypatch):
         build(from_dict(scenario()))
 
 
+def test_a_quorum_has_no_effect():
+    [line] = warnings_before(build(from_dict(scenario({"timeout": "1 s", "quorum": 0.5}))))
+    assert "quorum has no effect" in line
+
+
 @pytest.mark.parametrize(
     ("strategy", "changes", "words"),
     [
-        ({"timeout": "1 s", "quorum": 0.5}, {}, "quorum has no effect"),
-        ({"privacy": NOISE | {"delta": 0.2}}, {}, "choose well below 0.2"),
+        ({"privacy": NOISE | {"delta": 0.2}}, {}, "delta: expected well below 1 / world_size, 0.2"),
         ({}, {"faults": [{"kind": "byzantine", "ranks": [1], "attack": {"kind": "alie"}}]}, "see the honest updates"),
-        ({}, RESNET | {"codec": {"kind": "sign"}}, "does not cover its running means"),
-        ({"local_parameters": ["state"]}, RESNET, None),
+        ({}, RESNET | {"codec": {"kind": "sign"}}, "running means would be recomputed"),
     ],
 )
-def test_gaps_are_named(strategy, changes, words):
-    lines = list(warnings_before(build(from_dict(scenario(strategy, **changes)))))
-    assert [words in line for line in lines] == ([True] if words else [])
+def test_what_would_void_epsilon_is_refused_before_a_folder_exists(tmp_path, strategy, changes, words):
+    with pytest.raises(ScenarioError, match=words):
+        psgdsim.run(scenario(strategy, **changes), out=tmp_path / "run")
+    assert not (tmp_path / "run").exists()
+
+
+@pytest.mark.parametrize(
+    ("keys", "words"),
+    [
+        ({"classes": []}, r"write data.classes: \[NAME"),
+        ({"categories": None}, r"write data.categories: \{diagnosis: \[WORD"),
+        ({"scales": None}, r"write data.scales: \{income: \[MEAN, STD"),
+        ({"partition": {"kind": "by_group"}}, None),
+        ({"partition": {"kind": "contiguous"}}, "a group is on several clients"),
+    ],
+)
+def test_a_table_gives_the_model_nothing_without_noise(tmp_path, keys, words):
+    keys = private_study(write_patients(tmp_path / "rows.csv") | keys)
+    with pytest.raises(ScenarioError, match=words) if words else nullcontext():
+        check_privacy(from_dict(keys), build(from_dict(keys)).task)
+
+
+@pytest.mark.parametrize(("world_size", "unit"), [(3, "group"), (2, "client")])
+def test_a_simulation_names_its_unit_and_is_not_exported_as_private(tmp_path, world_size, unit):
+    run = psgdsim.run(private_study(write_patients(tmp_path / "rows.csv"), world_size=world_size), out=tmp_path / "run")
+    assert f"per {unit} at delta" in str(run)
+    assert "this run's is seeded" in " ".join(str(run).split())
+    said = []
+    psgdsim.save_model(run.folder, tmp_path / "model", announce=said.append)
+    assert any("the model is not private" in line for line in said)
+
+
+def test_conversations_need_a_stated_scale_and_length(tmp_path):
+    talks = [{"prompt": "hi", "completion": "ho" * (1 + i % 3)} for i in range(30)]
+    (tmp_path / "talks.jsonl").write_text("\n".join(map(json.dumps, talks)), encoding="utf-8")
+
+    def task(privacy, **data):
+        data |= {"kind": "chat", "path": str(tmp_path / "talks.jsonl")}
+        model = {"kind": "transformer", "layers": 1, "width": 8, "heads": 1}
+        resolved = from_dict(scenario({"privacy": NOISE | privacy}, model=model, data=data, batch_size=2))
+        check_privacy(resolved, task := build(resolved).task)
+        return task
+
+    with pytest.raises(ScenarioError, match=r"(?s)answer_length: 50.*data.length of at most \d+") as refusal:
+        task({})
+    assert task({"answer_length": 5}, length=int(str(refusal.value).split()[-1])).dataset.answer_length == 5
+
+
+@pytest.mark.parametrize(
+    ("strategy", "changes", "words"),
+    [
+        ({"timeout": "1 s"}, {}, "strategy.timeout: expected none in real mode"),
+        ({"local_parameters": ["bias"]}, {}, "strategy.local_parameters: expected none in real mode"),
+        ({}, {"evaluate": {"per_worker": True}}, "evaluate.per_worker: expected none in real mode"),
+        ({}, {"real": {"record": "order"}}, "real.record: expected none in real mode"),
+        ({}, {"evaluate": {"keep_best": "test_loss"}}, "test_loss: the clients' samples would choose the model"),
+        ({"privacy": NOISE | {"public": ["test"]}}, {}, "the test samples are the clients' own"),
+    ],
+)
+def test_a_real_run_refuses_to_save_what_has_no_noise(tmp_path, strategy, changes, words):
+    study = private_study(write_patients(tmp_path / "rows.csv"), **changes)
+    with pytest.raises(ScenarioError, match=words):
+        psgdsim.run(study | {"strategy": study["strategy"] | strategy}, mode="real", out=tmp_path / "run")
+
+
+@pytest.mark.parametrize(("privacy", "mode"), [(None, "sim"), (NOISE, "real")], ids=["no noise", "seeded noise"])
+def test_initial_weights_that_are_not_private_must_be_called_public(tmp_path, privacy, mode):
+    first = psgdsim.run(scenario({"privacy": privacy}, max_steps=1), out=tmp_path / "first")
+    model = SCENARIO["model"] | {"weights": str(first.folder)}
+    with pytest.raises(ScenarioError, match=r"write strategy.privacy.public: \[weights\]"):
+        psgdsim.run(scenario(model=model), mode=mode, out=tmp_path / "second")
+    public = from_dict(scenario({"privacy": NOISE | {"public": ["weights"]}}, model=model))
+    check_privacy(public, build(public).in_real_mode().task)
+
+
+def test_a_simulated_restart_counts_its_repeated_rounds(tmp_path):
+    faults = [{"kind": "crash", "rank": 1, "at_step": 4, "restart_after": "1 ms"}]
+    run = psgdsim.run(scenario(faults=faults, checkpoint={"every": "2 steps"}, max_steps=6), out=tmp_path / "run")
+    epsilon = privacy.PrivacyAccountant(1.0, 2, 1e-6).epsilon
+    assert (run.summary["privacy"]["repeated_rounds"], run.summary["privacy"]["epsilon"]) == (1, epsilon(7))
+    assert run.evals["epsilon"].tolist() == [epsilon(2), epsilon(5), epsilon(7)]
+
+
+@pytest.mark.parametrize("limit", [budget(5), {"strategy": FEDAVG | {"privacy": {"clip": 1, "epsilon": 5}}}])
+def test_repeated_rounds_shorten_a_real_run_that_has_a_budget(limit):
+    planned = build(from_dict(scenario() | limit))
+    task = planned.in_real_mode(repeated_rounds=2).task
+    assert task.schedule.last_step == planned.task.schedule.last_step - 2
+    assert task.measures.accountant.noise == planned.task.measures.accountant.noise
+    assert task.measures.accountant.epsilon(task.schedule.last_step) <= 5
 
 
 def test_a_target_ends_the_run_within_its_budget_and_can_be_raised(tmp_path):
     said, saved = [], {"checkpoint": {"every": "2 steps"}}
     short = psgdsim.run(scenario(**budget(5), **saved), out=tmp_path / "short", announce=said.append).summary
     accountant = privacy.PrivacyAccountant(sampling_rate=1.0, noise=2, delta=1e-6)
-    assert short["privacy"] == {"sampling_rate": 1.0, "noise": 2, "delta": 1e-6, "epsilon": accountant.epsilon(3)}
+    settings = {"sampling_rate": 1.0, "noise": 2, "delta": 1e-6, "is_seeded": True, "unit": "client"}
+    assert short["privacy"] == settings | {"epsilon": accountant.epsilon(3)}
     assert (short["steps"], short["ended_by"]) == (3, "target")
     assert short["final"]["epsilon"] == accountant.epsilon(3) <= 5 < accountant.epsilon(4)
     assert any("protects no real data" in line for line in said)

@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from builders.site_files import ISLANDS, SEXES, SITES, SPECIES
+from builders.site_files import ISLANDS, NUMBERS, SEXES, SITES, SPECIES
 
 from draws.drawn_parts import LEARNING_RATE, OPTIONAL, QUANTITIES, PartDrawer, UndrawableError, schema_of
 from psgdsim.base.errors import PsgdsimError
@@ -370,8 +370,10 @@ class Draw:
         names = SITES[: self._world_size] if has_islands else [f"site{rank}" for rank in range(self._world_size)]
         path = str(ISLANDS / ("${site}.csv" if has_islands else "dream.csv"))
         written = {"classes": list(SPECIES), "categories": {"sex": list(SEXES)}, "scales": {"body_mass_g": [4200, 800]}}
+        if is_private := bool(self.scenario["strategy"].get("privacy")):  # nothing may come from the samples then
+            written["scales"] = dict(zip(NUMBERS, ([44, 5], [17, 2], [200, 14], [4200, 800]), strict=True))
         data = {"kind": "table", "path": path, "target": "species", "sites": list(names)}
-        data |= written if self._happens(0.3) else {}
+        data |= written if self._happens(0.3) or is_private else {}
         return self._grow([{"data": data}, {"data": data, "model": {"kind": "mlp", "hidden": [4]}}])
 
     def whole(self) -> dict[str, Any]:

@@ -6,12 +6,14 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim import scenario
+from psgdsim.base.io import file_list
 from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import RunStart
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.reused_run import ReusedRun, TaskCache
 
 OWN_KEYS = ("wall_s", "compile_s", "values_from", "ways")
+OWN_FILES = ("summary.json", "params.npz", file_list.FILE)
 
 
 def retimed(settings: dict[str, Any], source: Path, out: Path, cache: TaskCache | None = None) -> StoredRun:
@@ -25,7 +27,7 @@ def retimed(settings: dict[str, Any], source: Path, out: Path, cache: TaskCache 
 def assert_same_results(got: StoredRun, expected: StoredRun) -> None:
     def files(run: StoredRun) -> dict[str, bytes]:
         found = {file.relative_to(run.folder).as_posix(): file for file in run.folder.rglob("*") if file.is_file()}
-        return {name: file.read_bytes() for name, file in found.items() if name not in ("summary.json", "params.npz")}
+        return {name: file.read_bytes() for name, file in found.items() if name not in OWN_FILES}
 
     summaries = [{key: value for key, value in run.summary.items() if key not in OWN_KEYS} for run in (got, expected)]
     assert summaries[0] == summaries[1]

@@ -36,6 +36,7 @@ def attempt(folder, first, last, nbytes_per_step, *, is_estimated=False):
     experiment = SimpleNamespace(
         world_size=1,
         counting_ranks=[1],
+        is_protected=False,
         task=SimpleNamespace(schedule=SimpleNamespace(is_saved=True)),
         resumed=SimpleNamespace(step=first),
         num_steps=lambda _: last,

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 from builders.scenarios import sized_scenario, small_scenario, star
 
 from psgdsim import scenario
-from psgdsim.core.trace import Outcome
 from psgdsim.scenario.building.device_memory import worker_memory
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.federated import repeated_rounds_warning
 from psgdsim.scenario.warnings.ring_latencies import emulated_chunk_warnings
 from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 from psgdsim.sim.run import run_sim
@@ -61,22 +57,6 @@ def test_a_robust_rule_says_that_it_drops_the_weights(aggregation, partition, is
     strategy = {"kind": "fedavg", "client_fraction": 1.0, "aggregation": aggregation}
     job = small_scenario(strategy=strategy, data={"kind": "digits", "partition": partition})
     assert ("give the mean client_weights: equal" in " ".join(build(scenario.read(job)).lines())) == is_noted
-
-
-def test_a_resumed_real_run_names_the_private_rounds_that_it_may_have_repeated():
-    private = {"kind": "fedavg", "client_fraction": 1.0, "privacy": {"clip": 1.0, "noise": 1.0, "delta": 1e-3}}
-    job = small_scenario(strategy=private)
-    untimed, timed = (build(scenario.read(job, keys)) for keys in ([], ["strategy.timeout=1 s"]))
-    real = Outcome(1.0, [], [], [])
-    simulated = replace(real, engine="events")
-
-    def is_warned(experiment, outcome):
-        return "has repeated" in (repeated_rounds_warning(experiment, outcome) or "")
-
-    assert is_warned(replace(timed, resumed=object()), real)
-    assert not is_warned(timed, real)
-    assert not is_warned(replace(timed, resumed=object()), simulated)
-    assert not is_warned(replace(untimed, resumed=object()), real)
 
 
 @register_strategy("steps_by_hand_for_test")

@@ -1,0 +1,107 @@
+"""Real private runs: their noise is secret, and their folders hold nothing else that depends on a client."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pytest
+from builders.private_study import FEDAVG, STATED, private_study, write_patients
+from builders.scenarios import PATIENT
+from builders.site_files import set_cell
+
+import psgdsim
+from psgdsim.base.io import file_list
+from psgdsim.cli import main
+from psgdsim.core import run_checkpoints
+from psgdsim.core.privacy import PrivacyAccountant
+from psgdsim.errors import PsgdsimError
+
+pytestmark = pytest.mark.real
+
+SAVED = {"checkpoint": {"every": "2 steps"}, **PATIENT}
+EPSILON = PrivacyAccountant(0.5, 2.0, 1e-6).epsilon
+
+TIMES = re.compile(r"""((?:time|wall|wait)(?:_s)?["']?:? )[\d.e-]+|(?<=\n)[\d.e-]+(?=,| s )|process \d+|\[0.0, .*?\]""")
+
+
+@pytest.fixture(autouse=True)
+def _in_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def without_models_and_times(run):
+    """Return the text of each file of a run, without the noisy models, the times and the process IDs."""
+    texts = {}
+    for path in filter(Path.is_file, run.folder.rglob("*")):
+        if path.suffix == ".safetensors":
+            state = run_checkpoints.load_lazily(run.folder, int(path.stem.removeprefix("step-")))
+            text = repr([[rank | {"state": None} for rank in state.ranks.values()], list(state.evals)])
+        elif path.name == "summary.json":
+            text = json.dumps(run.summary | {"params_sha256": None})
+        else:
+            text = "" if path.name in ("params.npz", file_list.FILE) else "\n" + path.read_text(encoding="latin-1")
+        texts[path.relative_to(run.folder).as_posix()] = TIMES.sub("", text)
+    return texts
+
+
+@pytest.mark.parametrize("has_sites", [False, True], ids=["one table", "sites"])
+def test_the_folders_of_neighbouring_data_differ_only_in_the_noisy_models(has_sites):
+    def run(name, num_rows, income):
+        data = write_patients(path := Path("south.csv"), ("Ann", name), num_rows)
+        set_cell(path, "income", income)
+        if has_sites:
+            write_patients(Path("north.csv"))
+            data |= {"path": "${site}.csv", "sites": ["north", "south"]}
+        return psgdsim.run(private_study(data, world_size=2, **SAVED), mode="real", out=name)
+
+    first, second = run("Bob", 20, "1000"), run("Jane", 45, "")
+    assert without_models_and_times(first) == without_models_and_times(second)
+    assert (first.summary["privacy"]["epsilon"], len(first.steps["step"])) == (EPSILON(4), 0)
+    said = []
+    psgdsim.save_model(second.folder, "model", announce=said.append)
+    assert not any("not private" in line for line in said)
+    assert b"Jane" not in Path("model").read_bytes()
+    assert psgdsim.resume(second.folder, overrides=["max_steps=6"]).summary["final"]["epsilon"] == EPSILON(6)
+
+
+def test_the_noise_has_its_size_and_does_not_follow_from_the_seed():
+    still = {"model": {"kind": "quadratic", "dim": 4000, "weights": "zeros"}, "world_size": 2, **PATIENT}
+    scenario = private_study({"kind": "none", "num_samples": 40}, **still)
+    runs = [psgdsim.run(scenario, mode=mode) for mode in ("real", "real", "sim")]
+    noises = [np.concatenate([np.ravel(array) for array in run.params.values()]) for run in runs]
+    assert np.std(noises, axis=1) == pytest.approx([4**0.5 * 2.0 / (0.5 * 2)] * 3, rel=0.1)
+    np.testing.assert_allclose(np.corrcoef(noises), np.eye(3), atol=0.1)
+
+
+def test_repeated_rounds_spend_the_budget():
+    budget = {"target": {"metric": "epsilon", "value": EPSILON(7)}}
+    study = private_study(write_patients(Path("rows.csv")), world_size=2, **SAVED, **budget)
+    psgdsim.run(study, mode="real", out="run")
+    Path("run/checkpoints/step-4.safetensors").unlink()  # as after a kill, rounds 3 and 4 must be made again
+    shutil.copytree("run", "seeded")
+    run = psgdsim.resume("run", overrides=["max_steps=20"])
+    assert (run.summary["steps"], run.summary["privacy"]["repeated_rounds"]) == (5, 2)
+    assert run.summary["privacy"]["epsilon"] == run.summary["final"]["epsilon"] == EPSILON(7)
+    assert json.loads(Path("run/meaning.json").read_bytes())["stages"][0]["rounds"] == 7
+    Path("seeded/checkpoints/rounds.json").unlink()
+    with pytest.raises(PsgdsimError, match="the run began with seeded noise"):
+        psgdsim.resume("seeded", overrides=["max_steps=20"])
+
+
+def test_public_test_samples_are_scored_and_all_tools_read_the_run(capsys):
+    write_patients(Path("public.csv"))
+    data = write_patients(Path("rows.csv")) | {"test_path": "public.csv", **STATED}
+    strategy = FEDAVG | {"privacy": FEDAVG["privacy"] | {"public": ["test"]}}
+    study = private_study(data, world_size=2, strategy=strategy, **PATIENT)
+    final = psgdsim.run(study, mode="real", out="run").summary["final"]
+    assert (final["train_loss"], final["test_loss"] > 0) == (None, True)
+    psgdsim.run(study, out="sim")
+    commands = ["report run", "report run sim", "compare run sim", "plot run --x epsilon --out p.png"]
+    for command, code in (dict.fromkeys(commands, 0) | {"explain run": 1, "plot run --x bytes --out q.png": 1}).items():
+        with pytest.raises(SystemExit) as ended:
+            main(command.split())
+        assert ended.value.code == code, (command, capsys.readouterr())
