@@ -142,7 +142,7 @@ def test_a_pipeline_answers_with_the_names_of_the_data(name, data, keys, torch, 
 
 def test_a_client_of_a_private_run_is_exported_with_its_own_head(torch, transformers, here):
     strategy = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1, "local_parameters": ["classifier"]}
-    given = scenario("bert", TABLE, lora={"rank": 2, "freeze_a": True})
+    given = scenario("bert", TABLE | {"classes": MOODS}, lora={"rank": 2, "freeze_a": True})
     given |= {"world_size": 2, "strategy": strategy | {"privacy": {"clip": 1, "noise": 0.1}}}
     run = psgdsim.run(given, out="run")
     psgdsim.save_model("run", "own", "hugging_face", client=1)

@@ -23,7 +23,7 @@ OLD = {
     "strategy.local_state": False,
     "evaluate.metrics.0.guess_positive": False,
 }
-NAMES = {path.rpartition(".")[2] for path in OLD}
+NAMES = {path.rpartition(".")[2] for path in OLD} | {"send_rare_values"}
 
 
 @pytest.fixture
