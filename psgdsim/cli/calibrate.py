@@ -58,7 +58,8 @@ def _check_out(out: Path, file: Path, overrides: list[str], inputs: list[Path]) 
     if out.is_dir() or not out.parent.is_dir():
         raise PsgdsimError(f"--out: expected a file in a folder that exists; got {out}")
     named = input_files(scenario.load(file, overrides)).values() if out.exists() else ()
-    check_output(out, [file, *inputs, *(path for files in named for path in files.values())])
+    inputs = [file, *inputs, *(path for files in named for path in files.values())]
+    check_output(out, inputs, r"^# (Measured .*\s+# with scenario |Scenario .*, fitted to measured step times)")
 
 
 def _print_yaml(text: str) -> None:

@@ -70,7 +70,7 @@ def plot(
     from psgdsim.cli.output import check_target
     from psgdsim.report.plots.dispatch import plot as draw
     from psgdsim.report.plots.files import save_plot
-    from psgdsim.runs.results.outputs import check_output, default_output
+    from psgdsim.runs.results.outputs import check_output
 
     check_target(target, y, "--y")
     try:
@@ -84,7 +84,7 @@ def plot(
         )  # fmt: skip
     if out is None and kind is None:
         kind = _default_name(folders, target=target, x=x, y=y, best_of=best_of, all_models=all_models)
-    file = out or default_output(f"{kind}.svg")
+    file = out or Path(f"{kind}.svg")
     check_output(file)
     save_plot(axes, file)
     typer.echo(file)

@@ -14,9 +14,7 @@ from psgdsim.cli.scenarios import FoldersArgument, MetricOption
 def report(
     folders: FoldersArgument,
     *,
-    out: Annotated[
-        Path | None, typer.Option("--out", "-o", metavar="FILE", help="The HTML file (default: report.html).")
-    ] = None,
+    out: Annotated[Path, typer.Option("--out", "-o", metavar="FILE", help="The HTML file.")] = Path("report.html"),
     target: Annotated[float | None, typer.Option(help="A test accuracy or value of --metric, as in compare.")] = None,
     metric: MetricOption = None,
     best_of: Annotated[
@@ -33,10 +31,8 @@ def report(
     """
     from psgdsim.cli.output import check_target
     from psgdsim.report.html import save_report
-    from psgdsim.runs.results.outputs import default_output
 
     check_target(target, metric, "--metric")
-    out = out or default_output("report.html")
     with messages_to(print_note):
         page = save_report(*folders, out=out, target=target, title=title, metric=metric, best_of=best_of, by=by)
     typer.echo(page)

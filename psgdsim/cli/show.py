@@ -47,7 +47,7 @@ def topology(
     """Draw the network of a scenario, and print its routes."""
     from psgdsim.report.plots.files import save_plot
     from psgdsim.report.plots.topology import plot_topology, route_rows
-    from psgdsim.runs.results.outputs import check_output, default_output
+    from psgdsim.runs.results.outputs import check_output
     from psgdsim.scenario.experiment import placed_topology
 
     scenario = _read_scenario(file, overrides or [])
@@ -60,7 +60,7 @@ def topology(
     shown = route_rows(
         built, (pair for pair, _ in zip(pairs, range(MAX_ROUTES if src is None else total), strict=False))
     )
-    plot_file = out or default_output(f"{scenario.name}-topology.png")
+    plot_file = out or Path(f"{scenario.name}-topology.png")
     check_output(plot_file, [file])
     title = f"{scenario.topology.kind.replace('_', ' ')} network with {ranks} ranks"
     save_plot(plot_topology(built, ranks, title=title), plot_file)

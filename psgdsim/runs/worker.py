@@ -209,12 +209,13 @@ def _run_request(
     head_start = ReusedRun.from_document(request.head_start)
     warnings = tuple(from_label(label, text) for label, text in request.warnings)
     start = RunStart(request.written, warnings=warnings, reused_run=head_start, cache=cache, probe=request.probe)
-    if head_start.source and resolved.checkpoint:
-        if result := extend_shorter_run(resolved, folder, start):
-            return result
-        start = RunStart(request.written, probe=request.probe)
-    with prepare(resolved, mode, start, machines, stage) as prepared:
-        return execute(prepared, folder, start, progress)
+    with preflight.claim_run_folder(folder):
+        if head_start.source and resolved.checkpoint:
+            if result := extend_shorter_run(resolved, folder, start):
+                return result
+            start = RunStart(request.written, probe=request.probe)
+        with prepare(resolved, mode, start, machines, stage) as prepared:
+            return execute(prepared, folder, start, progress)
 
 
 if __name__ == "__main__":

@@ -62,8 +62,10 @@ def bench(
     from psgdsim.runs.results.outputs import check_output
     from psgdsim.scenario.parts.families import import_plugin
 
-    for file in filter(None, (json_file, picture)):
-        check_output(file, [Path(f"{module}.py") for module in plugins or ()])
+    if json_file is not None:
+        check_output(json_file, signature=r'^\[\s+{\s+"codec": .*\s+"dim": ')
+    if picture is not None:
+        check_output(picture)
     with value_errors_as(PsgdsimError, "--link: "):
         bandwidth = BANDWIDTH.parse(link)
     for module in plugins or ():

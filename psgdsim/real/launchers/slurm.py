@@ -106,7 +106,8 @@ class BatchJob(NamedTuple):
                 raise PsgdsimError(f"{taken} is there already, and a job may need it: choose another --out")
             self.folder.parent.mkdir(parents=True, exist_ok=True)
             for path, text in texts.items():
-                path.write_text(text, encoding="utf-8")
+                with path.open("x", encoding="utf-8") as file:  # another command may be submitting the same job
+                    file.write(text)
 
     def submit(self) -> str:
         """Write the files and submit the job; return the job id.

@@ -38,6 +38,7 @@ from psgdsim.report.plots.kinds import CURVE_KINDS, KINDS, PlotOptions, write_nu
 from psgdsim.report.plots.labels import label_panels
 from psgdsim.report.plots.scaling import real_run_differences
 from psgdsim.report.series import AXIS_LABELS
+from psgdsim.runs.results.outputs import check_output
 from psgdsim.scenario.keywords import explains_keywords
 
 if TYPE_CHECKING:
@@ -164,6 +165,7 @@ def plot(
     if csv is not None:
         write_numbers(csv, KINDS[kind], parts, request, tuned, within)
     if out is not None:
+        check_output(out)
         save_plot(axes, Path(out))
     return axes
 

@@ -21,7 +21,7 @@ def save_plot(axes: Axes, file: Path) -> None:
     import matplotlib as mpl
 
     figure: Any = axes.figure
-    signature = {"metadata": {"Creator": SIGNATURE}} if file.suffix in (".png", ".svg") else {}
+    signature = {"metadata": {"Creator": SIGNATURE}} if file.suffix.lower() in (".png", ".svg", ".pdf", ".eps") else {}
     try:
         # Publishers refuse matplotlib's default Type 3 fonts; 42 embeds TrueType.
         with mpl.rc_context({"pdf.fonttype": 42, "ps.fonttype": 42}):

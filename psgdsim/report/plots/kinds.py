@@ -86,7 +86,7 @@ def write_numbers(
 ) -> None:
     """Write the plotted numbers as CSV: one row per point, with the curve, the panel and the tuned values."""
     assert kind.numbers is not None
-    check_output(file)
+    check_output(file, signature=r"^curve[,\n]")
     rows = []
     omitted = [*tuned, *within, *(mode_specific_keys(request.runs) if kind is KINDS["speedup"] else ())]
     for part in parts.values():

@@ -64,11 +64,16 @@ def is_claimed(folder: Path) -> bool:
 def _refuse_foreign_files(folder: Path, own_files: Iterable[str]) -> None:
     found = {path.name for pattern in own_files for path in folder.glob(pattern)}
     unlisted = found.difference(file_list.read_list(folder))
-    if foreign := sorted(unlisted.difference(unlisted_files(folder))):
+    others = unlisted.difference(unlisted_files(folder))
+    if foreign := sorted(name for name in others if not _is_empty_file(folder / name)):
         advice = f"rename it, or choose another {cli_or_python('--out', 'out=')}"
         raise PsgdsimError(f"{folder / foreign[0]}: psgdsim has not written this file, and would replace it; {advice}")
     if unlisted:
         file_list.list_files(folder, unlisted)
+
+
+def _is_empty_file(path: Path) -> bool:
+    return path.is_file() and path.stat().st_size == 0
 
 
 @contextmanager

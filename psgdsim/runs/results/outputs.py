@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -20,11 +21,20 @@ SIGNATURE: Final = "written by psgdsim"
 _HEAD_NBYTES: Final = 2048
 
 
-def check_output(file: str | os.PathLike[str], inputs: Iterable[Path] = ()) -> None:
-    """Refuse a file that the user has named as an output, if it is an input or belongs to a run or a sweep."""
+def check_output(file: str | os.PathLike[str], inputs: Iterable[Path] = (), signature: str = SIGNATURE) -> None:
+    """Refuse an output that is an input, belongs to a run or a sweep, or would replace a file of the user.
+
+    Args:
+        file: the output.
+        inputs: the files that the command reads.
+        signature: a regular expression for the beginning of the command's earlier outputs, which it may replace.
+    """
     refuse_input(file, inputs)
-    if _is_result(Path(os.path.realpath(file))):
-        raise PsgdsimError(f"{file}: expected a file of its own for the output; got a file of a run or a sweep")
+    with explain_os_error(f"{file}: cannot be written"):
+        if _is_result(Path(os.path.realpath(file))):
+            raise PsgdsimError(f"{file}: expected a file of its own for the output; got a file of a run or a sweep")
+        if not is_replaceable(Path(file), signature):
+            raise PsgdsimError(f"{file}: exists, and may be your own file; remove it, or give the output another name")
 
 
 def refuse_input(file: str | os.PathLike[str], inputs: Iterable[Path]) -> None:
@@ -41,18 +51,10 @@ def _is_result(path: Path) -> bool:
     return any(place.name in run_names and holds_run(place.parent) for place in (path, folder))
 
 
-def default_output(name: str) -> Path:
-    """Return the file for a report or a plot that the user has not named; refuse to replace a file of the user."""
-    with explain_os_error(f"{name}: cannot be written"):
-        if not is_replaceable(Path(name)):
-            raise PsgdsimError(f"{name}: exists, and may be your own file; remove it, or name the output with --out")
-    return Path(name)
-
-
-def is_replaceable(path: Path) -> bool:
-    """Whether a report or a plot does not exist yet, or has the `SIGNATURE`."""
-    try:
-        with path.open("rb") as file:
-            return SIGNATURE.encode() in file.read(_HEAD_NBYTES)
-    except (FileNotFoundError, NotADirectoryError):
+def is_replaceable(path: Path, signature: str = SIGNATURE) -> bool:
+    """Whether nothing of the user is lost by writing a file: it is new or empty, or has psgdsim's signature."""
+    if not path.is_file():
         return True
+    with path.open("rb") as file:
+        content = file.read(None if path.suffix.lower() == ".pdf" else _HEAD_NBYTES)  # a PDF's metadata comes last
+    return not content or re.search(signature.encode(), content) is not None

@@ -23,6 +23,7 @@ from psgdsim.report.compare.groups import read_runs
 from psgdsim.report.html import index
 from psgdsim.runs import strategy_workload
 from psgdsim.runs.results import backup, recovery
+from psgdsim.runs.results.claim import LOCK_FILE
 from psgdsim.scenario.stored import scenario_data
 
 SCENARIO: dict[str, Any] = small_scenario(
@@ -186,7 +187,7 @@ def test_a_limit_before_the_checkpoint_is_refused(tmp_path: Path) -> None:
     before = listing(killed)
     with pytest.raises(ScenarioError, match="already past its limit at its checkpoint of step 4"):
         psgdsim.resume(killed, overrides="max_steps=3")
-    assert listing(killed) == before
+    assert listing(killed) == before - {LOCK_FILE}
 
 
 def test_a_second_resume_does_not_disturb_the_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -109,7 +109,7 @@ def test_the_file_has_the_network_that_explains_the_timings(tiny, tmp_path):
         ("fidelity", "expected one of FILE, --suite and --published; got none of them"),
         ("fidelity ring_8nodes --suite", "got FILE and --suite"),
         ("fidelity --suite --set seed=1", "--set: goes with a scenario"),
-        ("calibrate mine.yaml -o mine.yaml", "which is an input"),
+        ("calibrate mine.yaml -o mine.yaml", "would replace its own input"),
         ("calibrate ring_8nodes -o no/such/folder.yaml", "expected a file in a folder that exists"),
         ("calibrate diloco_1b_64nodes", "computes nothing that could be timed"),
     ],
