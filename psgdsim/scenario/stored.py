@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, ScenarioError, first_line
 from psgdsim.base.io.file_list import DamagedFile
 from psgdsim.compat.settings import former_settings, segment_overrides
 from psgdsim.models.base import models
@@ -19,9 +19,24 @@ AS_WRITTEN: Final = "as_written.yaml"
 """The scenario with overrides and includes applied, but without any default filled in."""
 
 
+class _StoredScenario(dict[str, Any]):
+    """The keys of a `scenario.yaml`. One that is cut off may still parse, and old runs have no checksums."""
+
+    def __init__(self, file: Path, data: Mapping[str, Any]) -> None:
+        super().__init__(data)
+        self._file = file
+
+    def __missing__(self, key: str) -> NoReturn:
+        raise DamagedFile(self._file, f"cut off or changed: expected the key {key}")
+
+
 def scenario_data(folder: Path) -> Mapping[str, Any]:
     """Return the `scenario.yaml` of a run as plain data, which needs neither plugins nor input files."""
-    return _parse_cached(stored_text(folder / "scenario.yaml"))
+    file = folder / "scenario.yaml"
+    try:
+        return _StoredScenario(file, _parse_cached(stored_text(file)))
+    except ScenarioError as error:
+        raise DamagedFile(file, f"damaged: {first_line(str(error))}") from None
 
 
 def stored_text(file: Path) -> str:

@@ -101,7 +101,7 @@ def test_full_disk_fails_the_run_but_keeps_the_other_result_files(too_large, tmp
     with pytest.raises(PsgdsimError, match=reason):
         psgdsim.run("scenarios/ring_8nodes.yaml", out=tmp_path / "run", overrides="max_steps=1")
     left = {path.name for path in (tmp_path / "run").iterdir()}
-    assert left - {"live"} == RUN_FILES - {too_large}
+    assert left - {"live"} == {*RUN_FILES, "psgdsim-files.json"} - {too_large}
     assert ("live" in left) == (too_large in ("steps.csv", "summary.json"))  # which has a part of it
     summary = psgdsim.load_run(tmp_path / "run").summary
     assert summary["status"] == "failed"

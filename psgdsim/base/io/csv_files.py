@@ -95,7 +95,10 @@ def read_lines(lines: Iterable[str]) -> dict[str, np.ndarray]:
     header = next(reader, [])
     columns: list[list[str]] = [[] for _ in header]
     # Millions of live row lists would keep the garbage collector busy; it does not track the cells.
-    while rows := list(itertools.islice(reader, CHUNK_ROWS)):
+    filled = filter(None, reader)  # an editor may add blank lines
+    while rows := list(itertools.islice(filled, CHUNK_ROWS)):
+        if widths := set(map(len, rows)) - {len(header)}:
+            raise ValueError(f"expected {len(header)} cells in each row, as in the header; got {min(widths)}")
         for column, cells in zip(columns, zip(*rows, strict=True), strict=True):
             column.extend(cells)
     return {unescape_formula(name): _parse_column(column) for name, column in zip(header, columns, strict=True)}

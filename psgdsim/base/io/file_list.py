@@ -122,7 +122,7 @@ def _find_problem(path: Path, entry: ListedFile | None) -> str | None:
         nbytes = path.stat().st_size
         if nbytes == entry.nbytes and _checksum(path) == entry.crc32:
             return None
-        if nbytes > entry.nbytes and _checksum_as_unix_text(path) == entry.crc32:
+        if nbytes >= entry.nbytes - 1 and _checksum_as_unix_text(path) == entry.crc32:
             return None
     except OSError as error:
         return f"cannot be read: {error.strerror}"
@@ -139,14 +139,11 @@ def _checksum(path: Path) -> int:
 
 
 def _checksum_as_unix_text(path: Path) -> int:
-    """Return the checksum without what Windows adds: git's line endings, and a spreadsheet's byte order mark."""
-    checksum = 0
-    with path.open("rb") as file:
-        if path.suffix != ".csv" or file.read(len(codecs.BOM_UTF8)) != codecs.BOM_UTF8:
-            file.seek(0)
-        while lines := file.readlines(_CHUNK_NBYTES):
-            checksum = zlib.crc32(b"".join(lines).replace(b"\r\n", b"\n"), checksum)
-    return checksum
+    """Return the checksum without Windows' line endings, and without a table's byte order mark or last blank lines."""
+    content = path.read_bytes().replace(b"\r\n", b"\n")
+    if path.suffix == ".csv":
+        content = content.removeprefix(codecs.BOM_UTF8).rstrip(b"\n") + b"\n"
+    return zlib.crc32(content)
 
 
 @contextmanager

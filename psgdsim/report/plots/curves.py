@@ -246,6 +246,8 @@ def plot_timeline(
     try:
         with reading(checked(result.folder / "trace.json")) as path:
             trace = json.loads(path.read_bytes())
+            if not isinstance(trace, dict) or "traceEvents" not in trace:
+                raise ValueError("expected a timeline")
     except FileNotFoundError:
         raise PsgdsimError(f"{result.folder}: no trace.json; expected a run that has ended") from None
     events = trace["traceEvents"]

@@ -39,12 +39,12 @@ def reopen_run(folder: Path) -> StoredRun:
 
 
 def load_partial_run(folder: Path) -> StoredRun:
-    """Open a run like `load_run`, even if the folder has only settings and no status."""
+    """Open a run like `load_run`, even if the folder has settings but no status, or has lost its summary."""
     try:
         return load_run(folder)
-    except DamagedFile:
-        raise
-    except PsgdsimError:
+    except PsgdsimError as error:
+        if isinstance(error, DamagedFile) and error.args[0] != folder / backup.SUMMARY:
+            raise
         identity = read_identity(folder)
         if identity is None or (folder / backup.SUMMARY).exists() or not (folder / backup.SCENARIO).exists():
             raise

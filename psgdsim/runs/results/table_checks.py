@@ -24,8 +24,8 @@ def check_table(path: Path, table: Mapping[str, np.ndarray], summary: Mapping[st
     for name in _NUMERIC_COLUMNS[path.name]:
         if name not in table or table[name].dtype.kind not in "if":
             raise DamagedFile(path, f"expected a column {name} of numbers, with commas between the cells")
-    if "step" in table and (np.diff(table["step"]) < 0).any():
-        raise DamagedFile(path, "expected the rows in the order of steps")
+    if "step" in table and not (np.diff(table["step"], prepend=0) >= 0).all():
+        raise DamagedFile(path, "expected a step in each row, and the rows in the order of steps")
     if path.name == "link_series.csv" and len(set(np.unique(table["name"], return_counts=True)[1])) > 1:
         raise DamagedFile(path, "cut off: expected the same number of rows for each link")
     if summary.get("status") == "completed" and (lacking := _lacking_rows(path.name, table, summary)):

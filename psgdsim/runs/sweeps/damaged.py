@@ -12,6 +12,7 @@ from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.claim import is_claimed
 from psgdsim.runs.sweeps.outdated import move_aside
 from psgdsim.runs.sweeps.table import RECORD_FILE, read_record
+from psgdsim.scenario.stored import scenario_data
 
 FOLDER: Final = "damaged"
 
@@ -42,13 +43,13 @@ def _find_damage(run: Path) -> file_list.DamagedFile | None:
 
 
 def _check_unlisted(run: Path) -> None:
-    """Check the summary and the evaluations of a completed run; parsing its other tables would take too long."""
+    """Check the small files of a completed run; parsing its other tables would take too long."""
     record = read_record(run)
     if record is None or record.error is not None:
         return
     try:
-        _ = load_run(run).evals
+        _ = load_run(run).evals, scenario_data(run)
     except file_list.DamagedFile:
         raise
-    except PsgdsimError:
-        raise file_list.DamagedFile(run, "expected summary.json and evals.csv") from None
+    except (PsgdsimError, FileNotFoundError):
+        raise file_list.DamagedFile(run, "expected summary.json, scenario.yaml and evals.csv") from None

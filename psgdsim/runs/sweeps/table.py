@@ -192,7 +192,7 @@ def read_text(folder: Path) -> str:
     with suppress(ValueError, csv.Error):
         text = content.decode("utf-8-sig").replace("\r\n", "\n").strip() + "\n"
         header, *rows = csv.reader(io.StringIO(text, newline=""))
-        if {"status", "folder"} <= {*header} and all(len(row) == len(header) for row in rows):
+        if {"status", "folder"} <= {*header} and all(len(row) == len(header) and any(row) for row in rows):
             return text
     expected = "expected the table as psgdsim wrote it, in UTF-8 with commas and the columns status and folder"
     raise DamagedFile(table_file(folder), expected)

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from builders.finished_run import accept_edits
 from typer.testing import CliRunner
 
 import psgdsim
@@ -29,5 +30,6 @@ def test_the_late_run_is_named_once(command, warning, tiny, tmp_path, monkeypatc
     psgdsim.run(tiny, out="punctual")
     late = psgdsim.run(tiny, out="late", overrides="seed=7")
     (late.folder / "summary.json").write_text(json.dumps({**late.summary, "remarks": [warning]}), encoding="utf-8")
+    accept_edits(late.folder)
     said = CliRunner().invoke(app, command, catch_exceptions=False).stderr
     assert said.count("note: the times of late are too long") == 1

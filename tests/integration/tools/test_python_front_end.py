@@ -103,7 +103,9 @@ def test_a_sweep_restores_a_table_that_a_spreadsheet_has_saved(tmp_path):
     file.write_text(text + "\n\n", "utf-8-sig")
     assert psgdsim.load_sweep(tmp_path).settings == runs.settings
     file.write_text(text.replace(",", ";"), "utf-8")
-    with pytest.raises(PsgdsimError, match="repeat the sweep to restore it"):
+    with pytest.raises(
+        PsgdsimError, match=r"sweep\.csv: damaged, or saved by another program.*repeat the run or the sweep"
+    ):
         psgdsim.compare(tmp_path)
     psgdsim.sweep(SIZED, settings, out=tmp_path)
     assert file.read_text("utf-8") == text

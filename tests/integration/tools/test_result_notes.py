@@ -6,6 +6,7 @@ import json
 from types import SimpleNamespace
 
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import sized_scenario, small_scenario, star
 
 import psgdsim
@@ -62,6 +63,7 @@ def test_reused_runs_of_other_machines_get_a_warning(names, is_said, tmp_path):
     run = psgdsim.run(sized_scenario(), out=tmp_path / "run", quiet=True)
     machines = [f"192.0.2.1 ({name}, process 7)" for name in "ab"]
     (run.folder / "summary.json").write_text(json.dumps({**run.summary, "machines": machines}))
+    accept_edits(run.folder)
     lines = []
     with messages_to(lines.append):
         warn_of_other_machines([run.folder], HostsFile("new.yaml", tuple(Host(name=name) for name in names)))

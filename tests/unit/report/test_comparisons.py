@@ -6,6 +6,7 @@ import math
 import statistics
 
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import small_scenario, star
 
 import psgdsim
@@ -57,6 +58,7 @@ def test_both_modes_are_rows_of_their_own(tiny, tmp_path):
         psgdsim.run(tiny, out=tmp_path / name)
     summary = tmp_path / "b" / "summary.json"
     summary.write_text(summary.read_text(encoding="utf-8").replace('"mode": "sim"', '"mode": "real"'), encoding="utf-8")
+    accept_edits(tmp_path / "b")
     found = group_runs(read_named_runs([tmp_path / "a", tmp_path / "b"]).runs)
     assert [group.settings for group in found] == [{"mode": "sim"}, {"mode": "real"}]
 

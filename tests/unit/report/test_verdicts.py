@@ -71,6 +71,7 @@ def test_runs_that_stop_at_their_target_are_judged_by_the_command_that_compare_n
     folders = [made(tmp_path, name, seed, paces[name] + seed / 10, (0.5, 0.9)) for name in paces for seed in range(3)]
     for folder in folders:
         (folder / "scenario.yaml").write_text(SCENARIO + "target_accuracy: 0.85\n")
+        accept_edits(folder)
     assert psgdsim.compare(*folders).remarks[0].endswith("rank them with target=0.85")
     page = page_text(folders)
     assert "their final values do not rank them" in page
