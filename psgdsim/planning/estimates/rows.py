@@ -11,6 +11,7 @@ from psgdsim import scenario
 from psgdsim.base.units import BANDWIDTH
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import failures
+from psgdsim.planning.estimates.arguments import MAX_PERIOD
 from psgdsim.planning.estimates.bandwidth import (
     UNLIMITED,
     RequiredBandwidth,
@@ -24,7 +25,7 @@ from psgdsim.planning.estimates.job import EstimateJob
 from psgdsim.planning.estimates.memory import gpu_memory
 from psgdsim.planning.estimates.methods import EXACT_METHODS, EstimateMethod
 from psgdsim.planning.estimates.micro_batches import MicroBatchChooser, StepSetting
-from psgdsim.planning.estimates.periods import MAX_PERIOD, has_period, required_period
+from psgdsim.planning.estimates.periods import has_period, required_period
 from psgdsim.planning.estimates.simulations import StepSimulations
 from psgdsim.planning.estimates.timer import MethodTimer, RecomputationChooser
 from psgdsim.planning.libraries import library_name

@@ -84,7 +84,7 @@ def _has_own_models(strategy: Strategy) -> bool:
 def machine_limit() -> MemoryLimit:
     """Return the memory that this process and its children have together."""
     nbytes = machine_memory()
-    is_from_group = nbytes in control_groups.memory_limits()
+    is_from_group = nbytes in set(control_groups.memory_limits())
     return MemoryLimit(nbytes, "this job's memory (cgroup)" if is_from_group else "this machine's memory")
 
 
