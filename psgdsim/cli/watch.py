@@ -101,7 +101,7 @@ def stop(run: RunArgument) -> None:
         return
     summary = load_run(run).summary
     if summary["status"] == "running":
-        if summary.get("stage") != "saving":  # while saving, a signal would lose the results
+        if summary.get("stage") != "saving":  # it ends anyway, and a second signal would cut that short
             _ask_to_end(run, summary.get("process"))
         _await_end(run, lambda: load_run(run).summary["status"])
         summary = load_run(run).summary

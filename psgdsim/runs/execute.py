@@ -14,6 +14,7 @@ from psgdsim.base.errors import CheckpointError, ScenarioError
 from psgdsim.base.io.atomic import recording_writes
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import log_progress, logger, messages_to
+from psgdsim.base.system import signals
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, ProgressCallback, StatusWatcher
 from psgdsim.runs.folder import (
@@ -74,7 +75,7 @@ def prepare(
     if stage is not None:
         stage(workload.loading_stage)
     started = time.perf_counter()
-    with workload.set_up_process(machines):
+    with signals.end_on_second_signal(), workload.set_up_process(machines):
         # The inputs are hashed first, so that later edits do not count as read.
         identity = start.identity or compute_identity(resolved, mode, workload.scenario)
         identity = replace(identity, probe=identity.probe or start.probe)
@@ -93,10 +94,10 @@ def execute(
 ) -> StoredRun:
     """Fill a claimed folder: train from `start`, and write the results; `log.txt` gets all messages meanwhile.
 
-    The folder's path is announced unless the user chose the path.
+    The folder's path is announced unless the user chose the path. A signal ends the training, but not the saving.
     """
     workload = prepared.workload
-    with recording_writes() as written, _open_run(prepared, folder, start, progress) as run:
+    with signals.defer_interrupts(), recording_writes() as written, _open_run(prepared, folder, start, progress) as run:
         if not is_named:
             log_progress(f"run folder: {folder}")
         with messages_to(run.live.add_line, logging.DEBUG), workload.device_context(run.experiment):

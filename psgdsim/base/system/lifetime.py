@@ -73,7 +73,7 @@ async def save_on_termination(
             if is_ending:
                 signals.exit_by_signal(signals.TERMINATE)
 
-    def end(*_: object) -> None:
+    def end(_signum: int) -> None:
         nonlocal is_ending, has_notice
         if on_notice is not None and not has_notice:
             has_notice = True
@@ -87,8 +87,7 @@ async def save_on_termination(
 
     with contextlib.ExitStack() as stack:
         if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-            stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, end))
-            signals.listen_for_terminate()
+            stack.enter_context(signals.route_interrupts(end, [signal.SIGTERM]))
             stack.callback(_set_parent_death_signal, signals.KILL)
             _set_parent_death_signal(signal.SIGTERM)
         try:

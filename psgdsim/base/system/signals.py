@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import os
 import signal
 import socket
+import time
 from collections.abc import Callable, Collection, Iterator
-from threading import Event, Thread, Timer
+from dataclasses import dataclass, field
+from threading import Event, Thread, Timer, current_thread, main_thread
 from typing import Final
 
 from psgdsim.base.lazy import psutil
@@ -26,7 +29,34 @@ RESUME: Final[int] = getattr(signal, "SIGCONT", 18)
 GRACE_SECONDS: Final = 3.0
 """How long a run may take to end after a second signal [s]."""
 
+REPEAT_SECONDS: Final = 0.25
+"""Signals within this time are one: timeout, Slurm and mpirun forward a signal that the whole group has got [s]."""
+
+INTERRUPTS: Final = tuple(
+    signum for signum in signal.Signals if signum.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")
+)
+"""The signals that end a run. The last is Ctrl-Break on Windows, which has no SIGHUP."""
+
+_HANG_UP: Final = getattr(signal, "SIGHUP", None)
 _MAX_SIGNAL: Final = 64
+
+
+@dataclass
+class _InterruptState:
+    """The state that nested blocks share, because a process has only one set of handlers.
+
+    Attributes:
+        is_watched: whether a block of `end_on_second_signal` is open.
+        handled_at: the value of `time.monotonic` when a signal was last routed [s].
+        deferred: the signal that `defer_interrupts` holds back, if any.
+    """
+
+    is_watched: bool = False
+    handled_at: float = -math.inf
+    deferred: list[int] = field(default_factory=list)
+
+
+_state: Final = _InterruptState()
 
 
 def send(pid: int, signum: int) -> None:
@@ -107,46 +137,96 @@ def signal_name(signum: int) -> str:
 
 
 @contextlib.contextmanager
-def route_interrupts(interrupt: Callable[[int], None]) -> Iterator[None]:
+def route_interrupts(interrupt: Callable[[int], None], signums: Collection[int] = INTERRUPTS) -> Iterator[None]:
     """Route Ctrl-C and similar signals to a function within the block, if this is the main thread.
 
     The handlers belong to the process, not to an event loop, and so also work while the run has a loop in another
-    thread. After a second signal, the process ends unless the block does.
+    thread. After a second signal, the process ends as in `end_on_second_signal`.
     """
+
+    def handle(signum: int, _frame: object) -> None:
+        if time.monotonic() - _state.handled_at > REPEAT_SECONDS:
+            _state.handled_at = time.monotonic()
+            interrupt(signum)
+
+    if not _is_main_thread():
+        yield
+        return
     listen_for_terminate()
-    names = ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")  # the last is Ctrl-Break on Windows, which has no SIGHUP
-    previous = {signum: signal.getsignal(signum) for name in names if (signum := getattr(signal, name, None))}
-    if previous.get(getattr(signal, "SIGHUP", None)) is signal.SIG_IGN:  # started with nohup
-        del previous[signal.SIGHUP]
+    with end_on_second_signal(), contextlib.ExitStack() as handlers:
+        for signum in signums:
+            if signum != _HANG_UP or signal.getsignal(signum) is not signal.SIG_IGN:  # nohup stays in effect
+                handlers.callback(signal.signal, signum, signal.signal(signum, handle))
+        if _state.deferred:
+            interrupt(_state.deferred.pop())
+        yield
+
+
+@contextlib.contextmanager
+def defer_interrupts() -> Iterator[None]:
+    """Hold back Ctrl-C and similar signals until the block ends, or until a `route_interrupts` within it begins."""
+
+    def defer(signum: int) -> None:
+        _state.deferred[:] = [signum]
+
+    if not _is_main_thread():
+        yield
+        return
     try:
-        for signum in previous:
-            signal.signal(signum, lambda signum, _: interrupt(signum))
-    except ValueError:  # only the main thread may set handlers; its own stay in place
-        previous = {}
-    try:
-        with _SecondSignalWatch(previous) if previous else contextlib.nullcontext():
+        with route_interrupts(defer):
             yield
     finally:
-        for signum, handler in previous.items():
-            signal.signal(signum, handler)
+        if _state.deferred:
+            pass_on(_state.deferred.pop())
+
+
+def pass_on(signum: int) -> None:
+    """Give a signal that an inner block has taken to the current handler, without counting it as a second one."""
+    if callable(handler := signal.getsignal(signum)):
+        _state.handled_at = -math.inf
+        handler(signum, None)
+    else:
+        signal.raise_signal(signum)
+
+
+@contextlib.contextmanager
+def end_on_second_signal() -> Iterator[None]:
+    """End this process and its children if the block has not ended `GRACE_SECONDS` after a second signal.
+
+    Nested blocks count their signals together. Outside the main thread, this does nothing.
+    """
+    if _state.is_watched or not _is_main_thread():
+        yield
+        return
+    _state.is_watched = True
+    _state.handled_at = -math.inf
+    try:
+        with _SecondSignalWatch():
+            yield
+    finally:
+        _state.is_watched = False
+
+
+def _is_main_thread() -> bool:
+    """Return whether this thread may set handlers."""
+    return current_thread() is main_thread()
 
 
 class _SecondSignalWatch:
-    """Ends this process and its children if a block has not ended `GRACE_SECONDS` after a second signal.
+    """The thread behind `end_on_second_signal`.
 
     Python runs no handler while the main thread is in native code. But it writes each signal's number to the wake-up
     socket at once, where another thread can count them.
     """
 
-    def __init__(self, signums: Collection[int]) -> None:
-        self._signums = signums
+    def __init__(self) -> None:
         self._reader, self._writer = socket.socketpair()
         self._writer.setblocking(False)
         self._has_ended = Event()
         self._thread = Thread(target=self._watch, name="signals", daemon=True)
 
     def __enter__(self) -> None:
-        _stop_wakeups_in_forks()
+        _reset_in_forks()
         self._thread.start()
         self._previous_socket = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
 
@@ -159,18 +239,25 @@ class _SecondSignalWatch:
 
     def _watch(self) -> None:
         received = (byte[0] for byte in iter(functools.partial(self._reader.recv, 1), b""))
-        interrupts = (signum for signum in received if signum in self._signums)
+        interrupts = (signum for signum in received if signum in INTERRUPTS)
         next(interrupts, None)
-        second = next(interrupts, None)
+        repeats_end = time.monotonic() + REPEAT_SECONDS
+        second = next((signum for signum in interrupts if time.monotonic() > repeats_end), None)
         if second is not None and not self._has_ended.wait(GRACE_SECONDS):
             _exit_with_children(128 + second)
 
 
 @functools.cache
-def _stop_wakeups_in_forks() -> None:
+def _reset_in_forks() -> None:
     """Keep a fork's signals from counting for this process; Ctrl-C reaches both."""
+
+    def reset() -> None:
+        signal.set_wakeup_fd(-1)
+        _state.is_watched = False
+        _state.deferred.clear()
+
     if not IS_WINDOWS:
-        os.register_at_fork(after_in_child=lambda: signal.set_wakeup_fd(-1))
+        os.register_at_fork(after_in_child=reset)
 
 
 def _exit_with_children(exit_code: int) -> None:

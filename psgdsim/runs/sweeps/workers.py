@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -113,7 +112,7 @@ class InlineWorker:
         except PsgdsimError as refusal:
             error = refusal
         if isinstance(error, Interrupted):  # the run has taken a signal that is meant for the whole sweep
-            signal.raise_signal(error.signum)
+            signals.pass_on(error.signum)
         return None if error is None else str(error)
 
     def stop(self) -> None:

@@ -1,0 +1,163 @@
+"""A first signal loses no results, even if it arrives twice; a second one ends the process, wherever it is stuck."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+from builders.scenarios import small_scenario
+from harness.marks import needs_linux
+
+import psgdsim
+
+pytestmark = needs_linux("signals, and pthread's mutexes")
+
+HELPERS = """
+import ctypes, os, signal, subprocess, threading, time
+import psgdsim
+from psgdsim.base.system import signals
+from psgdsim.cli.app import main
+
+signals.GRACE_SECONDS = 0.1
+
+def block_in_native_code(*_):
+    def send_both():
+        for pause in (0.1, 1.0):
+            time.sleep(pause)
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    mutex, libc = ctypes.create_string_buffer(64), ctypes.CDLL(None)
+    threading.Thread(target=send_both).start()
+    libc.pthread_mutex_lock(mutex)
+    libc.pthread_mutex_lock(mutex)
+
+def before(owner, name, action):
+    original = getattr(owner, name)
+    setattr(owner, name, lambda *arguments, **keywords: (action(), original(*arguments, **keywords))[1])
+"""
+
+Execute = Callable[..., "subprocess.CompletedProcess[str]"]
+
+
+@pytest.fixture
+def execute(bin_folder: Path, tmp_path: Path) -> Execute:
+    """A function that runs Python code beside `s.yaml`, which has some changed keys."""
+
+    def run(code: str, **changes: Any) -> subprocess.CompletedProcess[str]:
+        (tmp_path / "s.yaml").write_text(json.dumps(small_scenario(**changes)))
+        command = [bin_folder / "python", "-c", HELPERS + code]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+
+    return run
+
+
+WITH_A_CHILD = """
+child = subprocess.Popen(["sleep", "50"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+print(child.pid, flush=True)
+with signals.route_interrupts(lambda _: None):
+    block_in_native_code()
+"""
+
+
+def test_a_second_signal_ends_native_code_and_all_children(execute: Execute) -> None:
+    ended = execute(WITH_A_CHILD)
+    assert ended.returncode == 128 + 15
+    with suppress(psutil.NoSuchProcess):
+        assert psutil.Process(int(ended.stdout)).status() == psutil.STATUS_ZOMBIE
+
+
+STUCK = {
+    "loading": """
+signal.signal(signal.SIGTERM, lambda *_: None)  # as a library may do
+psgdsim.run("s.yaml", stage=lambda _: before(psgdsim.runs.execute, "compute_identity", block_in_native_code))
+""",
+    "saving": """
+from psgdsim.runs import execute
+before(execute, "write_results", block_in_native_code)
+main(["run", "s.yaml"])
+""",
+    "worker": """
+import asyncio
+from psgdsim.base.system.lifetime import save_on_termination
+
+async def train():
+    async with save_on_termination(print):
+        block_in_native_code()
+
+asyncio.run(train())
+""",
+}
+
+
+@pytest.mark.parametrize("phase", STUCK)
+def test_a_second_signal_ends_a_phase_besides_training(execute: Execute, phase: str) -> None:
+    ended = execute(STUCK[phase])
+    assert ended.returncode == 128 + 15, ended.stderr
+
+
+SLOW_SAVE = """
+from psgdsim.runs import execute
+from psgdsim.sim.simulation import Simulation
+
+def send_twice():
+    signal.raise_signal(signal.SIGINT)
+    signal.raise_signal(signal.SIGTERM)
+
+before(execute, "write_results", lambda: time.sleep(0.5))
+before({owner}, "{name}", send_twice)
+main(["run", "s.yaml", "--out", "run"])
+"""
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "status"),
+    [
+        ("execute", "_warn_before_training", "stopped"),
+        ("Simulation", "_process_events", "stopped"),
+        ("execute", "write_results", "completed"),
+    ],
+)
+def test_a_signal_that_arrives_twice_loses_no_results(
+    execute: Execute, tmp_path: Path, owner: str, name: str, status: str
+) -> None:
+    ended = execute(SLOW_SAVE.format(owner=owner, name=name))
+    assert psgdsim.load_run(tmp_path / "run").summary["status"] == status
+    assert ended.returncode in (-2, 128 + 2), ended.stderr
+
+
+PASSED_ON = """
+with signals.route_interrupts(print):
+    with signals.defer_interrupts():
+        signal.raise_signal(signal.SIGINT)
+        time.sleep(0.5)
+        print("saved")
+    time.sleep(0.5)
+"""
+
+
+def test_a_deferred_signal_is_not_the_second(execute: Execute) -> None:
+    ended = execute(PASSED_ON)
+    assert (ended.returncode, ended.stdout.split()) == (0, ["saved", "2"])
+
+
+WITH_A_FORK = """
+with signals.route_interrupts(print):
+    if not (pid := os.fork()):
+        signal.raise_signal(signal.SIGTERM)
+        os._exit(0)
+    os.waitpid(pid, 0)
+    time.sleep(0.5)
+    signal.raise_signal(signal.SIGINT)
+    time.sleep(0.5)
+"""
+
+
+def test_a_signal_to_a_fork_is_not_the_second(execute: Execute) -> None:
+    ended = execute(WITH_A_FORK)
+    assert (ended.returncode, ended.stdout.split()[-1]) == (0, "2")
