@@ -146,11 +146,10 @@ def _iter_json_array(lines: TextFileLines) -> Iterator[tuple[_Record, int]]:
 
 def parse_document(lines: TextFileLines, convert: Callable[[_Record], Any] | None = None) -> Any:
     """Return the one value in a file, with `convert` applied to each object; None if there are several."""
-    text = lines.read_head(MAX_DOCUMENT)
-    if len(text) == MAX_DOCUMENT:
-        raise ValueError(f" expected a JSON document of less than {MAX_DOCUMENT} characters: save it as JSON lines")
+    if lines.is_longer_than(MAX_DOCUMENT):
+        raise ValueError(f" expected a JSON document of at most {MAX_DOCUMENT} characters: save it as JSON lines")
     try:
-        return json.loads(text, object_hook=convert)
+        return json.loads(lines.read_head(MAX_DOCUMENT), object_hook=convert)
     except json.JSONDecodeError as error:
         if error.msg == "Extra data":
             return None

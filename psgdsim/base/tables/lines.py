@@ -95,10 +95,17 @@ class TextFileLines:
 
     def read_head(self, length: int = _HEAD_NBYTES) -> str:
         """Return the first characters."""
+        return "".join(self._read_head_blocks(length))
+
+    def is_longer_than(self, length: int) -> bool:
+        """Return whether the text has more than `length` characters, without holding them."""
+        return sum(map(len, self._read_head_blocks(length + 1))) > length
+
+    def _read_head_blocks(self, length: int) -> Iterator[str]:
         with self.open_text() as text:
             # In blocks: a single call would allocate the full length, however short the file.
             blocks = (text.read(min(_BLOCK_NBYTES, length - at)) for at in range(0, length, _BLOCK_NBYTES))
-            return "".join(itertools.takewhile(bool, blocks))
+            yield from itertools.takewhile(bool, blocks)
 
     @contextlib.contextmanager
     def open_text(self, newline: str | None = None) -> Iterator[IO[str]]:

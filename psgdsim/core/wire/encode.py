@@ -85,7 +85,9 @@ def _is_array(leaf: Array) -> bool:
 
 def _array_code(leaf: Array, path: str) -> int:
     code = dtype_code(leaf.dtype)
-    if code is None or len(leaf.shape) > MAX_DIMENSIONS:
+    if len(leaf.shape) > MAX_DIMENSIONS:
+        raise _payload_error(path, leaf, f"expected at most {MAX_DIMENSIONS} dimensions, not {len(leaf.shape)}")
+    if code is None:
         raise _payload_error(path, leaf, f"no frame carries {len(leaf.shape)}-dimensional arrays of {leaf.dtype}")
     return code
 

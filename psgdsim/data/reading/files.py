@@ -18,6 +18,9 @@ from psgdsim.data.source import DataProvenance
 
 DATA_DIR_VARIABLE = "PSGDSIM_DATA_DIR"
 
+_USUAL_NBYTES = 2**26
+"""Smaller files, such as all of MNIST and CIFAR-10, are read in one pass."""
+
 _DOCUMENTATION = re.compile(
     r"(readme|licen[cs]e|copying|citation|changelog)(\.\w+)?|index|.*\.(md|rst|names|lock)|cache-.*\.arrow|~\$.*|_success|"
     r"(dataset_infos?|dataset_dict|state|dataset-metadata|datapackage|config|tokenizer(_config)?)\.json"
@@ -63,12 +66,16 @@ def read_bounded(path: Path, limit: int, *, is_raw: bool = False) -> bytes:
     """
     try:
         with gzip.open(path) if path.suffix == ".gz" and not is_raw else path.open("rb") as file:
-            content = file.read(limit + 1)
+            content = file.read(_USUAL_NBYTES)
+            if len(content) < _USUAL_NBYTES and len(content) <= limit:
+                return content
+            file.seek(limit)  # a larger file is measured before it is held in memory
+            if not file.read(1):
+                file.seek(0)
+                return file.read()
     except (OSError, EOFError, zlib.error) as error:
         raise DatasetError(f"{path}: cannot be read: {error}") from None
-    if len(content) > limit:
-        raise DatasetError(f"{path}: expected at most {limit} bytes of uncompressed content; there are more")
-    return content
+    raise DatasetError(f"{path}: expected at most {limit} bytes of uncompressed content; there are more")
 
 
 def is_visible(name: str) -> bool:
