@@ -170,6 +170,7 @@ def build(text):
         keeps_local=False,
         seeded_programs=lambda *_: contextlib.nullcontext(),
         resumed=None,
+        repeated_rounds=0,
         start_log=RankLog,
         end_time=lambda reports: max((each.rows[-1]["time"] for each in reports if each.rows), default=0.0),
         task=_record(
