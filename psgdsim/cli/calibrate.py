@@ -31,7 +31,7 @@ def calibrate(
     To use the result, end a scenario with the line `include: machine.yaml`.
     """
     from psgdsim.report.fidelity import calibration, fit_steps
-    from psgdsim.runs.results import write_text
+    from psgdsim.runs.results.outputs import write_output
 
     if out is not None:
         _check_out(out, file, overrides or [], [path for path in (hosts, steps) if path is not None])
@@ -45,7 +45,7 @@ def calibrate(
     _print_yaml(str(result))
     if out is not None:
         with explain_os_error(f"cannot write to {out}"):
-            write_text(out, str(result))
+            write_output(out, str(result))
         output.show(f"wrote {out}; to use it, end a scenario with the line `include: {out}`", err=True)
 
 

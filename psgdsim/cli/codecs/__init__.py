@@ -59,7 +59,7 @@ def bench(
     """
     from psgdsim.base.units import BANDWIDTH
     from psgdsim.cli.codecs.bench import default_specs, label_of, measure_all, read_codec
-    from psgdsim.runs.results.outputs import check_output
+    from psgdsim.runs.results.outputs import check_output, write_output
     from psgdsim.scenario.parts.families import import_plugin
 
     if json_file is not None:
@@ -83,7 +83,7 @@ def bench(
     if json_file is not None:
         text = json.dumps([row.document(bandwidth) for row in rows], indent=2) + "\n"
         with explain_os_error(f"{json_file}: cannot be written"):
-            json_file.write_text(text, encoding="utf-8")
+            write_output(json_file, text)
     if picture is not None:
         from psgdsim.report.plots.codecs import plot_codecs
         from psgdsim.report.plots.files import save_plot

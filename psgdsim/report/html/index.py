@@ -91,7 +91,10 @@ def _is_run(folder: Path) -> bool:
 
 def _has_file(folder: Path, name: str) -> bool:
     """Whether a folder has a file, or has lost it and is to be shown as damaged."""
-    return (folder / name).is_file() or name in file_list.read_list(folder)
+    with suppress(PermissionError):  # such as a colleague's `runs/data`
+        if (folder / name).is_file():
+            return True
+    return name in file_list.read_list(folder)
 
 
 def read_progress(folder: Path) -> FolderProgress:

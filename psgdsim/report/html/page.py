@@ -13,8 +13,7 @@ from psgdsim.report.compare.table import resolve_options
 from psgdsim.report.html import scripts, sections
 from psgdsim.report.html.question import ReportOptions
 from psgdsim.report.html.style import STYLE
-from psgdsim.runs.results import write_text
-from psgdsim.runs.results.outputs import SIGNATURE, check_output
+from psgdsim.runs.results.outputs import SIGNATURE, check_output, write_output
 from psgdsim.scenario.keywords import explains_keywords
 
 
@@ -50,7 +49,7 @@ def save_report(
     question = ReportOptions(*resolve_options(folders, (target, metric, best_of, by)))
     text, page = page_text(source_folders(folders), question, title), Path(out)
     with explain_os_error(f"{page}: cannot be written"):
-        write_text(page, text)
+        write_output(page, text)
     return page
 
 

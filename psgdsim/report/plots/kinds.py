@@ -24,8 +24,8 @@ from psgdsim.report.plots.scaling import mode_specific_keys, plot_scaling, scali
 from psgdsim.report.plots.targets import default_over, plot_target, time_to_target
 from psgdsim.report.plots.utilisation import plot_utilisation
 from psgdsim.report.plots.workers import plot_workers
-from psgdsim.runs.results import StoredRun, write_text
-from psgdsim.runs.results.outputs import check_output
+from psgdsim.runs.results import StoredRun
+from psgdsim.runs.results.outputs import check_output, write_output
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -97,7 +97,7 @@ def write_numbers(
             chosen = {key: match and match.settings.get(key) for key in (*within, *tuned)}
             rows.append({"curve": name, **chosen, **without_nan(point), **({"metrics_of": owner} if owner else {})})
     with explain_os_error(f"{file}: cannot be written"):
-        write_text(Path(file), dicts_to_csv(["curve"], rows))
+        write_output(Path(file), dicts_to_csv(["curve"], rows))
 
 
 def _has_point(group: SeedGroup, curve: str, point: Mapping[str, Any], omitted: Sequence[str]) -> bool:

@@ -1,4 +1,4 @@
-"""Decide whether a command may write a single file, such as a report or a plot."""
+"""Write a single file, such as a report or a plot, without replacing one of the user."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from psgdsim.base.errors import PsgdsimError, explain_os_error
 from psgdsim.base.io import file_list
 from psgdsim.compat.folders import unlisted_files
 from psgdsim.core import run_checkpoints
-from psgdsim.runs.results import backup
+from psgdsim.runs.results import backup, write_text
 from psgdsim.runs.results.recovery import holds_run
 
 SIGNATURE: Final = "written by psgdsim"
@@ -35,6 +35,14 @@ def check_output(file: str | os.PathLike[str], inputs: Iterable[Path] = (), sign
             raise PsgdsimError(f"{file}: expected a file of its own for the output; got a file of a run or a sweep")
         if not is_replaceable(Path(file), signature):
             raise PsgdsimError(f"{file}: exists, and may be your own file; remove it, or give the output another name")
+
+
+def write_output(path: Path, text: str) -> None:
+    """Write an output atomically, and through a link. A pipe or a device is written to: a rename would remove it."""
+    if path.exists() and not path.is_file():
+        path.write_bytes(text.encode())
+    else:
+        write_text(Path(os.path.realpath(path)), text)
 
 
 def refuse_input(file: str | os.PathLike[str], inputs: Iterable[Path]) -> None:

@@ -20,6 +20,7 @@ import psgdsim
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import file_list
 from psgdsim.report.fidelity import pairs
+from psgdsim.report.html import index
 from psgdsim.runs import preflight, worker
 from psgdsim.runs.results.claim import LOCK_FILE, claim_folder, is_claimed
 
@@ -206,6 +207,19 @@ def test_a_command_replaces_neither_a_result_nor_its_input(command, message, cap
     assert contents(".") == before
 
 
+@needs_unix("pipes and links")
+def test_an_output_goes_into_a_pipe_and_through_a_link():
+    run = psgdsim.run(SIZED, out="run")
+    Path("link.csv").symlink_to("target.csv")
+    os.mkfifo("pipe.csv")
+    with os.fdopen(os.open("pipe.csv", os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
+        for name in ("link.csv", "pipe.csv"):
+            psgdsim.plot(run, kind="breakdown", csv=name)
+        assert pipe.read() == Path("target.csv").read_bytes()
+    assert Path("target.csv").read_text().startswith("curve,")
+    assert (Path("link.csv").is_symlink(), Path("pipe.csv").is_fifo()) == (True, True)
+
+
 def test_a_plot_in_python_replaces_no_file_of_the_user():
     Path("mine.svg").write_bytes(MINE)
     with pytest.raises(PsgdsimError, match=r"mine\.svg: exists, and may be your own file"):
@@ -256,3 +270,16 @@ def test_the_copy_of_data_is_private_and_the_status_is_as_readable_as_the_result
     assert modes(Path("runs/data")) == {0o700}
     assert modes(*Path("runs/data").iterdir()) == {0o600}
     assert seen == modes(*Path("out").iterdir()) == {0o644}
+
+
+def test_a_private_folder_does_not_hide_the_runs_beside_it(monkeypatch):
+    def as_a_colleague(path, **options):
+        if Path(path).parent.name == "data":
+            raise PermissionError(13, "Permission denied", str(path))
+        return own_stat(path, **options)
+
+    psgdsim.run(SIZED, out="runs/later")
+    Path("runs/data").mkdir()
+    own_stat = os.stat
+    monkeypatch.setattr(os, "stat", as_a_colleague)
+    assert list(index.find_folders(Path("runs"))) == ["later"]
