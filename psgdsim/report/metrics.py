@@ -236,12 +236,12 @@ def _metric_vs_epsilon(result: StoredRun, steps: np.ndarray, values: np.ndarray)
 def require_quantity(results: Mapping[str, Sequence[StoredRun]], x: Quantity) -> None:
     """Raise `PsgdsimError` if no setting can be drawn over a quantity."""
     if x == "epsilon":
-        require_epsilon(results)
+        _require_epsilon(results)
     elif x in ("bytes", "samples") and all(is_protected(runs[0].summary) for runs in results.values()):
         raise PsgdsimError(f"x: a real private run saves no {x}; draw it over steps or epsilon")
 
 
-def require_epsilon(results: Mapping[str, Sequence[StoredRun]]) -> None:
+def _require_epsilon(results: Mapping[str, Sequence[StoredRun]]) -> None:
     """Raise `PsgdsimError` if no setting has an epsilon; log the settings that have none."""
     lacking = [name for name, runs in results.items() if not runs[0].summary.get("privacy", {}).get("noise")]
     if len(lacking) == len(results):

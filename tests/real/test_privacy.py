@@ -19,6 +19,7 @@ from psgdsim.cli import main
 from psgdsim.core import run_checkpoints
 from psgdsim.core.privacy import PrivacyAccountant
 from psgdsim.errors import PsgdsimError
+from psgdsim.report import plots
 
 pytestmark = pytest.mark.real
 
@@ -99,6 +100,8 @@ def test_public_test_samples_are_scored_and_all_tools_read_the_run(capsys):
     study = private_study(data, world_size=2, strategy=strategy, **PATIENT)
     final = psgdsim.run(study, mode="real", out="run").summary["final"]
     assert (final["train_loss"], final["test_loss"] > 0) == (None, True)
+    with pytest.raises(PsgdsimError, match="saves no bytes"):
+        plots.plot_accuracy({"run": psgdsim.load_run("run")}, x="bytes")
     psgdsim.run(study, out="sim")
     commands = ["report run", "report run sim", "compare run sim", "plot run --x epsilon --out p.png"]
     for command, code in (dict.fromkeys(commands, 0) | {"explain run": 1, "plot run --x bytes --out q.png": 1}).items():

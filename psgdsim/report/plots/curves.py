@@ -185,8 +185,7 @@ def _plot_metric(
 ) -> Axes:
     if x not in AXIS_LABELS:
         raise PsgdsimError(f"x: got {x!r}; {name_hint(x, AXIS_LABELS)}")
-    if x == "epsilon":
-        metrics.require_epsilon({name: [result] for name, result in results.items()})
+    metrics.require_quantity({name: [result] for name, result in results.items()}, x)
     for line in provenance_warnings(results.values()):
         logger.warning(line)
     axes = new_axes(ax)
