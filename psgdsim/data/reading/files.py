@@ -66,8 +66,9 @@ def read_bounded(path: Path, limit: int, *, is_raw: bool = False) -> bytes:
     """
     try:
         with gzip.open(path) if path.suffix == ".gz" and not is_raw else path.open("rb") as file:
-            content = file.read(_USUAL_NBYTES)
-            if len(content) < _USUAL_NBYTES and len(content) <= limit:
+            head_nbytes = min(limit, _USUAL_NBYTES)
+            content = file.read(head_nbytes + 1)
+            if len(content) <= head_nbytes:
                 return content
             file.seek(limit)  # a larger file is measured before it is held in memory
             if not file.read(1):

@@ -104,6 +104,16 @@ def test_a_folder_in_place_of_a_file_is_an_error(tmp_path):
         read_bounded(tmp_path / "f", 10)
 
 
+@pytest.mark.parametrize("name", ["f", "f.gz"])
+def test_an_unusually_large_file_is_read_whole_up_to_the_limit(tmp_path, monkeypatch, name):
+    monkeypatch.setattr("psgdsim.data.reading.files._USUAL_NBYTES", 4)
+    content = bytes(range(20))
+    (tmp_path / name).write_bytes(gzip.compress(content) if name.endswith(".gz") else content)
+    assert read_bounded(tmp_path / name, 20) == read_bounded(tmp_path / name, 99) == content
+    with pytest.raises(DatasetError, match="at most 19 bytes"):
+        read_bounded(tmp_path / name, 19)
+
+
 def test_a_gzip_bomb_is_not_unpacked(tmp_path):
     """100 MB of zeros pack into 100 kB; reading stops just after the limit."""
     (tmp_path / "f.gz").write_bytes(gzip.compress(bytes(100_000_000)))
