@@ -31,6 +31,7 @@ from instruments.run_folders import assert_same_results, retimed
 import psgdsim
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
+from psgdsim.base.io import file_list
 from psgdsim.base.output.diagnostics import SILENCE_VARIABLE
 from psgdsim.base.system import budget
 from psgdsim.cli import main
@@ -100,6 +101,13 @@ def _assert_same(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
     assert got.summary.get("updates_per_step") == expected.summary.get("updates_per_step")
     if (expected.folder / "personal.npz").exists():
         np.testing.assert_equal(*(personal.read(run.folder / personal.FILE) for run in (got, expected)))
+
+
+def _assert_listed(folder: Path) -> None:
+    """A run's list has all its files, as they are now."""
+    listed = file_list.read_list(folder)
+    assert {path.name for path in folder.iterdir() if path.is_file()} == {*listed, file_list.FILE}
+    file_list.check_files(folder, listed, listed)
 
 
 def _check_recording(case: Case) -> None:
@@ -209,6 +217,7 @@ def _check_resume(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
             stopped = case.run("resumed", interrupt, checkpoint=case.saving)
         resumed = stopped if stopped.error is None else psgdsim.resume(stopped.folder)
     _assert_same(resumed, case.plain)
+    _assert_listed(resumed.folder)
     for got, expected in ((resumed.steps, case.plain.steps), (resumed.evals, case.plain.evals)):
         assert got.keys() == expected.keys()
         for name in expected.keys() & {"step", "rank", "time", "loss", "train_loss"}:
@@ -308,6 +317,7 @@ def _check_tools(case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     [[row]] = [json.loads(out) for name, _, out in answers if name == "compare"]
     assert row["measures"]["time [s]"]["mean"] == pytest.approx(run.summary["time_s"])
     assert psgdsim.load_run(run.folder).summary == run.summary
+    _assert_listed(run.folder)
     if has_events:
         _check_causes(case)
 

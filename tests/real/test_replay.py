@@ -4,6 +4,7 @@ import json
 import shutil
 
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import SMALL
 from typer.testing import CliRunner
 
@@ -33,6 +34,7 @@ def copy(crashed, tmp_path):
 def change(folder, *overrides):
     path = folder / "scenario.yaml"
     path.write_text(psgdsim.scenario.dump(psgdsim.scenario.load(path, overrides)))
+    accept_edits(folder)
 
 
 def test_a_crash_and_a_rejoin_are_replayed(crashed):
