@@ -99,7 +99,7 @@ TAIL = f"""## Memory
 
 A run is refused if the arrays in this table exceed the machine's memory, a control group's limit, or `ulimit -v`. The
 peak is usually about {USUAL_PEAK_FACTOR} times as high, and a run warns if that would not fit.
-A failed allocation ends a run with an error.
+A failed allocation ends a run with an error, unless XLA aborts the process first.
 
 A worker's *state* is that of its codec, and also its parameters and optimizer state if the workers' models differ,
 as in local SGD or gossip. Of federated clients, only those that train at the same time count.

@@ -362,4 +362,14 @@ psgdsim.run("s.yaml")
 
 @pytest.mark.parametrize("kind", ["local_sgd", "asgd"])
 def test_an_allocation_that_fails_ends_the_run(capped: Capped, kind: str) -> None:
-    assert_error(capped(UNFORESEEN, **MANY, strategy={"kind": kind}), "the run has run out of memory", exit_code=1)
+    data = {"kind": "synthetic_classification", "num_samples": 300_000, "num_features": 2}
+    keys = {"model": {"kind": "mlp", "hidden": [50_000]}, "data": data, "batch_size": 100_000}  # 20 GB of activations
+    ended = capped("psgdsim run s.yaml", **keys, strategy={"kind": kind})
+    assert_error(ended, "the run has run out of memory", exit_code=1)
+
+
+def test_memory_that_fills_gradually_ends_the_process(capped: Capped) -> None:
+    ended = capped(UNFORESEEN, **MANY, strategy={"kind": "local_sgd"})
+    has_aborted = "terminate called" in ended.stderr  # XLA does that if one of its own small allocations comes last
+    assert has_aborted or "the run has run out of memory" in ended.stderr
+    assert ended.returncode != 0
