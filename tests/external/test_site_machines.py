@@ -88,7 +88,7 @@ def test_an_eavesdropper_sees_no_class_name_and_by_default_no_message(cluster, d
 
 
 @pytest.mark.parametrize(
-    ("column", "error"), [("body_mass_g", "its data cannot be read"), ("sex", "data: only one sample has a certain")]
+    ("column", "error"), [("body_mass_g", "its data cannot be read"), ("species", "data table: dream/train.csv")]
 )
 def test_a_bad_cell_appears_nowhere_at_the_coordinator(cluster, disks, column, error):
     set_cell(disks / "dream" / "dream" / "train.csv", column, MARKER)

@@ -21,13 +21,13 @@ from psgdsim.report.explain import what_if
 from psgdsim.runs.results.identity import compute_identity
 from psgdsim.runs.results.provenance import psgdsim_versions
 from psgdsim.runs.sweeps import load_sweep
-from psgdsim.runs.sweeps.arguments import _yaml_values
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.reuse import match_finished_runs
 from psgdsim.runs.sweeps.table import SweepRecord, SweepTableWriter
 from psgdsim.scenario.examples import examples
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.stored import AS_WRITTEN
+from psgdsim.scenario.sweep import yaml_values
 
 
 def key(data: dict[str, Any], mode: str = "sim") -> str:
@@ -99,8 +99,8 @@ def test_a_whole_part_does_not_replace_a_value_within_it(tiny):
 
 
 def test_numbers_of_numpy_are_numbers(tiny):
-    assert _yaml_values("a", np.logspace(-2, -1, 2)) == _yaml_values("a", [np.float64(0.01), 0.1]) == ["0.01", "0.1"]
-    assert _yaml_values("a", [(np.int64(8), 8)]) == _yaml_values("a", np.array([[8, 8]])) == ["[8, 8]"]
+    assert yaml_values(np.logspace(-2, -1, 2), "a") == yaml_values([np.float64(0.01), 0.1], "a") == ["0.01", "0.1"]
+    assert yaml_values([(np.int64(8), 8)], "a") == yaml_values(np.array([[8, 8]]), "a") == ["[8, 8]"]
     data = {**tiny, "world_size": np.int64(2), "sweep": {"grid": {"seed": np.arange(2)}}}
     assert len(plan(data, {}, None, "sim")[0]) == 2
 
