@@ -409,6 +409,10 @@ class RankLog:
         self.release_rows(min(link.num_rows, self.num_rows - 1) - self.num_released)
         self.stored = link._replace(num_rows=self.num_released)
 
+    def as_saved(self) -> RankLog:
+        """Return the log that a real rank's checkpoints get."""
+        return self
+
     def snapshot(self, read: Callable[[Any], Any]) -> dict[str, Any]:
         """Return the `counters`, the last row, and the number of rows, for which the coordinator puts in a link."""
         return {**self.counters(), "rows": plain_rows(self.rows[-1:], read), "num_rows": self.num_rows}

@@ -72,10 +72,11 @@ class RecentStates:
         structure, leaves = to_outline(state)  # the program may change its containers
         if not self._states:
             self._states = deque(maxlen=self._num_steps(max(1, total_nbytes(leaves))))
-        self._rows = self._log.stored, self._log.rows
+        log = self._log.as_saved()
+        self._rows = log.stored, log.rows
         extra = {"personal": personal} if personal else {}
-        counts = {**self._log.counters(), "num_rows": self._log.num_rows}
-        self._states.append((step, (structure, leaves, counts, self._log.rows[-1], extra)))
+        counts = {**log.counters(), "num_rows": log.num_rows}
+        self._states.append((step, (structure, leaves, counts, log.rows[-1], extra)))
 
     def _num_steps(self, nbytes: int) -> int:
         """Return how many states of this size to hold."""

@@ -135,8 +135,11 @@ def best_value(result: StoredRun, metric: str) -> float:
 
 def scenario_target(results: Iterable[StoredRun]) -> tuple[str, float] | None:
     """Return the metric and the value at which all runs' scenarios stop; None without a common target."""
-    targets = set()
-    for data in (scenario_data(result.folder) for result in results):
+    targets: set[tuple[str, float] | None] = set()
+    for result in results:
+        if is_protected(result.summary):  # its time to the target is not known
+            return None
+        data = scenario_data(result.folder)
         accuracy = "test_accuracy_mean" if data.get("strategy", {}).get("local_parameters") else "test_accuracy"
         target = data.get("target") or {"metric": accuracy, "value": data.get("target_accuracy")}
         is_budget = target["metric"] == EPSILON_COLUMN and data.get("strategy", {}).get("privacy") is not None
@@ -237,8 +240,13 @@ def require_quantity(results: Mapping[str, Sequence[StoredRun]], x: Quantity) ->
     """Raise `PsgdsimError` if no setting can be drawn over a quantity."""
     if x == "epsilon":
         _require_epsilon(results)
-    elif x in ("bytes", "samples") and all(is_protected(runs[0].summary) for runs in results.values()):
-        raise PsgdsimError(f"x: a real private run saves no {x}; draw it over steps or epsilon")
+    elif x != "step" and has_protected(runs[0] for runs in results.values()):
+        raise PsgdsimError(f"x: a real private run records no {x}; draw it over steps or epsilon")
+
+
+def has_protected(results: Iterable[StoredRun]) -> bool:
+    """Whether any run is a real private one, which saves no times, bytes or losses."""
+    return any(is_protected(result.summary) for result in results)
 
 
 def _require_epsilon(results: Mapping[str, Sequence[StoredRun]]) -> None:

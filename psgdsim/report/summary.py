@@ -94,7 +94,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         **_score_rows(summary, scenario),
         "perplexity": _format_number(final.get("test_perplexity"), ".4g"),
         **{name: _format_number(final.get(name), ".6g") for name in _own_rows(summary)},
-        **_privacy_rows(summary.get("privacy")),
+        **_privacy_rows(summary.get("privacy"), final.get("epsilon")),
         "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
         "bytes sent": _format_nbytes(sent.get("total")),
         "on hosts' links": _format_link_bytes(summary),
@@ -259,9 +259,13 @@ def _format_devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
     return "; ".join(f"{model}: {format_count(num, unit)}" for model, num in models.items())
 
 
-def _privacy_rows(privacy: Mapping[str, Any] | None) -> dict[str, str]:
-    if privacy is None or privacy.get("epsilon") is None:
+def _privacy_rows(privacy: Mapping[str, Any] | None, evaluated: float | None) -> dict[str, str]:
+    if privacy is None:
         return {}
+    if privacy.get("epsilon") is None:  # the run has not ended
+        return (
+            {} if evaluated is None else {"epsilon": f"{evaluated:.4g} at the last evaluation; later rounds add to it"}
+        )
     earlier = "; it was {earlier_epsilon:.4g} for the initial weights" if "earlier_epsilon" in privacy else ""
     spent = "{epsilon:.4g} per {unit} at delta {delta:g}, with noise {noise:g}" + earlier
     repeated = "; {repeated_rounds} repeated rounds count too" if "repeated_rounds" in privacy else ""

@@ -28,6 +28,7 @@ from psgdsim.runs.folder import (
 from psgdsim.runs.preflight import make_workload, refuse_if_ended
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import RunIdentity, compute_identity
+from psgdsim.runs.results.private import backdate_files
 from psgdsim.runs.results.provenance import is_older_version
 from psgdsim.runs.results.traffic import COUNTS_LINKS_SINCE
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
@@ -111,6 +112,8 @@ def execute(
         list_results(folder, written)
         if outcome.error is None and (checkpoint := run.experiment.scenario.checkpoint) is not None:
             run_checkpoints.prune_intact(folder, summary["steps"], checkpoint.keep, run.live.protected_steps)
+    if run.experiment.is_protected:
+        backdate_files(folder)
     return StoredRun(folder, summary, outcome.error)
 
 

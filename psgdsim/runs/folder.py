@@ -157,7 +157,8 @@ def _traceback_lines(error: Exception | None) -> list[str]:
 
 def _eval_lines(outcome: Outcome) -> Iterator[str]:
     return (
-        f"{row['time']:.6f} s  step {row['step']}  model {row['model']}  "
+        ("" if row["time"] is None else f"{row['time']:.6f} s  ")
+        + f"step {row['step']}  model {row['model']}  "
         + "  ".join(f"{name} {value:.6g}" for name, value in metric_values(row).items() if value is not None)
         for row in outcome.evals
     )

@@ -26,7 +26,7 @@ from psgdsim.core.views.downtimes import DowntimeLog
 from psgdsim.core.views.history import ViewHistory
 from psgdsim.runs.results import worker_totals, write_text
 from psgdsim.runs.results.live import LiveResultsWriter
-from psgdsim.runs.results.private import drop_measurements, privacy_entries, public_entries
+from psgdsim.runs.results.private import drop_measurements, privacy_entries, public_entries, without_times
 from psgdsim.runs.results.totals import STATUS_KEY, RunTotals
 from psgdsim.scenario.experiment import Experiment
 
@@ -165,8 +165,9 @@ class RestartLoop:
 
         if not last_steps.rank_files(self._folder):
             return None, 0
+        evals = outcome.evals if self._live.ledger is None else without_times(outcome.evals, 0.0)
         try:
-            return last_steps.merge_into_checkpoint(self._folder, last_checkpoint(self._folder), outcome.evals)
+            return last_steps.merge_into_checkpoint(self._folder, last_checkpoint(self._folder), evals)
         except CheckpointError as error:
             logger.info(f"{error}; the ranks' files are kept")
             return None, 0

@@ -329,7 +329,7 @@ def _is_past_end(state: RunState, schedule: Schedule) -> bool:
 def _earlier_totals(run: StoredRun, step: int) -> RunTotals:
     """Return a run's totals up to a step, which may belong to a failed extension of the run."""
     failed = backup.read_summary(run.folder / backup.FAILED_FOLDER)
-    is_extension = run.summary["steps"] < step and failed.get("wall_s", 0.0) > run.summary.get("wall_s", 0.0)
+    is_extension = run.summary["steps"] < step and (failed.get("wall_s") or 0.0) > (run.summary.get("wall_s") or 0.0)
     totals = RunTotals.from_summary(failed if is_extension else run.summary).up_to_step(step)
     # A simulation replays its clock from the beginning, and so finds its restarts and views again.
     return totals if run.summary["mode"] == "real" else RunTotals(totals.wall, totals.compiling)
@@ -448,7 +448,7 @@ def _correction_warnings(run: StoredRun) -> Iterator[str]:
 
 
 def _check_max_time(run: StoredRun, state: RunState, resolved: Scenario) -> None:
-    if resolved.max_time is None:
+    if resolved.max_time is None or run.summary["time_s"] is None:
         return
     time = run.summary["time_s"] if run.summary["steps"] <= state.step else 0.0
     with contextlib.suppress(PsgdsimError):  # a run that was killed early has no tables

@@ -5,6 +5,10 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import signal
+import subprocess
+import sys
+import time
 from pathlib import Path
 
 import numpy as np
@@ -19,14 +23,16 @@ from psgdsim.cli import main
 from psgdsim.core import run_checkpoints
 from psgdsim.core.privacy import PrivacyAccountant
 from psgdsim.errors import PsgdsimError
+from psgdsim.real import last_steps
 from psgdsim.report import plots
+from psgdsim.runs.restarts import last_checkpoint
 
 pytestmark = pytest.mark.real
 
 SAVED = {"checkpoint": {"every": "2 steps"}, **PATIENT}
 EPSILON = PrivacyAccountant(0.5, 2.0, 1e-6).epsilon
 
-TIMES = re.compile(r"""((?:time|wall|wait)(?:_s)?["']?:? )[\d.e-]+|(?<=\n)[\d.e-]+(?=,| s )|process \d+|\[0.0, .*?\]""")
+PROCESS = re.compile(r"process \d+")
 
 
 @pytest.fixture(autouse=True)
@@ -34,8 +40,8 @@ def _in_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def without_models_and_times(run):
-    """Return the text of each file of a run, without the noisy models, the times and the process IDs."""
+def without_models(run):
+    """Return the text of each file of a run, without the noisy models and the process IDs."""
     texts = {}
     for path in filter(Path.is_file, run.folder.rglob("*")):
         if path.suffix == ".safetensors":
@@ -45,7 +51,7 @@ def without_models_and_times(run):
             text = json.dumps(run.summary | {"params_sha256": None})
         else:
             text = "" if path.name in ("params.npz", file_list.FILE) else "\n" + path.read_text(encoding="latin-1")
-        texts[path.relative_to(run.folder).as_posix()] = TIMES.sub("", text)
+        texts[path.relative_to(run.folder).as_posix()] = PROCESS.sub("", text)
     return texts
 
 
@@ -60,7 +66,9 @@ def test_the_folders_of_neighbouring_data_differ_only_in_the_noisy_models(has_si
         return psgdsim.run(private_study(data, world_size=2, **SAVED), mode="real", out=name)
 
     first, second = run("Bob", 20, "1000"), run("Jane", 45, "")
-    assert without_models_and_times(first) == without_models_and_times(second)
+    assert without_models(first) == without_models(second)
+    listed = {entry.modified_ns for entry in file_list.read_list(first.folder).values()}
+    assert len(listed | {path.stat().st_mtime_ns for path in first.folder.rglob("*")}) == 1
     assert (first.summary["privacy"]["epsilon"], len(first.steps["step"])) == (EPSILON(4), 0)
     said = []
     psgdsim.save_model(second.folder, "model", announce=said.append)
@@ -84,6 +92,8 @@ def test_repeated_rounds_spend_the_budget():
     psgdsim.run(study, mode="real", out="run")
     Path("run/checkpoints/step-4.safetensors").unlink()  # as after a kill, rounds 3 and 4 must be made again
     shutil.copytree("run", "seeded")
+    with pytest.raises(PsgdsimError, match="max_time: the rounds in 9 s"):
+        psgdsim.resume("run", overrides=["max_steps=20", "max_time=9 s"])
     run = psgdsim.resume("run", overrides=["max_steps=20"])
     assert (run.summary["steps"], run.summary["privacy"]["repeated_rounds"]) == (5, 2)
     assert run.summary["privacy"]["epsilon"] == run.summary["final"]["epsilon"] == EPSILON(7)
@@ -93,6 +103,35 @@ def test_repeated_rounds_spend_the_budget():
         psgdsim.resume("seeded", overrides=["max_steps=20"])
 
 
+def test_a_restart_counts_its_rounds_and_leaves_no_time():
+    faults = [{"kind": "crash", "rank": 2, "at_step": 4, "restart_after": "1 ms"}]
+    real = PATIENT["real"] | {"emulate": "user", "restarts": 1}
+    study = private_study(write_patients(Path("rows.csv")), world_size=2, faults=faults, **SAVED | {"real": real})
+    run = psgdsim.run(study, mode="real", out="run")
+    assert (run.summary["steps"], run.summary["resumed"][0]["after_step"]) == (4, 2)
+    assert run.summary["privacy"]["epsilon"] == EPSILON(4 + run.summary["privacy"].get("repeated_rounds", 0))
+    assert (run.summary["time_s"], "restarts" in run.summary, np.isnan(run.evals["time"]).all()) == (None, False, True)
+
+
+@pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGKILL], ids=["Ctrl-C", "kill"])
+def test_an_interrupted_run_saves_its_last_round_without_measurements(signum):
+    keys = {"max_steps": 10**5, "checkpoint": {"every": "50 steps"}, **PATIENT}
+    Path("study.json").write_text(json.dumps(private_study(write_patients(Path("rows.csv")), world_size=2, **keys)))
+    folder, command = Path("run"), [sys.executable, "-m", "psgdsim", "run", "study.json", "--mode", "real"]
+    with subprocess.Popen([*command, "--out", folder]) as process:
+        while process.poll() is None and not run_checkpoints.saved_steps(folder):
+            time.sleep(0.05)
+        process.send_signal(signum)
+    state, reached = last_steps.merge_into_checkpoint(folder, last_checkpoint(folder))
+    assert state.step >= max(50, reached)
+    [log] = [rank["log"] for rank in state.ranks.values()]
+    assert {name for name, value in log["rows"][-1].items() if value} == {"rank", "step"}
+    assert not any([*log["seconds"], log["sent_nbytes"], *(row["time"] for row in state.evals)])
+    assert not [path for path in folder.rglob("*") if path.is_file() and b"clipped" in path.read_bytes()]
+    resumed = psgdsim.resume(folder, overrides=[f"max_steps={state.step + 2}"])
+    assert (resumed.summary["steps"], resumed.summary["resumed"][0]["after_step"]) == (state.step + 2, state.step)
+
+
 def test_public_test_samples_are_scored_and_all_tools_read_the_run(capsys):
     write_patients(Path("public.csv"))
     data = write_patients(Path("rows.csv")) | {"test_path": "public.csv", **STATED}
@@ -100,11 +139,13 @@ def test_public_test_samples_are_scored_and_all_tools_read_the_run(capsys):
     study = private_study(data, world_size=2, strategy=strategy, **PATIENT)
     final = psgdsim.run(study, mode="real", out="run").summary["final"]
     assert (final["train_loss"], final["test_loss"] > 0) == (None, True)
-    with pytest.raises(PsgdsimError, match="saves no bytes"):
+    with pytest.raises(PsgdsimError, match="records no bytes"):
         plots.plot_accuracy({"run": psgdsim.load_run("run")}, x="bytes")
     psgdsim.run(study, out="sim")
-    commands = ["report run", "report run sim", "compare run sim", "plot run --x epsilon --out p.png"]
-    for command, code in (dict.fromkeys(commands, 0) | {"explain run": 1, "plot run --x bytes --out q.png": 1}).items():
+    readers = ["report run", "report run sim", "compare run sim", "plot run", "plot run --x epsilon", "status run"]
+    refused = ["explain run", "plot run --x bytes", "plot run --kind breakdown", "compare run sim --target 0.3"]
+    for command, code in (dict.fromkeys(readers, 0) | dict.fromkeys(refused, 1)).items():
         with pytest.raises(SystemExit) as ended:
             main(command.split())
         assert ended.value.code == code, (command, capsys.readouterr())
+    assert "diverged" not in Path("report.html").read_text(encoding="utf-8")

@@ -41,6 +41,7 @@ class CheckpointSender:
         self._parcels = parcels
         self._counting_ranks = experiment.counting_ranks
         self._is_elastic = experiment.strategy.recovery.elasticity is not None
+        self._is_protected = experiment.is_protected
         self._last_steps: RecentStates | None = None
         self.requested_steps: set[int] = set()
         self.personal: PersonalParams = {}
@@ -119,6 +120,7 @@ class CheckpointSender:
     def record_evaluation(self, step: int, time: float, rows: EvalRows) -> None:
         """Keep an evaluation's results in case the coordinator cannot save them."""
         if self._last_steps is not None:
+            time = 0.0 if self._is_protected else time
             self._last_steps.evals += [{"time": time, "step": step, "model": i, **row} for i, row in enumerate(rows)]
 
     def on_message(self, message: messages.SaveRequest | messages.EvaluationsStored) -> None:
@@ -148,7 +150,8 @@ class CheckpointSender:
             self.requested_steps.discard(step)
             send_rows(log, self._channel.post)
             structure, leaves = to_outline(state)  # the program may change its containers
-            snapshot = {"step": step, "state": from_outline(structure, leaves), "log": log.snapshot(trees.to_host)}
+            saved_log = log.as_saved().snapshot(trees.to_host)
+            snapshot = {"step": step, "state": from_outline(structure, leaves), "log": saved_log}
             self._is_large = fingerprint.is_on_host() and total_nbytes(leaves) > LARGE_NBYTES
             if personal:
                 snapshot["personal"] = personal

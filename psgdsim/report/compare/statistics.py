@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.file_list import suppress_unless_damaged
+from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.core.privacy import EPSILON_COLUMN
 from psgdsim.report.metrics import Quantity, is_minimised, metric_over, rows_per_second, worker_seconds
 from psgdsim.runs.results import StoredRun
@@ -113,6 +114,8 @@ def cost_to_target(target: float, x: Quantity, metric: str = "test_accuracy") ->
     def measure(result: StoredRun) -> float:
         if metric == EPSILON_COLUMN and "privacy" in result.summary:
             raise PsgdsimError("target: expected a metric that improves; got epsilon: plot it as the x axis instead")
+        if x != "step" and is_protected(result.summary):
+            raise PsgdsimError(f"target: {result.folder} is a real private run, which records no {x}; give no target")
         quantities, values = metric_over(result, metric, x)
         reached = (values <= target if is_minimised([result], metric) else values >= target).nonzero()[0]
         return float(quantities[reached[0]]) if len(reached) else math.inf

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.base.grouping import group_pairs
+from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.report.explain import causes
@@ -48,8 +49,9 @@ class _FindingKind(NamedTuple):
 
 def collect_findings(groups: Sequence[SeedGroup]) -> Iterator[ReportFinding]:
     """Yield the findings and warnings of each setting, merging duplicates across settings."""
+    measured = [group for group in groups if not is_protected(group.runs[0].summary)]
     for kind in _KINDS:
-        symptoms = [(group.name, detected) for group in groups if (detected := kind.detect(group.runs[0])) is not None]
+        symptoms = [(group.name, found) for group in measured if (found := kind.detect(group.runs[0])) is not None]
         if len(groups) == 1 and symptoms:
             _, symptom = symptoms[0]
             yield ReportFinding(f"{symptom.text}.", symptom.advice)

@@ -34,6 +34,7 @@ from psgdsim.report.metrics import (
     Quantity,
     added_metrics,
     first_metric,
+    has_protected,
     is_evaluated,
     metric_label,
     metric_over,
@@ -77,6 +78,9 @@ class ReportPlot(NamedTuple):
 
 def run_plots(run: StoredRun) -> Iterator[ReportPlot]:
     """Yield the plots of one run, which may still be running."""
+    if has_protected([run]):
+        yield from _protected_plots([SeedGroup({"": ""}, (run,))])
+        return
     if run.summary["final"]["test_accuracy"] is not None:
         yield ReportPlot("Test accuracy", _metric_figure([SeedGroup({"": ""}, (run,))], "test_accuracy", "time"))
     yield ReportPlot("Loss", _loss_figure(run))
@@ -98,6 +102,17 @@ def run_plots(run: StoredRun) -> Iterator[ReportPlot]:
         )
     if run.summary.get("links"):
         yield ReportPlot("Load of the busiest links", _link_load_figure(run))
+
+
+def _protected_plots(
+    seed_groups: Sequence[SeedGroup], styles: Mapping[str, Style] | None = None
+) -> Iterator[ReportPlot]:
+    """Yield the plots of real private runs, which have only evaluations without times."""
+    firsts = [group.runs[0] for group in seed_groups]
+    for metric in (*METRICS, *added_metrics(firsts)):
+        if first_metric(firsts, [metric]):
+            heading = f"{escape_markup(keys_in_words(metric_label(metric)).capitalize())} over steps"
+            yield ReportPlot(heading, _metric_figure(seed_groups, metric, "step", styles))
 
 
 def _extra_metrics(runs: Sequence[StoredRun]) -> list[str]:
@@ -129,6 +144,9 @@ def comparison_plots(
 ) -> Iterator[ReportPlot]:
     """Yield the plots that compare a few settings under one legend; `metric` first, or else accuracy or a loss."""
     firsts = [group.runs[0] for group in seed_groups]
+    if has_protected(firsts):
+        yield from _protected_plots(seed_groups, styles)
+        return
     if metric := metric or default_metric(firsts, first_metric(firsts) or ""):
         name = METRICS[metric].capitalize() if metric in METRICS else escape_markup(keys_in_words(metric))
         yield ReportPlot(f"{name} over time", _metric_figure(seed_groups, metric, "time", styles))

@@ -10,7 +10,7 @@ from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import STATUS, LabelledRun
 from psgdsim.report.compare.privacy import BUDGET_KEYS
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY
-from psgdsim.report.metrics import metric_value, scenario_target
+from psgdsim.report.metrics import has_protected, metric_value, scenario_target
 from psgdsim.report.personal import default_metric
 from psgdsim.scenario.schema import CONDITION_KEYS
 
@@ -80,6 +80,8 @@ def is_condition(key: str) -> bool:
 
 def _default_target(runs: Sequence[LabelledRun]) -> float | None:
     results = [run.result for run in runs]
+    if has_protected(results):
+        return None
     metric = default_metric(results, "test_accuracy")
     accuracies = [metric_value(result, metric) for result in results]
     return (

@@ -133,6 +133,7 @@ def plot(
     over = over and key_as_swept(over, reading.runs)
     y, target = _resolve_target(reading.runs, kind, over, y, target)
     is_default = kind is None
+    x = x or _default_x(reading.runs, kind, target)
     kind = kind or default_kind(reading.runs, target=target, x=x, y=y, best_of=best_of, all_models=all_models)
     options = {"target": target, "over": over, "y": y, "x": x, "log": log, "until": until, "csv": csv}
     _check_options(kind, options | {"all_models": all_models or None})
@@ -201,6 +202,15 @@ def _have_one_evaluation(runs: Sequence[LabelledRun]) -> bool:
 
 def _is_kind(text: str) -> bool:
     return text in KINDS and not Path(text).exists()
+
+
+def _default_x(runs: Sequence[LabelledRun], kind: str | None, target: float | None) -> str | None:
+    """Return `steps` for real private runs, which record no times; otherwise None, for the kind's own axis."""
+    if not metrics.has_protected(run.result for run in runs):
+        return None
+    if target is not None or kind not in (None, *CURVE_KINDS):
+        raise PsgdsimError("a real private run records no times or bytes; draw a metric over steps or epsilon")
+    return "steps" if kind is None else None
 
 
 def default_kind(

@@ -32,7 +32,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import PartialResults
 from psgdsim.runs.results.append import AppendOnlyFile, AppendOnlyTable, StatusFile
 from psgdsim.runs.results.best import BestModelWriter
-from psgdsim.runs.results.private import RoundLedger, public_entries
+from psgdsim.runs.results.private import RoundLedger, public_entries, without_times
 from psgdsim.runs.results.summary import (
     EVAL_COLUMNS,
     WORKER_COLUMNS,
@@ -182,7 +182,7 @@ class LiveResultsWriter:
             state = findings.state()
             self.count_rounds(max(state["steps"], evals[-1]["step"] if evals else 0))
             new = evals[self._num_evals : self._num_evals + MAX_EVALS_PER_WRITE]
-            self._write_evals(new)
+            self._write_evals(new if self.ledger is None else without_times(new))
             self._num_evals = min(len(evals), self._num_evals + len(new))
             self._write_steps(findings, num_rows)
             for file in self._files.values():
@@ -227,6 +227,8 @@ class LiveResultsWriter:
     def save(self, state: RunState) -> None:
         """Save a checkpoint; if that fails, warn and continue."""
         self.count_rounds(state.step)
+        if self.ledger is not None:  # its clock starts again at 0 if it is resumed
+            state = state._replace(evals=without_times(state.evals, 0.0))
         try:
             run_checkpoints.save(self.run_folder, state, self._num_checkpoints, self.protected_steps, self.row_file)
             self.protected_steps.discard(state.step)

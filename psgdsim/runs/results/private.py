@@ -1,23 +1,27 @@
 """The results of private runs: the epsilon spent, and the little that a real private run may save.
 
-A real private run saves its noisy models, their scores on public samples, and its duration. Everything else that a run
-measures depends on the clients' data, or shows which clients were drawn. So the entries below are those to keep, and
-a new entry of the summary is secret unless it is added.
+A real private run saves its noisy models, and their scores on public samples. Everything else that a run measures
+depends on the clients' data, or shows which clients were drawn, as the time of a round does. So the entries below are
+those to keep, and a new entry of the summary is secret unless it is added.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+import os
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import CheckpointError, explain_os_error
+from psgdsim.base.io import file_list
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.core import run_checkpoints
 from psgdsim.core.privacy import EPSILON_COLUMN
 from psgdsim.core.trace import Outcome
+from psgdsim.runs.results import backup
 from psgdsim.scenario.building.privacy import epsilon_unit
 from psgdsim.scenario.experiment import Experiment
 
@@ -25,10 +29,9 @@ LEDGER_FILE: Final = Path(run_checkpoints.FOLDER, "rounds.json")
 
 _SETTINGS: Final = ("mode", "scenario", "seed", "world_size", "num_servers", "metrics", "parameters", "versions")
 _PROGRESS: Final = ("status", "stage", "steps", "last_step", "ended_by", "is_lock_step", "resumed", "lost_steps")
-_DURATIONS: Final = ("time_s", "wall_s", "left_s", "max_time", "restarts")
 _MACHINES: Final = ("machine", "process", "machines", "devices")
 _OF_MODELS: Final = ("privacy", "final", "best", "params_sha256")
-_PUBLIC_ENTRIES: Final = frozenset({*_SETTINGS, *_PROGRESS, *_DURATIONS, *_MACHINES, *_OF_MODELS})
+_PUBLIC_ENTRIES: Final = frozenset({*_SETTINGS, *_PROGRESS, *_MACHINES, *_OF_MODELS})
 
 
 def privacy_entries(experiment: Experiment, steps: int | None = None, repeated_rounds: int = 0) -> dict[str, Any]:
@@ -65,13 +68,30 @@ def public_entries(summary: Mapping[str, Any]) -> dict[str, Any]:
     entries = {key: value for key, value in summary.items() if key in _PUBLIC_ENTRIES}
     if "error" in summary:
         entries["error"] = {"type": summary["error"]["type"], "message": "not saved, because it may quote samples"}
-    return entries | {"bytes": {"total": None}, "links": {}, "staleness": {}}
+    return entries | {"time_s": None, "wall_s": None, "bytes": {"total": None}, "links": {}, "staleness": {}}
 
 
 def drop_measurements(outcome: Outcome) -> None:
-    """Remove the steps, events and personal states from the outcome of a real private run."""
+    """Remove the steps, times, events and personal states from the outcome of a real private run."""
+    outcome.evals = without_times(outcome.evals)
     outcome.reports, outcome.network_events, outcome.links, outcome.link_bins = [], [], [], []
     outcome.lost_rows, outcome.earlier_rows, outcome.personal = [], (), {}
+
+
+def without_times(evals: Iterable[Mapping[str, Any]], time: float | None = None) -> list[dict[str, Any]]:
+    """Return the rows of evaluations with one `time` in place of the measured ones."""
+    return [{**row, "time": time} for row in evals]
+
+
+def backdate_files(folder: Path) -> None:
+    """Give a run's files the time at which it began, because a copy of the folder would keep their true times."""
+    with suppress(OSError):
+        began = (folder / backup.SCENARIO).stat().st_mtime_ns
+        for path in folder.rglob("*"):
+            os.utime(path, ns=(began, began))
+        file_list.list_files(folder, file_list.read_list(folder))  # the list has the files' times
+        for path in (folder / file_list.FILE, folder):
+            os.utime(path, ns=(began, began))
 
 
 class RoundLedger:

@@ -41,7 +41,7 @@ def follow(
     rest = [point for point in points(run, has_bytes=has_bytes) if point["step"] > last]
     totals = {} if (nbytes := run.summary["bytes"]["total"]) is None else {"bytes": nbytes}
     totals |= {"samples": run.summary["samples"]} if "samples" in run.summary else {}
-    if rest and "train_loss" not in rest[-1]:  # an evaluation stays at its own time
+    if rest and "time_s" in rest[-1] and "train_loss" not in rest[-1]:  # an evaluation stays at its own time
         totals["time_s"] = run.summary["time_s"]
     tracker.log([*_subsample(rest[:-1]), *({**point, **totals} for point in rest[-1:])])
     tracker.finish(run.summary["status"])

@@ -76,9 +76,11 @@ class Run:
 
     def log(self, points: Sequence[MetricPoint]) -> None:
         """Add points, in the order of steps."""
-        self._end = max([self._end, *(self._timestamp(point["time_s"]) for point in points)])
+        self._end = max([self._end, *(self._timestamp(point.get("time_s", 0.0)) for point in points)])
         metrics = [
-            self._entities.Metric(self._safe_name(name), value, self._timestamp(point["time_s"]), int(point["step"]))
+            self._entities.Metric(
+                self._safe_name(name), value, self._timestamp(point.get("time_s", 0.0)), int(point["step"])
+            )
             for point in points
             for name, value in point.items()
             if name != "step"

@@ -40,7 +40,7 @@ class Run:
         for point in points:
             for name, value in point.items():
                 if name != "step":
-                    self._writer.add_scalar(name, value, point["step"], self._began + point["time_s"])
+                    self._writer.add_scalar(name, value, point["step"], self._began + point.get("time_s", 0.0))
         self._writer.flush()
 
     def finish(self, status: str) -> None:

@@ -17,7 +17,7 @@ TRACKERS: Final = {"tensorboard": "tensorboardX", "mlflow": "mlflow", "wandb": "
 """Tracker name -> required package. The tracker's module here and the install extra share that name."""
 
 MetricPoint = Mapping[str, float]
-"""The metrics of a step by name, including `step` and `time_s`."""
+"""The metrics of a step by name, including `step` and, unless the run is a real private one, `time_s`."""
 
 
 class TrackedRunInfo(NamedTuple):

@@ -124,4 +124,4 @@ def privacy_lines(task: Task, world_size: int) -> Iterator[str]:
         return
     yield f"privacy: noise {accountant.noise:g} gives {spent}"
     advice = "" if task.measures.public_columns else "; public: [test] in strategy.privacy scores public test samples"
-    yield f"privacy: the run saves no losses, counts, bytes or messages, because they have no noise{advice}"
+    yield f"privacy: the run saves no losses, counts, bytes, times or messages, which have no noise{advice}"

@@ -98,6 +98,7 @@ def _group_problems(task: Task, world_size: int) -> Iterator[str]:
 
 
 def _real_mode_problems(scenario: Scenario, task: Task) -> Iterator[str]:
+    schedule, public = task.schedule, task.measures.public_columns or ()
     settings = {
         "strategy.timeout": (scenario.strategy.parameters.get("timeout"), "one client can make the others late"),
         "strategy.local_parameters": (scenario.strategy.parameters.get("local_parameters"), "they get no noise"),
@@ -107,7 +108,14 @@ def _real_mode_problems(scenario: Scenario, task: Task) -> Iterator[str]:
     for key, (value, reason) in settings.items():
         if value:
             yield f"{key}: expected none in real mode, because {reason}; remove it"
-    schedule, public = task.schedule, task.measures.public_columns or ()
+    in_seconds = {
+        "max_time": (schedule.max_time, "max_steps"),
+        "evaluate.every": (schedule.evaluate_seconds, "a number of steps"),
+        "checkpoint.every": (schedule.checkpoint_seconds, "a number of steps"),
+    }
+    for key, (seconds, advice) in in_seconds.items():
+        if seconds is not None:
+            yield f"{key}: the rounds in {seconds:g} s would show how many samples the clients have; write {advice}"
     criteria = [schedule.keep_best, schedule.target and schedule.target.criterion]
     watched = {criterion.metric for criterion in criteria if criterion}
     watched |= set() if scenario.target_accuracy is None else {"test_accuracy"}
