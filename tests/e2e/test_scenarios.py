@@ -35,6 +35,7 @@ FILES = {
     "trace.json",
     "params.npz",
     "log.txt",
+    "psgdsim-files.json",
     *TABLES,
 }
 SUMMARY = {

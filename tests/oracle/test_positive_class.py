@@ -7,6 +7,7 @@ import re
 
 import numpy as np
 import pytest
+from builders.finished_run import accept_edits
 from scipy.special import softmax
 from sklearn import metrics as sklearn
 
@@ -74,6 +75,7 @@ def test_a_run_names_its_class_and_an_old_one_keeps_it(tiny, tmp_path):
 
     file = run.folder / "scenario.yaml"
     file.write_text(re.sub(r",?\s*guess_positive: true", "", file.read_text()))
+    accept_edits(run.folder)
     for steps in (5, 6):
         final = psgdsim.resume(run.folder, overrides=f"max_steps={steps}").summary["final"]
         assert (final["f1"], final["f1_mean"]) == (final["other"], final["other_mean"])

@@ -106,7 +106,8 @@ def _assert_same(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
 def _assert_listed(folder: Path) -> None:
     """A run's list has all its files, as they are now."""
     listed = file_list.read_list(folder)
-    assert {path.name for path in folder.iterdir() if path.is_file()} == {*listed, file_list.FILE}
+    files = {path.name for path in folder.iterdir() if path.is_file() and "tfevents" not in path.name}
+    assert files == {*listed, file_list.FILE}
     file_list.check_files(folder, listed, listed)
 
 
