@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.io.file_list import DamagedFile
+from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.base.lazy import np
 
 _NUMERIC_COLUMNS: Final = {
@@ -26,6 +27,8 @@ def check_table(path: Path, table: Mapping[str, np.ndarray], summary: Mapping[st
             raise DamagedFile(path, f"expected a column {name} of numbers, with commas between the cells")
     if "step" in table and not (np.diff(table["step"], prepend=0) >= 0).all():
         raise DamagedFile(path, "expected a step in each row, and the rows in the order of steps")
+    if path.name == "evals.csv" and not is_protected(summary) and not np.isfinite(table["time"]).all():
+        raise DamagedFile(path, "expected a time in each row")
     if path.name == "link_series.csv" and len(set(np.unique(table["name"], return_counts=True)[1])) > 1:
         raise DamagedFile(path, "cut off: expected the same number of rows for each link")
     if summary.get("status") == "completed" and (lacking := _lacking_rows(path.name, table, summary)):

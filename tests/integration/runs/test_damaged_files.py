@@ -108,6 +108,14 @@ def test_a_spreadsheets_empty_rows_are_not_read_as_evaluations(run):
         _ = psgdsim.load_run(run).evals
 
 
+def test_an_evaluation_whose_time_was_cleared_is_named(run):
+    remove_lists()
+    header, first, *others = (run / "evals.csv").read_text().splitlines(keepends=True)
+    (run / "evals.csv").write_text("".join([header, first[first.index(",") :], *others]))
+    with pytest.raises(PsgdsimError, match=r"evals\.csv: expected a time in each row"):
+        _ = psgdsim.load_run(run).evals
+
+
 @pytest.mark.parametrize("has_list", [True, False])
 @pytest.mark.parametrize(("name", "attribute"), TABLES.items())
 def test_a_table_that_a_windows_editor_has_saved_is_read(original, run, name, attribute, has_list):
