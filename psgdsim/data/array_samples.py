@@ -223,7 +223,7 @@ class ArrayReader:
         if not self._names:
             return None
         classes = self._count_classes()
-        return classes.only(self.word_counts()[0].frequent("write data.classes")) if self._is_site else classes
+        return classes.only(self.word_counts()[0].to_send("write data.classes")) if self._is_site else classes
 
     def _count_classes(self) -> ClassSummary:
         splits = self._data.train_targets[:], self._data.test_targets[:]

@@ -22,7 +22,11 @@ MAX_WORDS: Final = 20
 """The most frequent words that a column may have."""
 
 _RECORD_NUMBER: Final = re.compile(r"\d{5}")
-_IDENTIFIER_TITLE: Final = re.compile(r"(.*[ _.-])?(id|mrn|ssn)|patient|subject|person|user|name", re.IGNORECASE)
+_IDENTIFIER_TITLE: Final = re.compile(
+    r"(.*[ _.-])?(id|mrn|ssn|e-?mail|phone|address)|patient|subject|person|user"
+    r"|((first|given|last|family|sur|full|nick|patient|subject|person|user)[ _.-]?)?name",
+    re.IGNORECASE,
+)
 
 
 class WordCounts(NamedTuple):
@@ -40,17 +44,20 @@ class WordCounts(NamedTuple):
 
     @property
     def rare(self) -> list[str]:
-        """The words that stay at the site; truth values say nothing by themselves."""
-        return sorted(word for word, num in self.counts.items() if num < MIN_SAMPLES and not are_truth_values([word]))
+        """The words that stay at the site; in a column of many samples, truth values say nothing by themselves."""
+        has_many = sum(self.counts.values()) >= MIN_SAMPLES
+        few = (word for word, num in self.counts.items() if num < MIN_SAMPLES)
+        return sorted(word for word in few if not (has_many and are_truth_values([word])))
 
-    def frequent(self, advice: str) -> list[str]:
-        """Return the words that may leave the site; raise `SiteError` with the `advice` if they may name persons."""
-        words = sorted(self.counts.keys() - self.rare)
-        if reason := self._sign_of_identifiers(words):
-            raise SiteError(f"data: {self.place} may identify persons, so it stays at the site: {reason}; {advice}")
-        return words
+    @property
+    def frequent(self) -> list[str]:
+        """The other words."""
+        return sorted(self.counts.keys() - self.rare)
 
-    def _sign_of_identifiers(self, frequent: list[str]) -> str:
+    @property
+    def sign_of_identifiers(self) -> str:
+        """Why the words may name persons; empty if nothing suggests that."""
+        frequent = self.frequent
         if len(frequent) > MAX_WORDS:
             return f"it has more than {MAX_WORDS} different values"
         if len(self.counts) > MAX_WORDS and 2 * sum(map(self.counts.__getitem__, frequent)) < sum(self.counts.values()):
@@ -59,6 +66,20 @@ class WordCounts(NamedTuple):
         if _IDENTIFIER_TITLE.fullmatch(self.title) or any(map(_RECORD_NUMBER.search, frequent)):
             return "its title or its values look like those of identifiers"
         return ""
+
+    def to_send(self, advice: str) -> list[str]:
+        """Return the words that may leave the site; raise `SiteError` with the `advice` if they may name persons."""
+        if self.sign_of_identifiers:
+            raise identifier_error([self], advice)
+        return self.frequent
+
+
+def identifier_error(columns: Iterable[WordCounts], advice: str) -> SiteError:
+    """Return the error for words that may name persons."""
+    reasons = (
+        f"{each.place} may identify persons, so it stays at the site: {each.sign_of_identifiers}" for each in columns
+    )
+    return SiteError(f"data: {'; '.join(reasons)}; {advice}")
 
 
 def withheld_lines(columns: Iterable[WordCounts]) -> Iterator[str]:

@@ -175,7 +175,7 @@ class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.counts is None:
             return []
         sizes = [f"{name} ({train} + {test})" for name, (train, test) in zip(self.names, self.counts, strict=True)]
-        return [f"classes, with their training + test samples: {format_list(sizes, len(sizes))}"]
+        return [f"classes, with their training + test samples: {format_list(sizes, len(sizes)) or 'none'}"]
 
 
 def made_up_rows(shape: Sequence[int], dtype: Any, num_values: int = 0, num_rows: int = NUM_MADE_UP) -> np.ndarray:

@@ -14,7 +14,7 @@ from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.data.base import Dataset
 from psgdsim.data.labels import places_among
 from psgdsim.data.language.tokens import Vocabulary
-from psgdsim.data.rare_words import MIN_SAMPLES, WordCounts
+from psgdsim.data.rare_words import MIN_SAMPLES, WordCounts, identifier_error
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import some_rows
 from psgdsim.data.summaries import ClassSummary
@@ -79,6 +79,7 @@ class TableReader:
         table, options, samples = self._table, self._options, self._samples
         if self._request.is_site:
             self._check_titles()
+            self._refuse_identifiers()
         form = TableForm(options.window, options.standardize, options.scale_target, *options.tokens or (None, None))
         classes = self._summarize_classes()
         if options.tokens is None:
@@ -128,7 +129,16 @@ class TableReader:
         if not self._request.is_site:
             return moments
         cells = self._table.matrix[:, self._table.columns.index(column)]
-        return without_rare_values(moments, cells, self._samples.rows[self._samples.train])
+        train = self._samples.train
+        groups = self._samples.groups[train] if self._table.group else None
+        return without_rare_values(moments, cells, self._samples.rows[train], groups)
+
+    def _refuse_identifiers(self) -> None:
+        """Raise `SiteError` with all columns whose words may name persons."""
+        columns = map(self._category_counts, self._unlisted_columns)
+        if refused := [counts for counts in columns if counts.sign_of_identifiers]:
+            titles = ", ".join(counts.title for counts in refused)
+            raise identifier_error(refused, f"write data.leave_out: [{titles}], or list the data.categories")
 
     def _check_titles(self) -> None:
         """Raise `SiteError` if the titles, which leave the site, may be a sample that was taken for a header."""
@@ -172,9 +182,7 @@ class TableReader:
             return ColumnSummary(name, column.kind, marks, moments=moments)
         if name in self._request.scales:
             raise self._table.error(f"scales: expected columns of numbers; got {format_value(name)}, which has words")
-        words = sorted(column.codes)
-        if self._request.is_site:
-            words = self._category_counts(column).frequent(f"write data.leave_out: [{name}], or its data.categories")
+        words = self._category_counts(column).frequent if self._request.is_site else sorted(column.codes)
         return ColumnSummary(name, "text", tuple(words), is_boolean=_is_boolean(column))
 
     def _summarize_target(self) -> ColumnSummary:
@@ -209,7 +217,7 @@ class TableReader:
         classes = ClassSummary.count(_class_names(names), *splits, are_numbers=names.dtype != object)
         if not self._request.is_site:
             return classes
-        return classes.only(self._class_counts()[0].frequent(f"write {classes.advice}"))
+        return classes.only(self._class_counts()[0].to_send(f"write {classes.advice}"))
 
     def _find_classes(self) -> tuple[np.ndarray, np.ndarray] | None:
         """Return the table's sorted classes, and the index of each row's class; None for numbers to predict."""

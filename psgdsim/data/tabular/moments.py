@@ -67,21 +67,28 @@ class ColumnMoments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 NO_VALUES: Final = ColumnMoments(0, 0.0, 0.0)
 
 
-def without_rare_values(moments: ColumnMoments, cells: np.ndarray, rows: np.ndarray) -> ColumnMoments:
-    """Return the moments of a column's `rows` that may leave a site.
+def without_rare_values(
+    moments: ColumnMoments, cells: np.ndarray, rows: np.ndarray, groups: np.ndarray | None
+) -> ColumnMoments:
+    """Return the moments of a column's `rows` that may leave a site; the rows of one of the `groups` count once.
 
     The moments of few values give these values away. So do those of a column that is constant but for a few values,
     unless all are 0 or 1; such a column is sent as the constant.
     """
-    if (moments.count or 0) < MIN_SAMPLES:
+    if groups is None and len(np.unique(cells[rows[:_NUM_FIRST_ROWS]])) > MIN_SAMPLES + 3:  # 3 may be NaN or infinite
+        return moments
+    values = cells[rows]
+    is_known = np.isfinite(values)
+
+    def are_many(chosen: np.ndarray) -> bool:
+        return bool((np.count_nonzero(chosen) if groups is None else len(np.unique(groups[chosen]))) >= MIN_SAMPLES)
+
+    if not are_many(is_known):
         return NO_VALUES
-    if len(np.unique(cells[rows[:_NUM_FIRST_ROWS]])) > MIN_SAMPLES + 3:  # the quick answer; 3 may be NaN or infinite
+    usual = float(np.median(values[is_known]))
+    if are_many(is_known & (values != usual)) or np.isin(values[is_known], (0, 1)).all():
         return moments
-    values = (cells := cells[rows])[np.isfinite(cells)]
-    usual = float(np.median(values))
-    if np.count_nonzero(values != usual) >= MIN_SAMPLES or np.isin(values, (0, 1)).all():
-        return moments
-    return ColumnMoments(moments.count, usual, 0.0) if np.count_nonzero(values == usual) >= MIN_SAMPLES else NO_VALUES
+    return ColumnMoments(moments.count, usual, 0.0) if are_many(values == usual) else NO_VALUES
 
 
 def _is_small(std: Any, mean: Any) -> Any:

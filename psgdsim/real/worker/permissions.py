@@ -117,7 +117,7 @@ def _real_path(path: Path) -> Path:
 
 
 def _refusal(subject: str, allowance: str) -> SiteError:
-    public = f"the scenario names {subject}, which is not among the visible files of the site's working folder"
+    public = f"the scenario names {subject}, which is hidden, or lies or links outside the site's working folder"
     advice = f"to permit it, add --allow {shell.quote(allowance)}, or --scenario with the file that you have checked"
     return SiteError(f"{public}; the site's owner can permit it with --allow", f"{public}, {Path.cwd()}; {advice}")
 

@@ -80,7 +80,8 @@ class WorkerSite:
     def check_text(self, text: str) -> None:
         """Raise `SiteError` if the coordinator's scenario must not be loaded, which would import its plugins."""
         if self._permissions.pinned_file:
-            self._permissions.check_pinned(text)
+            with self._naming_site():
+                self._permissions.check_pinned(text)
         elif self._is_independent:
             with self._naming_site():
                 self._permissions.check_plugins(text)
@@ -104,6 +105,8 @@ class WorkerSite:
         try:
             yield
         except SiteError as error:
+            if not self.name:  # any worker can pin a scenario
+                raise
             raise SiteError(f"site {self.name}: {error.public}", f"site {self.name}: {error}") from None
 
     def answer(self, request: messages.SiteRequest, agreed: bytes) -> bytes:

@@ -245,6 +245,15 @@ def test_the_rows_of_one_patient_do_not_make_a_word_frequent():
     assert agreed(group="who").columns[-1].words == ("female", "male")
 
 
+def test_a_site_of_one_patient_sends_none_of_her_values(command):
+    for site in SITES:
+        edit_site(Path(), site, lambda row: row | {"who": row["bill_length_mm"], "species": str(len(row["sex"]) // 6)})
+    edit_site(Path(), "dream", lambda row: row | {"who": "Jane", "body_mass_g": "4321", "species": "1"})
+    code, said = command("check", "s.yaml", "--site", "dream", data=DATA | {"group": "who"})
+    sent = " ".join(line for line in said.splitlines() if line.startswith("leaves"))
+    assert (code, "mean" in sent, "test samples: none" in sent) == (0, False, True)
+
+
 def test_a_rare_class_needs_a_list_or_another_site_that_has_it_often(command):
     give_cells("dream", "species", ["Gentoo", MARKER, MARKER])
     code, said = command("check", "s.yaml", "--site", "dream")
@@ -274,8 +283,8 @@ def test_identifiers_are_refused_however_many_rows_a_patient_has(name, num_patie
 
 def test_few_patients_are_recognized_by_the_title_of_their_column():
     for site in SITES:
-        edit_site(Path(), site, lambda row: row | {"Patient ID": row["species"]})
-    with pytest.raises(SiteError, match=r"write data.leave_out: \[Patient ID\]"):
+        edit_site(Path(), site, lambda row: row | {"Patient ID": row["species"], "firstname": row["species"]})
+    with pytest.raises(SiteError, match=r"write data.leave_out: \[Patient ID, firstname\]"):
         agreed()
 
 
