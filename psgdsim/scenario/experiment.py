@@ -50,6 +50,7 @@ from psgdsim.scenario.building.model import build_model, build_partition, inheri
 from psgdsim.scenario.building.privacy import (
     has_noise,
     privacy_lines,
+    private_epoch,
     protected_task,
     with_accountant,
     with_stated_answer_length,
@@ -497,6 +498,7 @@ def build(
             f"scenario {scenario.name!r}: target_accuracy needs test samples and a model that classifies; got data "
             f"{scenario.data.kind!r} and model {scenario.model.kind!r}"
         )
+    steps_per_epoch = steps_per_epoch or private_epoch(scenario) or max(1, rows // scenario.global_rows)
     model = build_model(scenario, dataset)
     check_own_code(scenario, model, strategy)
     task = Task(
@@ -507,7 +509,7 @@ def build(
         codec=scenario.codec.build(scenario.seed),
         seed=scenario.seed,
         global_rows=scenario.global_rows,
-        schedule=_build_schedule(scenario, model, steps_per_epoch or max(1, rows // scenario.global_rows)),
+        schedule=_build_schedule(scenario, model, steps_per_epoch),
         on_nonfinite=scenario.on_nonfinite,
         evaluated_rows=scenario.evaluate.max_rows,
         accumulation=strategy.steps.accumulation,

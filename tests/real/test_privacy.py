@@ -63,7 +63,8 @@ def test_the_folders_of_neighbouring_data_differ_only_in_the_noisy_models(has_si
         if has_sites:
             write_patients(Path("north.csv"))
             data |= {"path": "${site}.csv", "sites": ["north", "south"]}
-        return psgdsim.run(private_study(data, world_size=2, **SAVED), mode="real", out=name)
+        in_epochs = {"epochs": 2, "max_steps": None, "evaluate": {}, "checkpoint": {"every": "1 epoch"}}
+        return psgdsim.run(private_study(data, world_size=2, **PATIENT | in_epochs), mode="real", out=name)
 
     first, second = run("Bob", 20, "1000"), run("Jane", 45, "")
     assert without_models(first) == without_models(second)
@@ -74,7 +75,7 @@ def test_the_folders_of_neighbouring_data_differ_only_in_the_noisy_models(has_si
     psgdsim.save_model(second.folder, "model", announce=said.append)
     assert not any("not private" in line for line in said)
     assert b"Jane" not in Path("model").read_bytes()
-    assert psgdsim.resume(second.folder, overrides=["max_steps=6"]).summary["final"]["epsilon"] == EPSILON(6)
+    assert psgdsim.resume(second.folder, overrides=["epochs=3"]).summary["final"]["epsilon"] == EPSILON(6)
 
 
 def test_the_noise_has_its_size_and_does_not_follow_from_the_seed():

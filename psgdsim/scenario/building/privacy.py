@@ -65,6 +65,15 @@ def has_noise(scenario: Scenario) -> bool:
     return budget is not None and budget.noise != 0
 
 
+def private_epoch(scenario: Scenario) -> int | None:
+    """Return the rounds in which a private run draws each client once on average; None for any other run.
+
+    These are its epoch, because the usual one would show the number of samples in the steps of its evaluations.
+    """
+    budget = privacy_budget(scenario)
+    return None if budget is None else max(1, round(1 / budget.sampling_rate))
+
+
 def ends_at_epsilon(scenario: Scenario) -> bool:
     """Whether a scenario's `target` is a privacy budget, rather than a goal for the models."""
     return (
@@ -123,5 +132,6 @@ def privacy_lines(task: Task, world_size: int) -> Iterator[str]:
         yield f"privacy: noise {accountant.noise:g} would give a real run {spent}; {SEEDED_CAVEAT}"
         return
     yield f"privacy: noise {accountant.noise:g} gives {spent}"
-    advice = "" if task.measures.public_columns else "; public: [test] in strategy.privacy scores public test samples"
+    can_score = not task.measures.public_columns and not task.dataset.sites
+    advice = "; public: [test] in strategy.privacy scores a public data.test_path" if can_score else ""
     yield f"privacy: the run saves no losses, counts, bytes, times or messages, which have no noise{advice}"

@@ -12,6 +12,8 @@ def epochs_as_rounds_warning(experiment: Experiment) -> str | None:
     scenario, schedule = experiment.scenario, experiment.task.schedule
     if not experiment.strategy.steps.has_epochs or limit_key(scenario, schedule) != "epochs":
         return None
+    if experiment.strategy.updates.privacy is not None:  # its epochs count rounds
+        return None
     return Diagnostic(
         "replaced-setting",
         f"epochs: {scenario.epochs} gives {format_count(int(schedule.last_step), 'round')}, as if a round were one "

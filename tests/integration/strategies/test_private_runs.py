@@ -156,6 +156,12 @@ def test_initial_weights_that_are_not_private_must_be_called_public(tmp_path, pr
     check_privacy(public, build(public).in_real_mode().task)
 
 
+def test_batches_that_follow_the_clients_sizes_are_refused(tmp_path):
+    data = SCENARIO["data"] | {"partition": {"kind": "quantity_skew", "alpha": 1, "weighted": "rows"}}
+    with pytest.raises(ScenarioError, match="would depend on the other clients' sizes"):
+        psgdsim.run(scenario(data=data), out=tmp_path / "run")
+
+
 def test_a_simulated_restart_counts_its_repeated_rounds(tmp_path):
     faults = [{"kind": "crash", "rank": 1, "at_step": 4, "restart_after": "1 ms"}]
     run = psgdsim.run(scenario(faults=faults, checkpoint={"every": "2 steps"}, max_steps=6), out=tmp_path / "run")
