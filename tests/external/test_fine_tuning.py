@@ -10,6 +10,7 @@ from pathlib import Path
 import jax
 import numpy as np
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import small_scenario, star
 from safetensors.numpy import load_file, save_file
 
@@ -345,6 +346,7 @@ def test_a_new_head_is_float32_except_in_a_run_of_an_earlier_release(here):
         text, num = re.subn(key, "", (folder / file).read_text(encoding="utf-8"))
         assert num == 1
         (folder / file).write_text(text, encoding="utf-8")
+    accept_edits(folder)
     psgdsim.save_model("run", "out", "peft")
     assert psgdsim.resume(folder, overrides=["max_steps=3"]).params["classifier.weight"].dtype.name == "bfloat16"
 

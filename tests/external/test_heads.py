@@ -9,6 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import small_scenario, star
 
 import psgdsim
@@ -96,6 +97,7 @@ def test_a_run_of_an_earlier_release_keeps_its_frozen_head_in_the_order_of_the_c
     (folder / "meaning.json").unlink()
     text = (folder / "scenario.yaml").read_text(encoding="utf-8")
     (folder / "scenario.yaml").write_text(re.sub(r"  head: as_is\n|, head: as_is", "", text), encoding="utf-8")
+    accept_edits(folder)
     psgdsim.save_model(folder, "merged", "hugging_face")
     assert [*transformers.AutoConfig.from_pretrained("merged").id2label.values()] == ["bad", "dull", "good"]
     later = psgdsim.run(scenario("bert", weights="old", lora={"rank": 2}), out="later")

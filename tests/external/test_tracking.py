@@ -63,7 +63,7 @@ def test_completed_step_count_ignores_long_silent_ranks(tmp_path: Path) -> None:
 
 
 def test_a_run_may_have_been_evaluated_before_any_step_is_known(tmp_path: Path) -> None:
-    folder = write_run(tmp_path / "run")
+    folder = write_run(tmp_path / "run", status="failed")
     steps = folder / "steps.csv"
     steps.write_text(steps.read_text().splitlines(keepends=True)[0])
     run = psgdsim.load_run(folder)

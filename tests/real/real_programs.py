@@ -171,6 +171,7 @@ def build(text):
         seeded_programs=lambda *_: contextlib.nullcontext(),
         resumed=None,
         repeated_rounds=0,
+        is_protected=False,
         start_log=RankLog,
         end_time=lambda reports: max((each.rows[-1]["time"] for each in reports if each.rows), default=0.0),
         task=_record(

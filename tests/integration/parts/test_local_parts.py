@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
+from builders.finished_run import accept_edits
 from harness.own_code import CODEC, HALVED, SCENARIO, bits, cell, workspace
 
 import psgdsim
@@ -177,6 +178,7 @@ def test_a_run_whose_fingerprint_lacks_the_part_resumes():
     cell(CODEC)
     file = psgdsim.run(SAVED, out="a").folder / "fingerprint.json"
     file.write_text(json.dumps(json.loads(file.read_text()) | {"inputs": {}}))
+    accept_edits(file.parent)
     resumed = psgdsim.resume("a", overrides="max_steps=3")
     assert bits(resumed) == bits(psgdsim.run(SAVED, overrides="max_steps=3"))
     assert "has changed" not in (resumed.folder / "log.txt").read_text()
