@@ -245,6 +245,7 @@ def _declare_steps(
     return Steps(
         depends_on_time=depends_on_time,
         has_epochs=True,
+        num_gradients=clients.num_active,
         batch_sizes=clients.batch_sizes,
         between_steps=correction and f"corrects each gradient ({correction})",
         num_updates=None if clients.may_be_late else num_updates,
