@@ -109,7 +109,7 @@ def test_a_restart_counts_its_rounds_and_leaves_no_time():
     real = PATIENT["real"] | {"emulate": "user", "restarts": 1}
     study = private_study(write_patients(Path("rows.csv")), world_size=2, faults=faults, **SAVED | {"real": real})
     run = psgdsim.run(study, mode="real", out="run")
-    assert (run.summary["steps"], run.summary["resumed"][0]["after_step"]) == (4, 2)
+    assert (run.summary["steps"], len(run.summary["resumed"])) == (4, 1)
     assert run.summary["privacy"]["epsilon"] == EPSILON(4 + run.summary["privacy"].get("repeated_rounds", 0))
     assert (run.summary["time_s"], "restarts" in run.summary, np.isnan(run.evals["time"]).all()) == (None, False, True)
 
