@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import cached_property
 from typing import NamedTuple
 
 from psgdsim.base.errors import SiteError, format_count, format_list, format_value
@@ -95,24 +96,26 @@ class TableReader:
 
     def word_counts(self) -> list[WordCounts]:
         """Return the classes and the categories that the scenario does not list."""
-        return [*self._class_counts(), *map(self._category_counts, self._unlisted_columns)]
+        return [*self._class_counts(), *self._category_counts.values()]
 
     def rare_classes(self) -> list[str]:
         """Return the classes of few rows."""
         return [name for counts in self._class_counts() for name in counts.rare]
-
-    @property
-    def _unlisted_columns(self) -> list[ColumnEncoder]:
-        columns = self._features if self._options.tokens is None else ()
-        return [column for column in columns if column.kind == "text" and column.name not in self._request.categories]
 
     def _class_counts(self) -> list[WordCounts]:
         if self._request.classes or (found := self._find_classes()) is None:
             return []
         return [self._count_words(self._table.target, _class_names(found[0]), found[1])]
 
-    def _category_counts(self, column: ColumnEncoder) -> WordCounts:
-        return self._count_words(column, list(column.codes), self._table.values(column)[self._samples.rows])
+    @cached_property
+    def _category_counts(self) -> dict[str, WordCounts]:
+        """The words of each column whose categories the scenario does not list."""
+        columns = self._features if self._options.tokens is None else ()
+        return {
+            column.name: self._count_words(column, list(column.codes), self._table.values(column)[self._samples.rows])
+            for column in columns
+            if column.kind == "text" and column.name not in self._request.categories
+        }
 
     def _count_words(self, column: ColumnEncoder, words: Sequence[str], codes: np.ndarray) -> WordCounts:
         """Count the samples with each word, given each sample's code; the samples of a group count once."""
@@ -135,8 +138,7 @@ class TableReader:
 
     def _refuse_identifiers(self) -> None:
         """Raise `SiteError` with all columns whose words may name persons."""
-        columns = map(self._category_counts, self._unlisted_columns)
-        if refused := [counts for counts in columns if counts.sign_of_identifiers]:
+        if refused := [counts for counts in self._category_counts.values() if counts.sign_of_identifiers]:
             titles = ", ".join(counts.title for counts in refused)
             raise identifier_error(refused, f"write data.leave_out: [{titles}], or list the data.categories")
 
@@ -182,7 +184,7 @@ class TableReader:
             return ColumnSummary(name, column.kind, marks, moments=moments)
         if name in self._request.scales:
             raise self._table.error(f"scales: expected columns of numbers; got {format_value(name)}, which has words")
-        words = self._category_counts(column).frequent if self._request.is_site else sorted(column.codes)
+        words = self._category_counts[name].frequent if self._request.is_site else sorted(column.codes)
         return ColumnSummary(name, "text", tuple(words), is_boolean=_is_boolean(column))
 
     def _summarize_target(self) -> ColumnSummary:

@@ -15,7 +15,7 @@ from psgdsim.data.streams import row_chunks
 _MAX_ESTIMATE_ROWS: Final = 2**13
 """The most rows that a first estimate of the means takes."""
 
-_NUM_FIRST_ROWS: Final = 256
+_NUM_FIRST_ROWS: Final = 2048
 
 
 class ColumnMoments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -75,7 +75,10 @@ def without_rare_values(
     The moments of few values give these values away. So do those of a column that is constant but for a few values,
     unless all are 0 or 1; such a column is sent as the constant.
     """
-    if groups is None and len(np.unique(cells[rows[:_NUM_FIRST_ROWS]])) > MIN_SAMPLES + 3:  # 3 may be NaN or infinite
+    first_rows = rows[:_NUM_FIRST_ROWS]
+    if groups is not None:
+        first_rows = first_rows[np.unique(groups[:_NUM_FIRST_ROWS], return_index=True)[1]]
+    if len(np.unique(cells[first_rows])) > MIN_SAMPLES + 3:  # the quick answer; 3 may be NaN or infinite
         return moments
     values = cells[rows]
     is_known = np.isfinite(values)
