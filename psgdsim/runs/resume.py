@@ -51,7 +51,6 @@ from psgdsim.runs.results.identity import (
     RunIdentity,
     compute_identity,
     read_identity,
-    with_former_hashes,
 )
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
@@ -375,7 +374,7 @@ def _plan_resume(
         )
     agreement = read_agreement(run.folder)
     effective = now if agreement is None else with_implied_sites(now)
-    identity = with_former_hashes(compute_identity(now, run.summary["mode"], effective), now, original)
+    identity = compute_identity(now, run.summary["mode"], effective)
     warnings = [
         *with_code("changed-schedule", _schedule_warnings(before, now)),
         *with_code("outdated-run", resume_warnings(old)),

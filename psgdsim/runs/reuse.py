@@ -15,7 +15,7 @@ from psgdsim.runs import fork_guard
 from psgdsim.runs.probe import CodeProbe, has_user_code, probed_scenario, run_probe, store_probe, user_constants
 from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.claim import is_claimed
-from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity, with_former_hashes
+from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
 from psgdsim.runs.results.recovery import load_partial_run
 from psgdsim.runs.results.remarks import read_remarks
@@ -37,7 +37,7 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     run = load_run(folder)
     if run.summary["status"] != "completed":
         return None
-    wanted = with_former_hashes(compute_identity(resolved, "sim"), resolved, stored)
+    wanted = compute_identity(resolved, "sim")
     probe = CodeProbe.from_document(stored.probe)
     if differences := _differing_keys(run, stored, wanted) or _probe_differences(probe, resolved):
         raise PsgdsimError(

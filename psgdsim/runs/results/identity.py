@@ -11,7 +11,7 @@ import os
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, fields, replace
+from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final
 
@@ -28,7 +28,7 @@ from psgdsim.scenario.building.privacy import has_noise
 from psgdsim.scenario.file_digests import content_hash, has_changed
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_plugin
-from psgdsim.scenario.parts.local_code import code_digest, is_local, object_digest
+from psgdsim.scenario.parts.local_code import code_digest, is_local
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, input_files, plugin_folders
 from psgdsim.scenario.reading.objects import object_modules, scenario_objects
 from psgdsim.scenario.reading.user_parts import local_parts
@@ -75,12 +75,6 @@ class RunIdentity:
     def key(self) -> str:
         """A hash of everything except the device, which is known only on the machine that computes."""
         return _json_hash([self.settings, self.inputs, self.mode])
-
-    @property
-    def has_former_hashes(self) -> bool:
-        """Whether the run has objects whose hashes count the globals that only share a name with an attribute."""
-        is_older = tuple(map(int, re.findall(r"\d+", self.version)[:2])) < (0, 23)
-        return is_older and any(name.startswith(OBJECT_PREFIX) for name in self.inputs)
 
     @property
     def fingerprint(self) -> str:
@@ -173,19 +167,6 @@ def compute_identity(scenario: Scenario, mode: str, effective: Scenario | None =
         inputs = {name: digest for name, digest in inputs.items() if name not in secret}
     job = job_from_env(os.environ)
     return RunIdentity(non_default_settings(scenario), inputs, mode, plugin_folders=plugin_folders(scenario), job=job)
-
-
-def with_former_hashes(identity: RunIdentity, scenario: Scenario, stored: RunIdentity | None) -> RunIdentity:
-    """Return a scenario's identity with an older run's hashes of the objects, if the objects are unchanged."""
-    if stored is None or not stored.has_former_hashes:
-        return identity
-    inputs = dict(identity.inputs)
-    for key, obj in scenario_objects(scenario).items():
-        name = f"{OBJECT_PREFIX}{key}"
-        if has_changed(stored.inputs, name, obj.digest):
-            former = object_digest(obj.value, is_former=True)
-            inputs[name] = obj.digest if has_changed(stored.inputs, name, former) else former
-    return replace(identity, inputs=inputs)
 
 
 def read_identity(folder: Path) -> RunIdentity | None:

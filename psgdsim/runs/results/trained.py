@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,7 @@ from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.models.base import split_state
-from psgdsim.runs.results.identity import OBJECT_PREFIX, RunIdentity, read_identity, with_former_hashes
+from psgdsim.runs.results.identity import OBJECT_PREFIX, RunIdentity, read_identity
 from psgdsim.scenario.building.initial_metadata import run_metadata
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.building.sites import stored_access
@@ -57,7 +56,7 @@ def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False
             warn("changed-input", f"{folder}: {line}")
         _check_inputs(folder, identity, resolved, needs_data=needs_data)
         hashes = {f"{OBJECT_PREFIX}{key}": obj.digest for key, obj in scenario_objects(resolved).items()}
-        for name, digest in with_former_hashes(replace(identity, inputs=hashes), resolved, identity).inputs.items():
+        for name, digest in hashes.items():
             if has_changed(identity.inputs, name, digest):
                 warn("changed-input", f"{folder}: {name} has changed since the run began")
     trained = stored_metadata(folder) or run_metadata(folder)

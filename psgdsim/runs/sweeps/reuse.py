@@ -22,7 +22,7 @@ from psgdsim.compat.sweeps import LegacySweepRun
 from psgdsim.data.sites.agreement import AGREEMENT_FILE
 from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.claim import LOCK_FILE, is_claimed
-from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity, with_former_hashes
+from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity
 from psgdsim.runs.results.private import LEDGER_FILE
 from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.results.recovery import is_unused
@@ -30,7 +30,6 @@ from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
 from psgdsim.runs.sweeps.table import SweepRecord, read_records
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.file_digests import file_hash, has_changed
-from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.stored import scenario_data
 
@@ -123,16 +122,6 @@ def _reuse_key(record: SweepRecord, planned: Sequence[SweepJob], mode: str, *, i
         return ""  # a private run keeps no hash of its data
     if is_local and not matches_local_device(record.folder, identity):
         return ""
-    return _key_with_present_hashes(record, identity, planned) if identity.has_former_hashes else record.key
-
-
-def _key_with_present_hashes(record: SweepRecord, stored: RunIdentity, planned: Sequence[SweepJob]) -> str:
-    """Return the key of the job that has an older run's fingerprint by that run's rule for hashing objects."""
-    for job in planned:
-        if job.settings == record.settings:
-            wanted = RunIdentity(non_default_settings(job.resolved), job.inputs, stored.mode)
-            if with_former_hashes(wanted, job.resolved, stored).key == stored.key:
-                return job.key
     return record.key
 
 
