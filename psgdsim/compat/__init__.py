@@ -2,7 +2,6 @@
 
 | module | keeps working | of releases |
 |---|---|---|
-| `arguments` | the flat arguments of `Strategy` and `Model`; `Task.last_ended` | up to 0.2; 0.9 |
 | `checkpoints` | run checkpoints in format 1 | up to 0.2 |
 | `folders` | run folders without a fingerprint or a status | the first two |
 | `keys` | the scenario keys that select an old behaviour | up to 0.4 |

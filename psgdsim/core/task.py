@@ -24,7 +24,6 @@ from psgdsim.base.xla.jaxprs import iter_equations
 from psgdsim.base.xla.jit import HeldArrays, cached_jit, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.oriented import adapt_to_layout
-from psgdsim.compat.arguments import with_last_ended
 from psgdsim.core.accumulation import with_accumulation
 from psgdsim.core.backward import BackwardKernels, trace_train_loss
 from psgdsim.core.codec_kernels import UPLINK, CodecKernels, OnNonfinite
@@ -81,7 +80,6 @@ def _shared_property(make: Callable[[Task], T]) -> cached_property[T]:
     return cached_property(get)
 
 
-@with_last_ended
 @dataclass(frozen=True)
 class Task:
     """The model, data, optimizer and codec of a run, as functions that a strategy's program calls.

@@ -12,11 +12,11 @@ from psgdsim.base.errors import name_hint
 from psgdsim.base.io.model_metadata import ColumnScale, ModelMetadata
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.output.diagnostics import with_code
+from psgdsim.base.parts.groups import check_groups
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.parts.settings import DataPath
 from psgdsim.base.types import HASHED_IF_SET, NOT_HASHED, Params, TorchSampleReader
 from psgdsim.base.xla.jit import HeldArrays
-from psgdsim.compat.arguments import MODEL_ARGUMENTS, with_flat_names
 from psgdsim.compat.keys import LegacyFlag
 from psgdsim.models.host import HostExecutor
 from psgdsim.models.other_names import NAMES
@@ -393,15 +393,12 @@ class Setup:
     has_masks: bool = False
 
 
-@with_flat_names(MODEL_ARGUMENTS)
 @dataclass(frozen=True)
 class Model:
     """A model; every function is pure and can be jitted.
 
     The parameters may be any pytree, including an equinox module. Codecs, strategies and `params.npz` see such an
     object as a dict of its arrays, and anything else in it is constant. Arrays keep their dtypes in messages.
-
-    The flat keywords of earlier releases, such as `is_language=True`, still work.
 
     Args:
         init: `(key, input_shape, num_outputs) -> params`, any pytree of floats. `input_shape` is the shape of one
@@ -439,6 +436,7 @@ class Model:
     setup: Setup = Setup()
 
     def __post_init__(self) -> None:
+        check_groups(self)
         if self.state not in get_args(StateMode):
             raise ValueError(f"state: unknown value {self.state!r}; {name_hint(self.state, get_args(StateMode))}")
 

@@ -26,7 +26,7 @@ _SCALE_RANK: Final = "timed_as.scale_rank"
 def check_trainable(base: Scenario) -> None:
     """Raise `ScenarioError` if the scenario has a script, or a model without values."""
     refuse_script(base)
-    if not base.model.build().has_values:
+    if not base.model.build().facts.has_values:
         raise ScenarioError(
             f"model: expected one that learns, with timed_as for the large one; got {base.model.kind!r}"
         )

@@ -188,7 +188,9 @@ class StrategyWorkload(Workload):
     def can_share_values(self) -> bool:
         """Return whether the model has values that no timing can change."""
         resolved = self.scenario
-        return resolved.checkpoint is None and resolved.model.build().has_values and is_timing_independent(resolved)
+        return (
+            resolved.checkpoint is None and resolved.model.build().facts.has_values and is_timing_independent(resolved)
+        )
 
     def value_settings(self) -> dict[str, Any]:
         """Return all settings except the timing keys."""
@@ -289,7 +291,7 @@ def _refuse_simulation_only(resolved: Scenario) -> None:
             "max_steps: expected at least 1 with data.sites in real mode, because only running workers read the data; "
             "evaluate.at_start scores the initial model"
         )
-    if not resolved.model.build().has_values:
+    if not resolved.model.build().facts.has_values:
         raise ScenarioError(
             f"model: {resolved.model.kind!r} has no values that could be trained for real: use {sim_mode_advice()}"
         )

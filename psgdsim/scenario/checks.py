@@ -126,8 +126,8 @@ def _timed_as_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str
         return
     compute, codec = scenario.compute, scenario.codec.build()
     reasons = {
-        f"model {scenario.model.kind!r}, which does not learn": not scenario.model.build().has_values,
-        f"strategy {scenario.strategy.kind!r}, whose messages depend on values": scenario.strategy.build().needs_values,
+        f"model {scenario.model.kind!r}, which does not learn": not scenario.model.build().facts.has_values,
+        f"strategy {scenario.strategy.kind!r}, whose messages depend on values": scenario.strategy.build().needs.values,
         f"codec {scenario.codec.kind!r}, whose message sizes depend on values": not codec.has_fixed_size,
         f"compute {compute.kind!r}, which times the small model; use flops or constant": compute.build().is_measured,
     }
@@ -230,7 +230,7 @@ def _criterion_conflicts(scenario: ScenarioFields, model: Model) -> Iterator[tup
 
 def resolve_auto_state(scenario: ScenarioFields) -> StateMode:
     """Resolve a model's `auto` state: follow the strategy, unless another part prevents sharing."""
-    is_averaged = scenario.strategy.build().averages_state and scenario.codec.build().is_identity
+    is_averaged = scenario.strategy.build().models.averages_state and scenario.codec.build().is_identity
     is_honest = all(fault.build().is_honest for fault in scenario.faults)
     return "shared" if is_averaged and is_honest and not _sharing_obstacles(scenario) else "recomputed"
 
@@ -239,7 +239,7 @@ def _sharing_obstacles(scenario: ScenarioFields) -> list[str]:
     """Return the reasons why a model's state cannot be sent with its parameters."""
     optimizer, codec = scenario.optimizer, scenario.codec
     reasons = {
-        "servers that each have a shard cannot tell it from the parameters": scenario.strategy.build().is_sharded,
+        "servers that each have a shard cannot tell it from the parameters": scenario.strategy.build().models.is_sharded,
         f"it is not that of the average at which {optimizer.kind!r} is evaluated": optimizer.build().to_average,
         f"codec {codec.kind!r} would distort it": not declared_facts(codec).suits_state,
     }

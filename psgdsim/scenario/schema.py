@@ -110,7 +110,7 @@ class Scenario(ScenarioFields):
                 problems = list(part_conflicts(self) if self.script is None else script_conflicts(self))
             except (ValueError, PsgdsimError) as error:
                 problems = [locate_error(str(error), ("strategy",), self.strategy, type(self).model_fields)]
-            if not (self.codec.build().has_fixed_size or self.script or self.model.build().has_values):
+            if not (self.codec.build().has_fixed_size or self.script or self.model.build().facts.has_values):
                 size = f"expected messages of one size with model {self.model.kind!r}, which has no values"
                 problems.append((("codec",), f"{size}; got {self.codec.kind!r}, whose messages depend on them"))
             problems += list(self._machine_conflicts()) or self._event_conflicts()

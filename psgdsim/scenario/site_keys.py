@@ -33,7 +33,7 @@ def site_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
     if data.partition.kind not in ("iid", "by_group"):
         expected = "expected none with sites, which keep their samples, or by_group for equal batches"
         yield ("data", "partition"), f"{expected}; got {data.partition.kind!r}"
-    if not scenario.model.build().has_values:
+    if not scenario.model.build().facts.has_values:
         yield ("data", SITES), f"expected none with model {scenario.model.kind!r}, which reads no data"
     steps = scenario.strategy.build().steps
     is_redundant = isinstance(steps.redundancy, int) and steps.redundancy > 1

@@ -47,11 +47,7 @@ from psgdsim.strategies.sync.bidirectional import bidirectional
 from psgdsim.strategies.sync.marina import marina
 from psgdsim.strategies.sync.one_bit_adam import one_bit_adam
 
-ANEW = RESET
-"""The former name of `RESET`."""
-
 __all__ = [
-    "ANEW",
     "RESET",
     "Aggregation",
     "Attack",

@@ -7,11 +7,11 @@ from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any
 
 from psgdsim.base.errors import StrategyError, format_value
+from psgdsim.base.parts.groups import check_groups
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.parts.settings import Count
 from psgdsim.base.user_code.sources import is_built_in
 from psgdsim.codecs.base import Codec
-from psgdsim.compat.arguments import STRATEGY_ARGUMENTS, with_flat_names
 from psgdsim.core.copying_node import CopyingNode
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
@@ -81,12 +81,9 @@ async def _raise_async(error: Exception) -> None:
     raise error
 
 
-@with_flat_names(STRATEGY_ARGUMENTS)
 @dataclass(frozen=True)
 class Strategy:
     """A distributed training algorithm: the programs of the ranks, and the declared capabilities.
-
-    The flat keywords of earlier releases, such as `survives_loss=True`, still work.
 
     Args:
         worker: the program of ranks 0 .. world_size - 1.
@@ -132,6 +129,7 @@ class Strategy:
     engines: Engines = Engines()
 
     def __post_init__(self) -> None:
+        check_groups(self)
         if (self.server is not None) != (self.num_servers > 0):
             expected = "0 without a server program" if self.server is None else "at least 1 with a server program"
             raise ValueError(f"num_servers: expected {expected}; got {self.num_servers}")
@@ -147,8 +145,6 @@ class Strategy:
         """Return the ranks that count a run's steps, by ending each step with `Node.checkpoint`."""
         first = 0 if self.is_lock_step or not self.num_servers else world_size
         return range(first, world_size + self.num_servers)
-
-    leaders = counting_ranks  # the name in earlier releases
 
     def replicas(self, world_size: int) -> range:
         """Return the ranks that must end with identical parameters: counting ranks with the whole model."""

@@ -105,7 +105,7 @@ def test_scenario_runs(path: Path, tmp_path: Path) -> None:
     result = psgdsim.run(path, mode="sim", out=tmp_path / "run", overrides=[STEPS])
     assert_as_before(path.stem, results_of(result))
     summary = json.loads((tmp_path / "run" / "summary.json").read_text(encoding="utf-8"))
-    has_values = load(path).model.build().has_values
+    has_values = load(path).model.build().facts.has_values
     files = FILES | ({"worker_evals.csv"} if load(path).evaluate.per_worker else set())
     files |= {"checkpoints"} if load(path).checkpoint else set()
     files |= {"meaning.json"} if load(path).strategy.parameters.get("privacy") else set()

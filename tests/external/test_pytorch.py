@@ -198,7 +198,7 @@ def test_regression_and_custom_loss_gradients_match_their_formulas(torch):
     squared = from_torch(lambda: torch.nn.Linear(3, 1), predict="number")
     absolute = replace(squared, loss=lambda outputs, targets: jnp.abs(outputs[:, 0] - targets))
     for model, slope in ((squared, lambda errors: errors), (absolute, np.sign)):
-        built = model.prepare(model, ModelContext(inputs, targets, 1))
+        built = model.setup.prepare(model, ModelContext(inputs, targets, 1))
         params = built.init(None, (3,), 1)
         errors = inputs @ params["weight"][0] + params["bias"] - targets
         gradient = jax.jit(jax.grad(built.train_loss))(params, inputs, targets, np.arange(2))
@@ -219,7 +219,7 @@ def test_regression_and_custom_loss_gradients_match_their_formulas(torch):
 def test_a_module_that_does_not_fit_is_one_clear_error(make, message, torch):
     model = from_torch(lambda: make(torch.nn))
     with pytest.raises(ValueError, match=re.escape(message)):
-        model.prepare(model, ModelContext(np.ones((2, 3), np.float32), np.zeros(2, np.int32), 2))
+        model.setup.prepare(model, ModelContext(np.ones((2, 3), np.float32), np.zeros(2, np.int32), 2))
 
 
 def test_module_instance_mixed_precision_and_flop_counting_are_refused(torch, cnn):

@@ -85,7 +85,7 @@ def test_a_usual_flag_is_set_and_named(name):
         assert not model.apply(params, ROWS).any()
     [line] = model.lines()
     assert line.startswith(f"model: `{name.split()[0]}` is taken for a training flag")
-    assert model.warnings == ()
+    assert model.setup.warnings == ()
 
 
 class LinenUnknown(nn.Module):
@@ -132,7 +132,7 @@ UNKNOWN = {
 
 @pytest.mark.parametrize("library", UNKNOWN)
 def test_an_unknown_flag_and_its_effects_are_named(library):
-    flag, state, *dropout = plain(UNKNOWN[library], (10,), 10).warnings
+    flag, state, *dropout = plain(UNKNOWN[library], (10,), 10).setup.warnings
     assert "both use fit=False;" in flag
     assert "never changes the state" in state
     assert ["never switches dropout on" in line for line in dropout] == [True] * (library != "haiku")
@@ -142,7 +142,7 @@ def test_an_unknown_flag_and_its_effects_are_named(library):
 def test_a_module_that_trains_gets_no_warning(library):
     from own_parts import library_models
 
-    assert plain(getattr(library_models, library)("auto"), (3,), 3).warnings == ()
+    assert plain(getattr(library_models, library)("auto"), (3,), 3).setup.warnings == ()
 
 
 def test_a_run_reports_the_warnings(tiny, tmp_path):
@@ -174,7 +174,7 @@ def test_a_call_gets_the_keys_that_it_asks_for(model):
     params = model.init(jax.random.key(0), (3,), 3)
     assert set(model.noisy_apply(params, rows, jax.random.key(1)).ravel().tolist()) == {0.0, 2.0}
     assert set(model.apply(params, rows).ravel().tolist()) == {1.0}
-    assert model.warnings == ()
+    assert model.setup.warnings == ()
 
 
 class LinenNorm(nn.Module):
@@ -199,6 +199,6 @@ class LinenRematerialized(nn.Module):
     ids=["batch normalisation", "dropout", "neither"],
 )
 def test_a_module_that_always_trains_is_named(model, expected):
-    warnings = plain(model, (3,), 3).warnings
+    warnings = plain(model, (3,), 3).setup.warnings
     assert len(warnings) == len(expected)
     assert all(map(str.startswith, warnings, expected))

@@ -77,7 +77,7 @@ SETTINGS = {"gradient_coding": {"stragglers": 0}, "easgd": {"period": 1}, "coded
 BUILT_IN = [part.name for part in strategies if part.module.startswith("psgdsim.")]
 
 
-@pytest.mark.parametrize("kind", [k for k in BUILT_IN if strategies[k].build(**SETTINGS.get(k, {})).is_falsifiable])
+@pytest.mark.parametrize("kind", [k for k in BUILT_IN if strategies[k].build(**SETTINGS.get(k, {})).updates.is_encoded])
 def test_every_strategy_that_accepts_faulty_workers_is_hurt_by_them(kind):
     settings = SETTINGS.get(kind, {})
     fault = {"kind": "byzantine", "ranks": [0, 1], "noise": 1e4}

@@ -33,7 +33,9 @@ def has_a_twin(scenario: dict[str, Any]) -> bool:
         return False
     resolved = from_dict(scenario)
     return (
-        resolved.model.build().has_values and resolved.strategy.build().is_lock_step and is_timing_independent(resolved)
+        resolved.model.build().facts.has_values
+        and resolved.strategy.build().is_lock_step
+        and is_timing_independent(resolved)
     )
 
 

@@ -1,4 +1,4 @@
-"""Documented import paths work: those of today's documentation, and those of every release."""
+"""The import paths that the documentation shows work."""
 
 from __future__ import annotations
 
@@ -44,12 +44,6 @@ def _unresolved(names: Iterable[str]) -> list[str]:
         except (ImportError, AttributeError):
             missing.append(name)
     return missing
-
-
-def test_names_that_a_release_has_documented_resolve() -> None:
-    names = (ROOT / "tests/support/snapshots/released_names.txt").read_text(encoding="utf-8").split()
-    assert "psgdsim.real.launch.kept_template" in names
-    assert _unresolved(names) == []
 
 
 def test_names_in_the_documentation_resolve() -> None:

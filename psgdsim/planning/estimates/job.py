@@ -84,7 +84,7 @@ def job_from_options(
     work = read_work(subject, cluster, options)
     keys = {"name": subject.name, "model": subject.keys, **work.keys, **cluster.keys(work.speeds), **more}
     resolved, written = read_with_keys(keys | {"max_steps": 1}, overrides)
-    if resolved.model.build().has_values:
+    if resolved.model.build().facts.has_values:
         raise argument_error(
             "overrides", f"expected the model 'sized'; got {resolved.model.kind!r}, which needs a scenario"
         )

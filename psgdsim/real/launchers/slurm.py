@@ -84,7 +84,7 @@ class BatchJob(NamedTuple):
             yield f"export MASTER_PORT={ports[0]}"
         if len(ports) > 1:
             yield f"export {PORTS_VARIABLE}={ports[0]}..{ports[-1]}"
-        wait = 0 if self.scenario.strategy.build().survives_loss else LAST_TASK_TIMEOUT
+        wait = 0 if self.scenario.strategy.build().recovery.survives_loss else LAST_TASK_TIMEOUT
         cores = "${SLURM_CPUS_PER_TASK:+--cpus-per-task=$SLURM_CPUS_PER_TASK}"  # Slurm 22.05 does not pass it on
         folder, scenario = shlex.quote(str(self.folder)), shlex.quote(str(self.file("scenario.yaml")))
         yield f"run={folder}"

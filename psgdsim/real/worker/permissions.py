@@ -67,7 +67,7 @@ class WorkerPermissions:
 
     def check_files(self, scenario: Scenario, site: str) -> None:
         """Raise `SiteError` if a scenario names a file that the site has not allowed."""
-        for name in scenario.model.build().sources:
+        for name in scenario.model.build().setup.sources:
             # The site's cache and its login may give access to private models.
             if not os.path.lexists(name) and name not in self.allowed:
                 raise _refusal(f"the model {name}", name)
@@ -97,7 +97,7 @@ def site_inputs(scenario: Scenario, site: str) -> list[str]:
     """Return the files, folders, patterns and hub models that a site's worker reads, as the scenario names them."""
     specs = all_part_specs(scenario.model_copy(update={"data": scenario.data.at_site(site)}))
     paths = [path for spec in specs for path in spec.paths()]
-    return list(dict.fromkeys([*paths, *scenario.model.build().sources]))
+    return list(dict.fromkeys([*paths, *scenario.model.build().setup.sources]))
 
 
 def describe_inputs(scenario: Scenario, site: str) -> str:

@@ -264,7 +264,7 @@ def _calibration_scenario(original: Scenario) -> Scenario:
     ignored = [f"{key}=null" for key in NULL_IN_REAL_MODE]
     resolved = scenario.read(original, [*TIMING_OVERRIDES, *ignored, "real.processes=local"])
     refuse_script(resolved)
-    if not resolved.model.build().has_values:
+    if not resolved.model.build().facts.has_values:
         raise ScenarioError(f"model: {resolved.model.kind!r} computes nothing that could be timed")
     return resolved
 

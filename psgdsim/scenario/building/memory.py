@@ -96,9 +96,9 @@ def process_limit() -> MemoryLimit:
 
 def least_memory(scenario: Scenario) -> float:
     """Return a lower bound on the size of a simulation's arrays in any engine [byte], without loading the data."""
-    if not scenario.model.build().has_values:
+    if not scenario.model.build().facts.has_values:
         return 0.0
-    return (_num_models(scenario) + 1) * FLOAT32_NBYTES * float(scenario.model.build().least_values)
+    return (_num_models(scenario) + 1) * FLOAT32_NBYTES * float(scenario.model.build().facts.least_values)
 
 
 def _num_models(scenario: Scenario) -> int:
@@ -121,7 +121,7 @@ def check_memory(scenario: Scenario, nbytes: float | None = None) -> None:
     """
     num = _num_models(scenario) if nbytes is None else 1
     if nbytes is None:
-        nbytes = FLOAT32_NBYTES * scenario.model.build().least_values
+        nbytes = FLOAT32_NBYTES * scenario.model.build().facts.least_values
     limit = process_limit()
     if (num + 1) * nbytes > limit.nbytes:
         copies = "" if num == 1 else f"{num} models of "

@@ -192,7 +192,7 @@ def _prepare_model(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
 def model_files(scenario: Scenario) -> dict[str, Sequence[Path]]:
     """Return the files that the model reads, by name in the scenario; files on the hub are downloaded."""
     try:
-        return {name: find() for name, find in scenario.model.build().sources.items()}
+        return {name: find() for name, find in scenario.model.build().setup.sources.items()}
     except ValueError as error:
         raise _model_error(scenario, error) from None
 

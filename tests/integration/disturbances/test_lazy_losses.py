@@ -187,4 +187,4 @@ def test_restarted_worker_skips_the_request_meant_for_its_old_process(run):
 
 def test_lag_survives_worker_loss_only_in_drop_mode():
     for kept in ("fail", "drop"):
-        assert lag(on_peer_loss=kept).survives_loss == (kept == "drop")
+        assert lag(on_peer_loss=kept).recovery.survives_loss == (kept == "drop")

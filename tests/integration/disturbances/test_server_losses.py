@@ -139,7 +139,11 @@ def test_on_peer_loss_wait_is_refused_where_no_specific_worker_is_needed(paramet
 
 def test_wait_mode_declares_awaits_lost_but_not_survives_loss():
     strategy = parameter_server("bsp", "wait")
-    assert (strategy.survives_loss, strategy.awaits_lost, list(strategy.counting_ranks(3))) == (False, True, [3])
+    assert (strategy.recovery.survives_loss, strategy.recovery.awaits_lost, list(strategy.counting_ranks(3))) == (
+        False,
+        True,
+        [3],
+    )
 
 
 # --- answers ----------------------------------------------------------------------------------------------------------

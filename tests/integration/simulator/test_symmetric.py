@@ -15,7 +15,7 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.run import run_sim
-from psgdsim.strategies import Steps, Strategy, Symmetric, elastic
+from psgdsim.strategies import Engines, Steps, Strategy, Symmetric, elastic
 
 JOB = sized_scenario(
     "symmetric", world_size=40, parameters=1003, max_steps=2,
@@ -174,7 +174,7 @@ TIMED = WITH_VALUES | {"timed_as": {"parameters": 10**5}}
 def test_the_marks_change_no_result_whatever_a_program_calls(extra, changes, monkeypatch):
     monkeypatch.setattr("psgdsim.sim.run.pays_off", lambda *_: True)
     worker = program(extra)
-    strategies = Strategy(Symmetric(worker), is_spmd=True), Strategy(worker)
+    strategies = Strategy(Symmetric(worker), engines=Engines(vectorized=True)), Strategy(worker)
     marked, unmarked = (run_sim(experiment_of(each, **changes)) for each in strategies)
     assert str(marked.error) == str(unmarked.error)
     assert marked.error is None or extra is reads_a_count  # a large model has no values to read

@@ -28,6 +28,7 @@ from psgdsim.sim.group_clock.costs.longest_path import uniform_ring_arrivals, un
 from psgdsim.sim.network.ring_model import transfer_between
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
+from psgdsim.strategies import Engines, Models
 from psgdsim.strategies.base import Strategy
 
 SPEC: dict[str, Any] = small_scenario(
@@ -305,7 +306,8 @@ def test_rank_dependent_programs_fall_back_to_the_event_driven_engine(
     program: Callable[[Node, Task], Coroutine[Any, Any, None]],
 ) -> None:
     experiment = dataclasses.replace(
-        experiment_of(max_steps=1), strategy=Strategy(program, is_spmd=True, is_replicated=False)
+        experiment_of(max_steps=1),
+        strategy=Strategy(program, engines=Engines(vectorized=True), models=Models(is_replicated=False)),
     )
     with pytest.raises(EngineNotApplicable):
         run_vectorized(experiment)
@@ -327,7 +329,11 @@ async def to_the_server(node: Node, task: Task) -> None:
 
 def test_a_server_that_hears_workers_one_by_one_is_not_stuck() -> None:
     strategy = Strategy(
-        to_the_server, server=one_message_after_the_other, num_servers=1, is_spmd=True, is_replicated=False
+        to_the_server,
+        server=one_message_after_the_other,
+        num_servers=1,
+        engines=Engines(vectorized=True),
+        models=Models(is_replicated=False),
     )
     base = experiment_of(max_steps=1, strategy=SERVER)
     outcome = run_sim(dataclasses.replace(base, strategy=strategy))
@@ -346,7 +352,9 @@ async def before_the_first_block(node: Node, task: Task) -> None:
 def test_invalid_delay_or_block_in_an_spmd_program_is_an_error(
     program: Callable[[Node, Task], Coroutine[Any, Any, None]], what: str
 ) -> None:
-    error = run_sim(dataclasses.replace(experiment_of(), strategy=Strategy(program, is_spmd=True))).error
+    error = run_sim(
+        dataclasses.replace(experiment_of(), strategy=Strategy(program, engines=Engines(vectorized=True)))
+    ).error
     assert what in str(error)
 
 
@@ -370,7 +378,7 @@ def test_an_error_names_the_rank_that_it_happens_to() -> None:
     async def fails(node: Node, task: Task) -> None:
         raise ValueError("no more")
 
-    experiment = dataclasses.replace(experiment_of(), strategy=Strategy(fails, is_spmd=True))
+    experiment = dataclasses.replace(experiment_of(), strategy=Strategy(fails, engines=Engines(vectorized=True)))
     error = run_sim(experiment).error
     assert isinstance(error, StrategyError)
     assert "in the program of rank 0 at 0 s" in str(error)

@@ -60,7 +60,7 @@ def test_invalid_strategy_settings_are_refused(parameters, message):
 def test_workers_run_freely_and_stragglers_may_be_lost(stragglers):
     strategy = gradient_coding(stragglers)
     assert (strategy.num_servers, strategy.is_lock_step) == (1, False)
-    assert strategy.survives_loss == (stragglers > 0)
+    assert strategy.recovery.survives_loss == (stragglers > 0)
 
 
 # --- bytes ----------------------------------------------------------------------------------------------------

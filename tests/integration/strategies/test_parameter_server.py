@@ -53,7 +53,7 @@ def test_only_synchronous_sgd_without_losses_is_in_lock_step(sync, on_peer_loss)
     strategy = parameter_server(sync, on_peer_loss)
     assert strategy.num_servers == 1
     assert strategy.is_lock_step == ((sync, on_peer_loss) == ("bsp", "fail"))
-    assert strategy.survives_loss == (on_peer_loss == "drop")
+    assert strategy.recovery.survives_loss == (on_peer_loss == "drop")
     assert list(strategy.counting_ranks(4)) == ([0, 1, 2, 3, 4] if strategy.is_lock_step else [4])
 
 

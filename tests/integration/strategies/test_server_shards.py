@@ -53,7 +53,7 @@ def test_more_servers_than_parameters_are_refused(run):
 
 def test_workers_alone_have_the_whole_model():
     strategy = parameter_server(servers=2)
-    assert (strategy.num_servers, strategy.is_lock_step, strategy.is_sharded) == (2, True, True)
+    assert (strategy.num_servers, strategy.is_lock_step, strategy.models.is_sharded) == (2, True, True)
     assert list(strategy.counting_ranks(3)) == [0, 1, 2, 3, 4]
     assert list(strategy.replicas(3)) == [0, 1, 2]
     assert list(parameter_server().replicas(3)) == [0, 1, 2, 3]

@@ -17,6 +17,7 @@ from psgdsim.core.node import Kernel
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build, placed_topology
 from psgdsim.sim.simulation import Simulation
+from psgdsim.strategies import Models
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.placement import HostKind, Hosts
 
@@ -28,7 +29,7 @@ def simulate(worker, server=None, num_servers=1, progress=None, **changes):
     """Run programs of one's own on three workers and some servers."""
     experiment = build(from_dict({**BASE, **PARAMETER_SERVER, "world_size": 3, **changes}))
     programs = {"worker": worker, "server": server or worker, "num_servers": num_servers}
-    strategy = Strategy(**programs, is_lock_step=server is None, is_replicated=False)
+    strategy = Strategy(**programs, is_lock_step=server is None, models=Models(is_replicated=False))
     topology = Hosts().place(experiment.scenario.topology.build(), num_servers)
     for name, value in (("strategy", strategy), ("topology", topology)):
         object.__setattr__(experiment, name, value)
@@ -38,7 +39,7 @@ def simulate(worker, server=None, num_servers=1, progress=None, **changes):
 def simulate_free(worker, progress=None, **changes):
     """Run workers that all lead, freely."""
     experiment = build(from_dict({**BASE, **changes}))
-    object.__setattr__(experiment, "strategy", Strategy(worker, is_lock_step=False, is_replicated=False))
+    object.__setattr__(experiment, "strategy", Strategy(worker, is_lock_step=False, models=Models(is_replicated=False)))
     return Simulation(experiment, progress).run()
 
 

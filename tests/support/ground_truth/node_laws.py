@@ -15,6 +15,7 @@ from pydantic import Field
 from psgdsim.base.errors import PeerLost, RecvTimeout, name_hint
 from psgdsim.core.node import Job, Kernel, Message, Node
 from psgdsim.core.task import Task
+from psgdsim.strategies import Models, Recovery
 from psgdsim.strategies.base import Strategy, register_strategy
 
 Law = Callable[[Node], Coroutine[Any, Any, None]]
@@ -552,7 +553,9 @@ def loss_law(law: str) -> Strategy:
             if not await node.checkpoint(step, [state.params]):
                 return
 
-    return Strategy(worker, is_replicated=False, is_lock_step=False, survives_loss=True)
+    return Strategy(
+        worker, models=Models(is_replicated=False), is_lock_step=False, recovery=Recovery(survives_loss=True)
+    )
 
 
 async def wait_to_be_lost(node: Node) -> None:

@@ -72,4 +72,6 @@ def centred(state: str = "auto") -> models.Model:
     def apply(params, rows):
         return (rows - params["state"]) @ params["weight"]
 
-    return models.Model(init, apply, cross_entropy, stateful_apply=train, state=state, state_batches=100)
+    return models.Model(
+        init, apply, cross_entropy, stateful_apply=train, state=state, facts=models.Facts(state_batches=100)
+    )

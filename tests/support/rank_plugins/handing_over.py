@@ -1,6 +1,6 @@
 """A plugin: workers that step alone, and hand over their state in one of the ways that are wrong."""
 
-from psgdsim.strategies import Strategy, register_strategy
+from psgdsim.strategies import Models, Strategy, register_strategy
 
 
 @register_strategy("handing_over")
@@ -28,4 +28,4 @@ def handing_over(flaw: str = "none") -> Strategy:
             if not await node.checkpoint(step, [state.params], wrong.get(flaw, state)):
                 return
 
-    return Strategy(worker, is_replicated=False)
+    return Strategy(worker, models=Models(is_replicated=False))

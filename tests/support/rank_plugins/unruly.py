@@ -6,7 +6,7 @@ from pathlib import Path
 
 from psgdsim.base.errors import RecvTimeout
 from psgdsim.base.system import signals
-from psgdsim.strategies import Strategy, parameter_server, register_strategy
+from psgdsim.strategies import Models, Strategy, parameter_server, register_strategy
 
 
 @register_strategy("crashing_once")
@@ -55,7 +55,7 @@ def unruly(fails_at: int = 0) -> Strategy:
             if not await node.checkpoint(step, [state.params], state):
                 return
 
-    return Strategy(worker, is_lock_step=False, is_replicated=False)
+    return Strategy(worker, is_lock_step=False, models=Models(is_replicated=False))
 
 
 async def mix(node, task, mixed, params):

@@ -11,6 +11,7 @@ from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.barriers import TrainingController
 from psgdsim.real.coordinator.members import MemberLeft, MessageReceived
+from psgdsim.strategies import Recovery
 from psgdsim.strategies.base import Strategy
 
 
@@ -20,7 +21,7 @@ def test_a_worker_that_is_cut_off_from_the_server_is_named_and_one_that_died_is_
         workers = group.membership.workers
         experiment = SimpleNamespace(
             task=SimpleNamespace(schedule=Schedule(1, last_step=9)),
-            strategy=Strategy(None, is_lock_step=False, survives_loss=True),
+            strategy=Strategy(None, is_lock_step=False, recovery=Recovery(survives_loss=True)),
             resumed=None,
             counting_ranks=[3],
             is_server_driven=True,

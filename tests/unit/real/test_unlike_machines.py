@@ -15,6 +15,7 @@ from psgdsim.real.coordinator.barriers import TrainingController
 from psgdsim.real.coordinator.members import MessageReceived
 from psgdsim.real.fingerprint import rounding_fingerprint
 from psgdsim.scenario.fields import RealMode
+from psgdsim.strategies import Models
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Recovery
 
@@ -47,12 +48,12 @@ def warm_up(*arithmetics, replicas="close", threads=(0, 0, 0), digests="", **tra
 
 @pytest.mark.parametrize("is_bitwise", [False, True])
 def test_like_machines_are_exact_and_accelerators_may_not_be(is_bitwise):
-    assert warm_up("cpu a", "cpu a", "cpu a", is_bitwise=is_bitwise) == (True, [])
-    assert warm_up("gpu a", "gpu a", is_bitwise=is_bitwise) == (False, [])
+    assert warm_up("cpu a", "cpu a", "cpu a", models=Models(is_bitwise=is_bitwise)) == (True, [])
+    assert warm_up("gpu a", "gpu a", models=Models(is_bitwise=is_bitwise)) == (False, [])
 
 
 def test_unlike_machines_are_named():
-    assert warm_up("cpu a", "cpu a", "cpu b", is_replicated=False) == (
+    assert warm_up("cpu a", "cpu a", "cpu b", models=Models(is_replicated=False)) == (
         False,
         [f"{UNLIKE}; replicas of the parameters differ in their last digits"],
     )
@@ -60,7 +61,7 @@ def test_unlike_machines_are_named():
 
 def test_unlike_machines_are_refused_where_all_must_compute_the_same_bits():
     with pytest.raises(StrategyError) as error:
-        warm_up("cpu a", "cpu a", "cpu b", is_bitwise=True)
+        warm_up("cpu a", "cpu a", "cpu b", models=Models(is_bitwise=True))
     assert str(error.value) == f"{UNLIKE}; this strategy needs the same bits from all, so that machines must be alike"
 
 

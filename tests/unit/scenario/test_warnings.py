@@ -9,7 +9,7 @@ from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings import rules as warnings
-from psgdsim.strategies import Strategy, register_strategy
+from psgdsim.strategies import Models, Strategy, register_strategy
 
 
 def test_warning_is_announced_logged_and_stored_in_the_summary(tiny, tmp_path, monkeypatch):
@@ -114,7 +114,7 @@ def uncoded() -> Strategy:
             if not await node.checkpoint(step, [state.params]):
                 return
 
-    return Strategy(worker, is_replicated=False)
+    return Strategy(worker, models=Models(is_replicated=False))
 
 
 @pytest.mark.parametrize(
