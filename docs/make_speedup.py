@@ -11,9 +11,9 @@ from typing import Any
 import matplotlib.pyplot as plt
 from make_pictures import store_figure
 
-from psgdsim.fidelity.pairs import compare
-from psgdsim.fidelity.suite import Cell
 from psgdsim.real.launch import kept_template
+from psgdsim.report.fidelity.pairs import compare
+from psgdsim.report.fidelity.suite import Cell
 from psgdsim.report.plots.colours import method_styles
 from psgdsim.report.plots.curves import MEASURED_STYLE, finish
 

@@ -146,7 +146,6 @@ else:
         "per_rank",
         "report",
         "rng",
-        "scenario",
         "strategies",
         "sweeps",
         "task",

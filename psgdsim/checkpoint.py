@@ -3,7 +3,6 @@
 The public import path; the code is in `psgdsim.base.io.checkpoint`.
 """
 
-from psgdsim.base.io.checkpoint import FORMAT, MAX_HEADER, Checkpoint, PyTree, dumps, load, loads, read, save
-from psgdsim.base.io.stored_arrays import is_key
+from psgdsim.base.io.checkpoint import load, save
 
-__all__ = ["FORMAT", "MAX_HEADER", "Checkpoint", "PyTree", "dumps", "is_key", "load", "loads", "read", "save"]
+__all__ = ["load", "save"]

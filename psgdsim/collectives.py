@@ -4,14 +4,6 @@ The public import path; the code is in `psgdsim.core.collectives`.
 """
 
 from psgdsim.core.collectives import (
-    ADD,
-    CUT,
-    FROM_VECTORS,
-    JOIN,
-    RAVEL,
-    SPLIT,
-    UNRAVEL,
-    VECTORS,
     RingInChunks,
     all_gather,
     barrier,
@@ -32,14 +24,6 @@ from psgdsim.core.collectives import (
 )
 
 __all__ = [
-    "ADD",
-    "CUT",
-    "FROM_VECTORS",
-    "JOIN",
-    "RAVEL",
-    "SPLIT",
-    "UNRAVEL",
-    "VECTORS",
     "RingInChunks",
     "all_gather",
     "barrier",

@@ -9,7 +9,6 @@ from psgdsim.base.errors import (
     DatasetError,
     Deadlock,
     Interrupted,
-    NodeError,
     PeerLost,
     ProgramError,
     ProtocolError,
@@ -18,15 +17,8 @@ from psgdsim.base.errors import (
     RecvTimeout,
     ScenarioError,
     SimulationError,
-    Standstill,
     StrategyError,
 )
-from psgdsim.base.errors import closest_name as closest
-from psgdsim.base.errors import error_location as place
-from psgdsim.base.errors import format_error as told
-from psgdsim.base.errors import format_value as shown
-from psgdsim.base.errors import name_hint as nearest
-from psgdsim.base.errors import wrap_program_error as of_program
 
 __all__ = [
     "CheckpointError",
@@ -34,7 +26,6 @@ __all__ = [
     "DatasetError",
     "Deadlock",
     "Interrupted",
-    "NodeError",
     "PeerLost",
     "ProgramError",
     "ProtocolError",
@@ -43,12 +34,5 @@ __all__ = [
     "RecvTimeout",
     "ScenarioError",
     "SimulationError",
-    "Standstill",
     "StrategyError",
-    "closest",
-    "nearest",
-    "of_program",
-    "place",
-    "shown",
-    "told",
 ]

@@ -3,7 +3,7 @@
 The public import path; the code is in `psgdsim.core.node`.
 """
 
-from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, Take, check_together, snapshot
+from psgdsim.core.node import Job, Kernel, Message, Node
 from psgdsim.core.views.protocol import View
 
-__all__ = ["ANY", "Collective", "Job", "Kernel", "Message", "Node", "Take", "View", "check_together", "snapshot"]
+__all__ = ["Job", "Kernel", "Message", "Node", "View"]

@@ -3,7 +3,6 @@
 The public import path; the code is in `psgdsim.base.arrays.per_rank`.
 """
 
-from psgdsim.base.arrays.per_rank import ByRank, Each, PerRank, per_rank, pick
-from psgdsim.base.arrays.per_rank import EngineNotApplicable as Parted
+from psgdsim.base.arrays.per_rank import pick
 
-__all__ = ["ByRank", "Each", "Parted", "PerRank", "per_rank", "pick"]
+__all__ = ["pick"]

@@ -3,6 +3,6 @@
 The public import path; the code is in `psgdsim.base.rng`.
 """
 
-from psgdsim.base.rng import derive, key, stream
+from psgdsim.base.rng import stream
 
-__all__ = ["derive", "key", "stream"]
+__all__ = ["stream"]

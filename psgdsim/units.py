@@ -3,36 +3,6 @@
 The public import path; the code is in `psgdsim.base.units`.
 """
 
-from psgdsim.base.units import (
-    BANDWIDTH,
-    FLOP_RATE,
-    ROUNDING,
-    SIZE,
-    THROUGHPUT,
-    TIME,
-    Bandwidth,
-    Dimension,
-    Duration,
-    FlopRate,
-    Size,
-    Throughput,
-    horizon,
-    since,
-)
+from psgdsim.base.units import Bandwidth, Duration, FlopRate, Size, Throughput
 
-__all__ = [
-    "BANDWIDTH",
-    "FLOP_RATE",
-    "ROUNDING",
-    "SIZE",
-    "THROUGHPUT",
-    "TIME",
-    "Bandwidth",
-    "Dimension",
-    "Duration",
-    "FlopRate",
-    "Size",
-    "Throughput",
-    "horizon",
-    "since",
-]
+__all__ = ["Bandwidth", "Duration", "FlopRate", "Size", "Throughput"]

@@ -22,7 +22,8 @@ from pathlib import Path
 from typing import Any, Final
 
 import psgdsim
-from psgdsim.strategies import Strategy, register_strategy, strategies
+from psgdsim.strategies import Strategy, register_strategy
+from psgdsim.strategies.base import strategies
 
 LATENCY: Final = 0.05
 COMPUTE: Final = 0.05

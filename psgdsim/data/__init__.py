@@ -7,17 +7,9 @@ gives each block's ids in each step. Programs pass only ids around; kernels look
 Read `base` first: it defines a data set.
 """
 
-from psgdsim.data.base import (
-    Dataset,
-    DatasetPart,
-    Partition,
-    datasets,
-    partitions,
-    register_dataset,
-    register_partition,
-)
-from psgdsim.data.blocks.assignment import Assignment, AssignmentName, assign, register_assignment
-from psgdsim.data.blocks.order import SampleOrder, split_rows
+from psgdsim.data.base import Dataset, DatasetPart, Partition, register_dataset, register_partition
+from psgdsim.data.blocks.assignment import register_assignment
+from psgdsim.data.blocks.order import SampleOrder
 from psgdsim.data.blocks.partition import (
     by_group,
     contiguous,
@@ -41,18 +33,14 @@ from psgdsim.data.vision.images import images
 from psgdsim.data.vision.mnist import fashion_mnist, mnist
 
 __all__ = [
-    "Assignment",
-    "AssignmentName",
     "Dataset",
     "DatasetPart",
     "Partition",
     "SampleOrder",
-    "assign",
     "by_group",
     "chat",
     "cifar10",
     "contiguous",
-    "datasets",
     "digits",
     "dirichlet",
     "dirichlet_per_class",
@@ -63,7 +51,6 @@ __all__ = [
     "label_shards",
     "mnist",
     "none",
-    "partitions",
     "power_law",
     "quantity_skew",
     "register_assignment",
@@ -71,7 +58,6 @@ __all__ = [
     "register_partition",
     "repeated",
     "some_rows",
-    "split_rows",
     "synthetic_classification",
     "synthetic_linear",
     "table",

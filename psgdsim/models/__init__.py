@@ -8,8 +8,7 @@ Read `base` first: it defines the interface.
 """
 
 from psgdsim.base.arrays.layout import Layout
-from psgdsim.base.types import Params
-from psgdsim.models.base import Facts, Model, Stage, compose, models, register_model
+from psgdsim.models.base import Facts, Model, Stage, compose, register_model
 from psgdsim.models.binary_linear import binary_linear
 from psgdsim.models.cnn import cnn
 from psgdsim.models.layers import classifier
@@ -33,7 +32,6 @@ __all__ = [
     "Facts",
     "Layout",
     "Model",
-    "Params",
     "Reply",
     "Server",
     "Stage",
@@ -51,7 +49,6 @@ __all__ = [
     "in_precision",
     "linear_regression",
     "mlp",
-    "models",
     "quadratic",
     "register_model",
     "resnet",

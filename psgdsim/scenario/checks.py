@@ -238,8 +238,9 @@ def resolve_auto_state(scenario: ScenarioFields) -> StateMode:
 def _sharing_obstacles(scenario: ScenarioFields) -> list[str]:
     """Return the reasons why a model's state cannot be sent with its parameters."""
     optimizer, codec = scenario.optimizer, scenario.codec
+    is_sharded = scenario.strategy.build().models.is_sharded
     reasons = {
-        "servers that each have a shard cannot tell it from the parameters": scenario.strategy.build().models.is_sharded,
+        "servers that each have a shard cannot tell it from the parameters": is_sharded,
         f"it is not that of the average at which {optimizer.kind!r} is evaluated": optimizer.build().to_average,
         f"codec {codec.kind!r} would distort it": not declared_facts(codec).suits_state,
     }

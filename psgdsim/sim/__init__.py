@@ -6,7 +6,3 @@ which decide when things happen, and to a backend in `values`, which computes th
 clock for workers in lock step, and `composition` joins either clock with the values of `vectorized`. `arrivals_first`
 serves asynchronous servers. Read `simulation` first; README.md has the decisions that span modules.
 """
-
-from psgdsim.sim.network.flows import simulate_flows
-
-__all__ = ["simulate_flows"]

@@ -8,7 +8,7 @@ Read `base` first, which defines a strategy, then `sync.all_reduce`. `common` ho
 """
 
 from psgdsim.core.postprocessors import Postprocessor, UpdateContext
-from psgdsim.strategies.base import Strategy, register_strategy, strategies
+from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Steps, Updates
 from psgdsim.strategies.coded.codes.registry import register_code
 from psgdsim.strategies.coded.gradient_coding import gradient_coding
@@ -105,6 +105,5 @@ __all__ = [
     "sparse_loco",
     "sparta",
     "ssgd",
-    "strategies",
     "streaming_diloco",
 ]

@@ -22,7 +22,7 @@ from psgdsim.sim.values import Computed, Value, unwrap, wrap
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.base import TopologyPart
 
-__all__ = ["Program", "ProgramRun", "run_program", "sized", "time_program"]
+__all__ = ["run_program", "time_program"]
 
 
 Program = Callable[[Node], Coroutine[Any, Any, Any]]

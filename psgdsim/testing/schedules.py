@@ -25,7 +25,7 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.testing.watched import CancelledRunError, WatchedSimulation
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart
 
-__all__ = ["LONGEST", "MAX_STEPS", "MULTICASTS", "Draw", "RandomSchedules", "Spec", "tiny_scenario"]
+__all__ = ["RandomSchedules"]
 
 
 Spec = str | Mapping[str, Any]

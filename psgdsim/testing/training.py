@@ -12,9 +12,6 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 
-__all__ = ["APART", "run_ranks", "run_scenario", "vector_of"]
-
-
 APART: Final[dict[str, Any]] = {
     "model": {"kind": "quadratic", "dim": 4, "noise": 50.0},
     "batch_size": 1,

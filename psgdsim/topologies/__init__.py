@@ -7,19 +7,17 @@ networks are assembled in `wiring`; user-written networks are read by `network_f
 Read `base` first: it defines the interface.
 """
 
-from psgdsim.topologies.base import Link, Topology, TopologyPart, register_topology, topologies
+from psgdsim.topologies.base import Link, Topology, TopologyPart, register_topology
 from psgdsim.topologies.clos import fat_tree, leaf_spine
 from psgdsim.topologies.custom import custom
 from psgdsim.topologies.direct import full_mesh, ring, torus
 from psgdsim.topologies.dumbbell import dumbbell
-from psgdsim.topologies.placement import Hosts
 from psgdsim.topologies.shared_medium import shared_medium
 from psgdsim.topologies.star import star
 from psgdsim.topologies.tree import tree
 from psgdsim.topologies.wan import wan
 
 __all__ = [
-    "Hosts",
     "Link",
     "Topology",
     "TopologyPart",
@@ -32,7 +30,6 @@ __all__ = [
     "ring",
     "shared_medium",
     "star",
-    "topologies",
     "torus",
     "tree",
     "wan",

@@ -18,7 +18,8 @@ import psgdsim
 from psgdsim.base.errors import ProgramError, PsgdsimError, ScenarioError
 from psgdsim.base.parts.registry import RegisteredPart
 from psgdsim.cli.app import EXIT_CANNOT_WRITE
-from psgdsim.codecs import codecs, stateless
+from psgdsim.codecs import stateless
+from psgdsim.codecs.base import codecs
 from psgdsim.core.trace import Outcome, RankLog
 from psgdsim.runs import results
 from psgdsim.runs.outcome_checks import _early_end_error

@@ -16,15 +16,8 @@ from pydantic import TypeAdapter, ValidationError
 
 from psgdsim.base import rng
 from psgdsim.base.errors import DatasetError
-from psgdsim.data import (
-    datasets,
-    digits,
-    fashion_mnist,
-    mnist,
-    none,
-    synthetic_classification,
-    synthetic_linear,
-)
+from psgdsim.data import digits, fashion_mnist, mnist, none, synthetic_classification, synthetic_linear
+from psgdsim.data.base import datasets
 from psgdsim.data.reading.files import search_folders
 from psgdsim.data.splits import choose_rows
 
@@ -279,7 +272,7 @@ def test_every_data_set_explains_itself():
 
 def test_listing_and_building_data_sets_imports_no_numerics():
     code = (
-        "import sys; from psgdsim.data import datasets, partitions; "
+        "import sys; from psgdsim.data.base import datasets, partitions; "
         "needed = dict.fromkeys(['chat', 'images', 'table'], {'path': 'a'}); "
         "[part.build(**needed.get(part.name, {})) for part in datasets]; "
         "[part.parameters for part in [*datasets, *partitions]]; "

@@ -16,7 +16,7 @@ from harness.isolation import isolated
 import psgdsim
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.report.explain.advice import collect_findings
-from psgdsim.report.html import report
+from psgdsim.report.html import save_report
 from psgdsim.report.units import bytes_text
 from psgdsim.runs.results import StoredRun
 
@@ -49,7 +49,9 @@ def headings(text: str) -> list[str]:
 
 def test_a_comparison_needs_nothing_else_and_takes_names_as_text(folders, tmp_path):
     text = own(
-        report(folders / "two", folders / "one", out=tmp_path / "page.html", title="<i>mine</i>").read_text("utf-8")
+        save_report(folders / "two", folders / "one", out=tmp_path / "page.html", title="<i>mine</i>").read_text(
+            "utf-8"
+        )
     )
     assert "<h1>&lt;i&gt;mine&lt;/i&gt;</h1>" in text
     assert "&lt;b&gt;$x$&lt;/b&gt;" in text
@@ -71,7 +73,7 @@ def test_a_comparison_needs_nothing_else_and_takes_names_as_text(folders, tmp_pa
 
 
 def test_the_page_of_a_run_begins_with_its_answers(folders, tmp_path):
-    page = report(folders / "two", out=tmp_path / "page.html")
+    page = save_report(folders / "two", out=tmp_path / "page.html")
     text, result = own(page.read_text("utf-8")), psgdsim.load_run(folders / "two")
     assert f"<dd>{100 * result.summary['final']['test_accuracy']:.1f} %</dd>" in text
     assert f"<dd>{bytes_text(result.summary['bytes']['total'])}</dd>" in text
@@ -86,7 +88,7 @@ BROWSER = shutil.which("chromium") or shutil.which("google-chrome")
 
 @pytest.mark.skipif(BROWSER is None, reason="no Chromium here")
 def test_a_browser_draws_the_page_without_complaint_and_offers_no_upload(folders, tmp_path):
-    page = report(folders / "two", folders / "one", out=tmp_path / "page.html")
+    page = save_report(folders / "two", folders / "one", out=tmp_path / "page.html")
     quiet = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-sync"]
     options = [
         *quiet,

@@ -17,6 +17,7 @@ from psgdsim.errors import PsgdsimError
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.report.summary import summary_rows
 from psgdsim.scenario.building import model as model_building
+from psgdsim.strategies.base import strategies
 from psgdsim.strategies.federated.fedopt import ServerModel
 
 torch = pytest.importorskip("torch")
@@ -372,7 +373,7 @@ def test_a_strategy_reads_a_clients_samples_in_the_form_of_its_model(run):
         await psgdsim.strategies.all_reduce().worker(node, task)
 
     clients = data.from_torch(*([loader.dataset for loader in split] for split in (own.CLIENTS, own.TESTS)))
-    with psgdsim.strategies.strategies.register_temporarily("reading", lambda: psgdsim.strategies.Strategy(worker)):
+    with strategies.register_temporarily("reading", lambda: psgdsim.strategies.Strategy(worker)):
         for model in ({}, {"loss": own.entropy}):
             run(model, clients, strategy={"kind": "reading"}, max_steps=1)
             np.testing.assert_array_equal(seen[1][0], own.CLIENTS[1].dataset.tensors[0])

@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from psgdsim.sim import simulate_flows
+from psgdsim.sim.network.flows import simulate_flows
 
 PROGRAM = Path(__file__).with_name("simgrid_program.py")
 DEBIAN = Path("/usr/lib/python3/dist-packages")

@@ -12,6 +12,7 @@ from draws.drawn_jobs import STRATEGIES, by_group_clock, by_messages, job
 
 from psgdsim import collectives
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.core.collectives import VECTORS
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.group_clock.costs import pairs
@@ -185,7 +186,7 @@ def test_a_ring_of_thousands_takes_the_time_of_its_formula():
 
 def test_a_program_of_your_own_with_collectives_of_rows_and_columns_at_once():
     async def worker(node, task):
-        [vector] = await node.compute(collectives.VECTORS, (await node.compute(task.init, 0, None)).params)
+        [vector] = await node.compute(VECTORS, (await node.compute(task.init, 0, None)).params)
         first = node.rank - node.rank % 4
         row, column = range(first, first + 4), range(node.rank % 4, node.world_size, 4)
         await node.gather(

@@ -9,6 +9,7 @@ from draws.drawn_jobs import by_group_clock, by_messages, job
 
 from psgdsim import collectives
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.core.collectives import VECTORS
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import forecast
@@ -138,7 +139,7 @@ def test_recursive_doublings_that_overlap_need_single_messages():
 
 def test_columns_sum_parts_of_unequal_lengths():
     async def worker(node, task):
-        [vector] = await node.compute(collectives.VECTORS, (await node.compute(task.init, 0, None)).params)
+        [vector] = await node.compute(VECTORS, (await node.compute(task.init, 0, None)).params)
         first = node.rank - node.rank % 4
         part = await collectives.ring_reduce_scatter(node, vector, tag="row", ranks=range(first, first + 4))
         column = range(node.rank % 4, node.world_size, 4)

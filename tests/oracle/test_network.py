@@ -12,7 +12,7 @@ from ground_truth.closed_forms import mean_value_analysis
 
 from psgdsim.cli.verify.checks import compare
 from psgdsim.core.network_model import NetworkModel
-from psgdsim.sim import simulate_flows
+from psgdsim.sim.network.flows import simulate_flows
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import Link, Topology, star
 

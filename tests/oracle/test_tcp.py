@@ -11,7 +11,7 @@ import psgdsim
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.scenario import load
 from psgdsim.scenario.examples import copy_example
-from psgdsim.sim import simulate_flows
+from psgdsim.sim.network.flows import simulate_flows
 
 LINK = {"src": "a", "dst": "b", "bandwidth": "1 Gbit/s", "latency": "10 ms"}
 NETWORK = {"kind": "custom", "hosts": ["a", "b"], "links": [LINK]}

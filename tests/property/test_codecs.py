@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 from ground_truth.codec_table import QUANTIZERS, ROWS
 
-from psgdsim.codecs import Codec, cast, codecs, error_feedback, identity, stateless, top_k
+from psgdsim.codecs import Codec, cast, error_feedback, identity, stateless, top_k
+from psgdsim.codecs.base import codecs
 from psgdsim.testing import check_codec
 
 

@@ -19,8 +19,8 @@ from instruments.fair_rates import maxmin
 from instruments.link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
-from psgdsim.sim import simulate_flows
 from psgdsim.sim.network import carriers, fluid
+from psgdsim.sim.network.flows import simulate_flows
 from psgdsim.sim.network.fluid import FluidLinks
 from psgdsim.sim.network.link_stats import LinkSeries
 from psgdsim.sim.network.network import SimNetwork
@@ -306,7 +306,7 @@ def test_the_order_in_which_flows_are_named_does_not_matter_when_they_start_apar
 
 PROGRAM = """
 import hashlib, random
-from psgdsim.sim import simulate_flows
+from psgdsim.sim.network.flows import simulate_flows
 from psgdsim.topologies import star
 rnd = random.Random(1)
 pairs = [(f"host{rnd.randint(0, 4)}", f"host{rnd.randint(5, 9)}") for _ in range(300)]

@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 
 from psgdsim.base import rng
 from psgdsim.base.arrays.per_rank import PerRank
-from psgdsim.data import SampleOrder, split_rows
+from psgdsim.data import SampleOrder
+from psgdsim.data.blocks.order import split_rows
 
 LENGTHS = st.integers(1, 12) | st.sampled_from([85, 128, 129, 256, 257])
 """Shards of which one draw holds many passes, three, two or one."""

@@ -24,7 +24,7 @@ from psgdsim.core import run_checkpoints
 from psgdsim.core.privacy import PrivacyAccountant
 from psgdsim.errors import PsgdsimError
 from psgdsim.real import last_steps
-from psgdsim.report import plots
+from psgdsim.report import plot_accuracy
 from psgdsim.runs.restarts import last_checkpoint
 
 pytestmark = pytest.mark.real
@@ -141,7 +141,7 @@ def test_public_test_samples_are_scored_and_all_tools_read_the_run(capsys):
     final = psgdsim.run(study, mode="real", out="run").summary["final"]
     assert (final["train_loss"], final["test_loss"] > 0) == (None, True)
     with pytest.raises(PsgdsimError, match="records no bytes"):
-        plots.plot_accuracy({"run": psgdsim.load_run("run")}, x="bytes")
+        plot_accuracy({"run": psgdsim.load_run("run")}, x="bytes")
     psgdsim.run(study, out="sim")
     readers = ["report run", "report run sim", "compare run sim", "plot run", "plot run --x epsilon", "status run"]
     refused = ["explain run", "plot run --x bytes", "plot run --kind breakdown", "compare run sim --target 0.3"]

@@ -16,7 +16,7 @@ def _completion_times(
     hosts: str, links: Sequence[dict[str, Any]], flows: Sequence[Flow], tcp: Any = "none"
 ) -> list[float]:
     """Return the completion times of flows in a network whose hosts have one-letter names."""
-    from psgdsim.sim import simulate_flows
+    from psgdsim.sim.network.flows import simulate_flows
 
     network = {"kind": "custom", "hosts": list(hosts), "links": list(links)}
     return [float(end) for end in simulate_flows(network, flows, tcp)]

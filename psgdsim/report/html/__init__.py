@@ -6,5 +6,3 @@ Read `page` first.
 """
 
 from psgdsim.report.html.page import save_report as save_report
-
-report = save_report  # its name in released versions

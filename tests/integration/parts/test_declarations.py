@@ -12,6 +12,7 @@ import psgdsim
 from psgdsim import codecs
 from psgdsim.base.parts.registry import REQUIRED
 from psgdsim.codecs import Codec, CodecFacts, register_codec
+from psgdsim.codecs.base import codecs as codec_registry
 from psgdsim.core.compute_times.base import ComputeTime, register_compute_time, resolved_before_run
 from psgdsim.data import Partition, register_partition
 from psgdsim.errors import ScenarioError
@@ -109,11 +110,11 @@ def test_built_in_codecs_declare_only_what_they_add_themselves():
     inner = {"kind": "error_feedback", "codec": {"kind": "power_sgd"}}
     given = {"codec": inner, "codecs": [inner], "layers": {"default": inner}}
     found = {}
-    for part in codecs.codecs:
+    for part in codec_registry:
         if part.is_built_in:
             keys = {each.name: given[each.name] for each in part.parameters if each.name in given}
             keys |= {each.name: 1 for each in part.parameters if each.default is REQUIRED and each.name not in given}
-            found[part.name] = declared_facts(read_spec(codecs.codecs, {"kind": part.name, **keys}))
+            found[part.name] = declared_facts(read_spec(codec_registry, {"kind": part.name, **keys}))
     assert {kind: facts for kind, facts in found.items() if facts != CodecFacts()} == {
         **dict.fromkeys(["error_feedback", "momentum_correction", "dgc", "fetch_sgd"], CodecFacts(has_feedback=True)),
         **dict.fromkeys(["identity", "cast", "layers"], CodecFacts(suits_state=True)),
@@ -162,7 +163,7 @@ def test_a_run_says_if_scale_rank_finds_no_rank(tiny, tmp_path):
 
 
 def test_a_rank_that_is_no_parameter_stays():
-    spec = read_spec(codecs.codecs, {"kind": "declared_fixed_rank"})
+    spec = read_spec(codec_registry, {"kind": "declared_fixed_rank"})
     assert scale_ranks(spec, 10) == spec
 
 

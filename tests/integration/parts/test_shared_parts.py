@@ -11,9 +11,10 @@ import pytest
 
 import psgdsim
 from psgdsim.base.xla.jit import cached_jit, compile_clock, enable_jit_cache
-from psgdsim.codecs import codecs, register_codec, stateless, top_k
+from psgdsim.codecs import register_codec, stateless, top_k
+from psgdsim.codecs.base import codecs
 from psgdsim.core.optimizers import optimizers
-from psgdsim.models import models
+from psgdsim.models.base import models
 from psgdsim.scenario.spec import read_spec
 
 FACTOR = 2.0

@@ -10,6 +10,7 @@ from builders.scenarios import sized_scenario, star
 
 from psgdsim import collectives
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
+from psgdsim.core.collectives import ADD, CUT, JOIN, RAVEL, SPLIT
 from psgdsim.core.node import Kernel
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -35,7 +36,7 @@ def program(extra):
                 ids = blocks.ids(step, node.rank)
                 return (await node.compute(task.gradients, [state.params] * num, [ids] * num))[1][0]
 
-            await extra(node, await node.compute(collectives.RAVEL, await gradient()), gradient, step)
+            await extra(node, await node.compute(RAVEL, await gradient()), gradient, step)
             if not await node.checkpoint(step, [state.params], state):
                 return
 
@@ -70,7 +71,7 @@ async def one_rank_sleeps(node, vector, gradient, step):
 
 
 async def rows_differ_in_payload(node, vector, gradient, step):
-    part, _ = await node.compute(collectives.SPLIT, vector, 10 if node.rank < 8 else 500)
+    part, _ = await node.compute(SPLIT, vector, 10 if node.rank < 8 else 500)
     await collectives.ring_all_reduce(node, part, tag=f"{step}", ranks=row_of(node))
 
 
@@ -184,14 +185,14 @@ def test_the_marks_change_no_result_whatever_a_program_calls(extra, changes, mon
 
 async def sums_in_a_grid(node, vector, gradient, step):
     row = row_of(node)
-    own = (await node.compute(collectives.CUT, vector, 8))[node.rank % 8]
+    own = (await node.compute(CUT, vector, 8))[node.rank % 8]
     part = await collectives.ring_reduce_scatter(node, vector, tag=f"in {step}", ranks=row)
-    await node.compute(collectives.ADD, own, part)
+    await node.compute(ADD, own, part)
     part = await collectives.ring_all_reduce(node, part, tag=f"x {step}", ranks=range(node.rank % 8, 40, 8))
     parts = await collectives.ring_all_gather(node, part, tag=f"out {step}", ranks=row)
-    total = await node.compute(collectives.JOIN, parts)
+    total = await node.compute(JOIN, parts)
     shared = await collectives.broadcast(node, total if node.rank == row[0] else None, tag=f"b {step}", ranks=row)
-    await node.compute(collectives.ADD, shared, vector)
+    await node.compute(ADD, shared, vector)
 
 
 async def ticks_in_the_background(node, vector, gradient, step):

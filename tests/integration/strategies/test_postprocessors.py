@@ -15,7 +15,8 @@ import psgdsim
 from psgdsim.errors import CodecError, ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.strategies import Postprocessor, Strategy, UpdateContext, all_reduce, elastic, postprocessed, strategies
+from psgdsim.strategies import Postprocessor, Strategy, UpdateContext, all_reduce, elastic, postprocessed
+from psgdsim.strategies.base import strategies
 
 HOOKS = {
     "halve": lambda update, _: jax.tree.map(lambda leaf: leaf / 2, update),

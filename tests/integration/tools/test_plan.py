@@ -10,7 +10,7 @@ import pytest
 from builders.scenarios import star
 
 import psgdsim
-from psgdsim.report.html import report
+from psgdsim.report.html import save_report
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.sweeps import load_sweep
 
@@ -55,7 +55,7 @@ def test_the_winner_takes_the_time_that_the_plan_says_and_the_plan_resumes(timed
             method for method in found.methods(index) if method in (*found.rivals(index), *found.undecided(index))
         ]
     assert not any("repeat the" in remark for remark in compared.remarks)
-    assert "answer: 100 kbit/s" in report(found.folder, out=tmp_path / "plan.html").read_text()
+    assert "answer: 100 kbit/s" in save_report(found.folder, out=tmp_path / "plan.html").read_text()
 
     assert plot(found.folder).get_xlabel().startswith("bandwidth")
 
@@ -104,7 +104,7 @@ def test_compare_and_report_rank_by_bytes_if_the_plan_does(tiny, tmp_path):
     sent = {row.settings["method"]: 1e6 * row.measures[compared.by].mean for row in compared.rows}
     assert [*sent] == [*found.points[0]]
     assert [*sent.values()] == pytest.approx([each.nbytes[0] for each in found.points[0].values()])
-    assert "the best first by bytes to" in report(found.folder, out=tmp_path / "plan.html").read_text()
+    assert "the best first by bytes to" in save_report(found.folder, out=tmp_path / "plan.html").read_text()
     assert "arrives at the first evaluation" in str(found)
 
 

@@ -13,7 +13,7 @@ from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim.base.output.terminal import TextLayout
-from psgdsim.report.html import report
+from psgdsim.report.html import save_report
 from psgdsim.report.html.answers import comparison_headline
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.sweeps.table import SweepRecord, summary_row
@@ -62,7 +62,7 @@ def test_unlike_scenarios_are_listed_by_name(runs: list[StoredRun], tmp_path: Pa
     assert note == "the runs also differ in topology, network, max_steps; compare(...).to_pandas() shows how"
     assert [*found.rows[0].settings] == ["topology", "network.tcp", "max_steps"]
     assert psgdsim.compare(runs, other).text(TextLayout(100)).split()[:3] == ["scenario", "strategy", "runs"]
-    assert "The best result is that of job" in report(runs[0], other, out=tmp_path / "report.html").read_text()
+    assert "The best result is that of job" in save_report(runs[0], other, out=tmp_path / "report.html").read_text()
     assert [label.get_text() for label in psgdsim.plot(runs[0], other).get_yticklabels()] == ["job", "far"]
 
 

@@ -22,14 +22,9 @@ from psgdsim.scenario.catalogue import ParameterRow, catalogue_rows, key_rows
 SUBMODULES = (
     *psgdsim._MODULES,
     "errors",
-    "fidelity.pairs",
-    "fidelity.suite",
     "real.launch",
-    "report.plots",
-    "sim",
     "testing.programs",
     "testing.schedules",
-    "testing.training",
 )
 
 

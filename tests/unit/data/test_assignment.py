@@ -9,8 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from psgdsim.data import Assignment, assign
-from psgdsim.data.blocks.assignment import MAX_BLOCKS, cyclic, duplicate, subsets
+from psgdsim.data.blocks.assignment import MAX_BLOCKS, Assignment, assign, cyclic, duplicate, subsets
 
 
 def test_subsets_are_all_r_subsets_in_lexicographic_order():

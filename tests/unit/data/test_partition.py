@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 from pydantic import TypeAdapter, ValidationError
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.data import dirichlet, iid, label_shards, partitions
+from psgdsim.data import dirichlet, iid, label_shards
+from psgdsim.data.base import partitions
 from psgdsim.data.blocks.partition import dirichlet_per_class, power_law, repeated
 
 PARTITIONS = {

@@ -16,7 +16,8 @@ from psgdsim.base.arrays import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.core.evaluation import Evaluator
 from psgdsim.data.synthetic import none
-from psgdsim.models import cnn, linear_regression, mlp, models, quadratic, resnet, softmax_regression
+from psgdsim.models import cnn, linear_regression, mlp, quadratic, resnet, softmax_regression
+from psgdsim.models.base import models
 
 KEY = jax.random.key(3)
 CLASSIFIERS = {
@@ -355,7 +356,7 @@ def test_every_model_explains_itself():
 
 def test_listing_and_building_models_imports_no_numerics():
     code = (
-        "import sys; from psgdsim.models import models; "
+        "import sys; from psgdsim.models.base import models; "
         "[part.build(**{'name': 'a/b'} if part.name == 'hugging_face' else {}) for part in models]; "
         "[part.parameters for part in models]; "
         "print(sorted({'numpy', 'jax', 'torch', 'transformers', 'peft'} & set(sys.modules)))"

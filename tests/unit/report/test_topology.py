@@ -13,7 +13,6 @@ from psgdsim.report.plots.network_layout import drawn_cables, node_positions
 from psgdsim.report.plots.topology import format_link, plot_topology, route_rows
 from psgdsim.scenario import dump, from_dict
 from psgdsim.topologies import (
-    Hosts,
     custom,
     dumbbell,
     fat_tree,
@@ -26,6 +25,7 @@ from psgdsim.topologies import (
     tree,
     wan,
 )
+from psgdsim.topologies.placement import Hosts
 
 FAR = [[0.0, 0.1, 0.2], [0.1, 0.0, 0.3], [0.2, 0.4, 0.0]]
 PARALLEL = tuple(

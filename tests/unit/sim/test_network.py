@@ -10,8 +10,8 @@ from instruments.link_usage import LinkUsage, link_usage
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.network_model import NetworkModel
-from psgdsim.sim import simulate_flows
 from psgdsim.sim.network.flow_table import Flow
+from psgdsim.sim.network.flows import simulate_flows
 from psgdsim.sim.network.fluid import FluidLinks
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.paths import plain_path

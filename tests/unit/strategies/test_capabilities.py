@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from psgdsim.models import Model
-from psgdsim.strategies import Steps, Strategy, strategies
+from psgdsim.strategies import Steps, Strategy
+from psgdsim.strategies.base import strategies
 
 
 def test_the_functions_may_be_given_by_position() -> None:

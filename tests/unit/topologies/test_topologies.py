@@ -15,19 +15,8 @@ import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import dump, from_dict, loads
 from psgdsim.scenario.experiment import placed_topology
-from psgdsim.topologies import (
-    Hosts,
-    dumbbell,
-    fat_tree,
-    full_mesh,
-    leaf_spine,
-    ring,
-    shared_medium,
-    star,
-    torus,
-    tree,
-    wan,
-)
+from psgdsim.topologies import dumbbell, fat_tree, full_mesh, leaf_spine, ring, shared_medium, star, torus, tree, wan
+from psgdsim.topologies.placement import Hosts
 from psgdsim.topologies.wiring import pick_ecmp_route
 
 ROOT = Path(__file__).parents[3]

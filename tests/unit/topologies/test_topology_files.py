@@ -16,7 +16,7 @@ from builders.scenarios import small_scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import dump, from_dict, load, loads
 from psgdsim.scenario.experiment import build
-from psgdsim.sim import simulate_flows
+from psgdsim.sim.network.flows import simulate_flows
 from psgdsim.topologies import custom
 
 
