@@ -6,120 +6,87 @@ import json
 import os
 import subprocess
 import sys
-from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from gate import combinations, durations, plugin, results
+from gate import combinations, durations, plugin, results, schedule
 from gate.durations import Durations, digests_in, source_digest
-from gate.packages import BY_FOLDER, packages_of
-from gate.selection import QUICK_SECONDS, Candidate, choose, quick_limit
+from gate.measurements import Measurement, Run, Tree
+from gate.selection import BREADTH, CHANGED, COVERING, NEAR, REQUIRED, Candidate, choose, in_fair_shares, quick_limit
+from gate.sources import definitions_in
 
 TESTS = [
-    Candidate("a.py::quick[1]", 0.01, is_quick=True),
+    Candidate("a.py::quick[1]", 0.01, is_quick=True, is_changed=True),
     Candidate("a.py::quick[2]", 1.0),
     *(Candidate(f"a.py::table[{row}]", seconds) for row, seconds in enumerate([1.0, 1.0, 9.0])),
-    *(Candidate(f"b.py::twin[{row}]", 2.0, is_real=True) for row in range(3)),
-    Candidate("b.py::edited", 3.0, is_real=True, is_changed=True),
-    Candidate("c.py::slurm", 4.0, is_real=True),
+    *(Candidate(f"b.py::twin[{row}]", 2.0) for row in range(3)),
+    Candidate("b.py::edited", 3.0, is_changed=True),
+    Candidate("c.py::slurm", 4.0),
+    Candidate("d.py::laws[123]", 4.0, is_changed=True, is_drawn=True),
 ]
 SEEDS = [str(seed) for seed in range(40)]
 
 
-def test_without_a_slice_only_the_required_tests_are_chosen():
-    found = {tuple(sorted(choose(TESTS, ["b.py::twin[2]", "c.py"], seed, 0).items())) for seed in SEEDS}
-    required = [("b.py::edited", "new or changed"), ("b.py::twin[2]", "always"), ("c.py::slurm", "always")]
-    assert found == {((f"a.py::table[{row}]", "one row per function"), *required) for row in (0, 1)}
+def test_the_required_tests_come_first_then_those_of_the_change_then_all_others():
+    covering = [{"a.py::table[2]": 1.0, "a.py::quick[1]": 1.0, "gone.py::test": 1.0, "b.py::edited": 1.0}]
+    order = list(choose(TESTS, ["c.py", "b.py"], "0", covering, near=["b.py::twin[1]", "a.py::table[2]"]).items())
+    assert order[:5] == [
+        ("b.py::edited", CHANGED),
+        ("d.py::laws[123]", "drawn"),
+        ("c.py::slurm", "always"),
+        ("a.py::table[2]", COVERING),
+        ("b.py::twin[1]", NEAR),
+    ]
+    assert [reason for _, reason in order[5:]] == [BREADTH] * 5
 
 
-def test_the_other_tests_take_turns_within_their_share():
-    seconds = {test.id: test.seconds for test in TESTS if not test.is_quick}
-    choices = [choose(TESTS, [], seed, 0.5) for seed in SEEDS]
-    assert max(sum(map(seconds.get, chosen)) for chosen in choices) == 4 + 10  # required, and half of 21
-    assert set().union(*choices) == seconds.keys()
-    assert choose(TESTS[::-1], [], SEEDS[0], 0.5) == choices[0]
+def test_every_changed_row_is_required_however_long_they_take():
+    tests = [Candidate(f"a.py::table[{row}]", 100.0, is_changed=True) for row in range(500)]
+    reasons = choose(tests, [], "0")
+    assert len(reasons) == 500
+    assert set(reasons.values()) <= set(REQUIRED)
+    assert set(schedule.rounds(reasons, dict.fromkeys(reasons, 100.0)).values()) == {0}
 
 
-def test_long_functions_take_turns_within_the_budget():
-    tests = [Candidate("a.py::cheap", 1.0), *(Candidate(f"a.py::long{i}", 4.0) for i in range(3))]
-    choices = [choose(tests, [], seed, budget=10.0) for seed in SEEDS]
-    assert {(len(chosen), "a.py::cheap" in chosen) for chosen in choices} == {(3, True)}
-    assert set().union(*choices) == {test.id for test in tests}
-    assert choose(tests, [], "0", budget=1.0) == {"a.py::cheap": "one row per function"}
+def test_a_listed_function_gives_each_of_its_short_rows_a_turn():
+    found = {test for seed in SEEDS for test, why in choose(TESTS, ["a.py::table"], seed).items() if why == "always"}
+    assert found == {"a.py::table[0]", "a.py::table[1]"}
 
 
-def functions(name, number, seconds, **kinds):
-    return [Candidate(f"a.py::{name}{i}", seconds, **kinds) for i in range(number)]
+def test_breadth_prefers_cheap_tests_and_gives_long_ones_a_turn():
+    tests = [Candidate("a.py::cheap", 1.0), Candidate("b.py::long", 10.0)]
+    firsts = [next(iter(choose(tests, [], seed))) for seed in SEEDS]
+    assert 0 < firsts.count("b.py::long") < len(SEEDS) / 3
+    assert list(choose(TESTS[::-1], [], "0")) == list(choose(TESTS, [], "0"))
 
 
-def seconds_by_reason(tests, seed, budget, always=()):
-    chosen = choose(tests, always, seed, budget=budget)
-    seconds = Counter()
-    for test in tests:
-        if test.id in chosen:
-            seconds[chosen[test.id]] += test.seconds
-    return seconds
+def test_changed_functions_get_equal_time():
+    seconds = {f"cheap{i}.py::test": 0.8 for i in range(50)} | {f"long{i}.py::test": 9.8 for i in range(50)}
+    covering = [{test: 1.0 for test in seconds if test.startswith(kind)} for kind in ("cheap", "long")]
+    first = list(in_fair_shares(covering, seconds))[:22]
+    assert sum(test.startswith("long") for test in first) == 2
 
 
-def test_only_listed_tests_exceed_the_budget():
-    tests = [*functions("edited", 500, 1.0, is_changed=True, is_of_changed_package=True), *functions("named", 1, 9.0)]
-    assert seconds_by_reason(tests, "0", 100.0, ["a.py::named0"]) == {"always": 9, "new or changed": 91}
-    assert seconds_by_reason(tests, "0", 5.0, ["a.py::named0"]) == {"always": 9}
+@pytest.mark.parametrize(
+    ("tests", "expected"),
+    [
+        ({"a::x": (5.0, 1.0), "b::x": (1.0, 1.0)}, ["b::x", "a::x"]),
+        ({"a::x": (1.0, 1.0), "b::x": (2.0, 3.0)}, ["b::x", "a::x"]),
+        ({"a::x[1]": (1.0, 1.0), "a::x[2]": (1.0, 1.0), "a::y": (1.1, 1.0)}, ["a::x[1]", "a::y", "a::x[2]"]),
+        ({"a::x": (1.0, 1.0), "a::y": (1.0, 1.0), "b::x": (1.1, 1.0)}, ["a::x", "b::x", "a::y"]),
+    ],
+    ids=["cheap", "specific", "another function", "another file"],
+)
+def test_which_tests_of_a_function_come_first(tests, expected):
+    seconds = {test: each for test, (each, _) in tests.items()}
+    assert list(in_fair_shares([{test: affinity for test, (_, affinity) in tests.items()}], seconds)) == expected
 
 
-def test_each_changed_function_and_the_cheap_ones_come_before_further_changed_rows():
-    table = [Candidate(f"a.py::table[{row}]", 2.0, is_changed=True) for row in range(50)]
-    tests = [*table, *functions("edited", 1, 4.0, is_changed=True), *functions("cheap", 4, 1.0)]
-    for seed in SEEDS:
-        assert "a.py::edited0" in choose(tests, [], seed, budget=20.0)
-        assert seconds_by_reason(tests, seed, 20.0) == {"new or changed": 16, "one row per function": 4}
-
-
-def test_a_changed_package_gets_most_of_the_budget_and_leaves_some_to_the_others():
-    table = [Candidate(f"a.py::table[{row}]", 2.0, is_of_changed_package=True) for row in range(50)]
-    twin = functions("twin", 1, 4.0, is_real=True, is_of_changed_package=True)
-    tests = [*table, *twin, *functions("other", 50, 2.0)]
-    for seed in SEEDS:
-        assert choose(tests, [], seed, budget=40.0)["a.py::twin0"] == "of a changed package"
-        assert seconds_by_reason(tests, seed, 40.0) == {"of a changed package": 30, "one row per function": 10}
-
-
-def test_real_tests_get_at_most_half_of_the_budget():
-    tests = [*functions("twin", 50, 2.0, is_real=True, is_changed=True), *functions("other", 50, 2.0)]
-    assert seconds_by_reason(tests, "0", 40.0) == {"new or changed": 20, "one row per function": 20}
-
-
-def test_quick_tests_beyond_their_own_budget_shorten_the_slow_ones():
-    tests = [*functions("new", int(QUICK_SECONDS) + 30, 1.0, is_quick=True), *functions("other", 50, 2.0)]
-    assert seconds_by_reason(tests, "0", 40.0) == {"one row per function": 10}
-
-
-def test_a_file_is_about_the_packages_of_its_folder_and_of_its_imports():
-    source = "import psgdsim.data\ndef test():\n    from psgdsim.codecs.base import Codec  # psgdsim.real"
-    assert packages_of("tests/unit/core/test_a.py", source) == {"core", "data", "codecs"}
-    assert "sim" in packages_of("tests/integration/simulator/test_a.py", "")
-
-
-def test_the_table_of_folders_names_folders_and_packages_that_exist():
-    folders = {file.parent.name for file in durations.ROOT.glob("tests/**/test_*.py")}
-    assert BY_FOLDER.keys() <= folders
-    assert {f"psgdsim/{name}" for names in BY_FOLDER.values() for name in names} <= durations.package_digests().keys()
-
-
-def test_a_package_changes_with_any_of_its_modules(tmp_path, monkeypatch):
-    def write(path, text=""):
-        (tmp_path / "psgdsim" / path).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / "psgdsim" / path).write_text(text)
-
-    monkeypatch.setattr(durations, "ROOT", tmp_path)
-    for path in ("sim/__init__.py", "sim/ranks/node.py", "real/__init__.py"):
-        write(path)
-    record = Durations.measured({}, [], "", "")
-    assert record.changed_packages() == set()
-    write("sim/ranks/node.py", "edited = True")
-    write("new/__init__.py")
-    assert record.changed_packages() == {"sim", "new"}
-    assert Durations(inputs={"README.md": "0"}).changed_packages() == set()
+def test_optional_tests_form_rounds_in_their_order():
+    reasons = {"a": "always", "b": COVERING, "c": COVERING, "d": BREADTH}
+    seconds = dict.fromkeys(reasons, 0.6 * schedule.ROUND_SECONDS)
+    assert schedule.rounds(reasons, seconds) == {"a": 0, "b": 1, "c": 1, "d": 2}
 
 
 def test_a_test_that_has_moved_keeps_its_record():
@@ -141,11 +108,11 @@ def test_too_many_new_tests_are_slow(monkeypatch, request):
     assert [item.name for item in items if item.get_closest_marker("slow")] == ["c"]
 
 
-def test_the_summary_counts_the_changed_tests_that_did_not_fit(tmp_path, capsys):
-    tests = {"a.py::a": {"seconds": 2, "reason": "always", "num_left_out": 12}}
+def test_the_summary_counts_the_tests_that_had_no_time(tmp_path, capsys):
+    tests = {name: {"seconds": 2, "reason": COVERING, "outcome": name} for name in ("passed", "postponed")}
     (tmp_path / "slow.json").write_text(json.dumps({"tests": tests}))
     results.summary(tmp_path)
-    assert "NOT RUN: 12 new or changed tests" in capsys.readouterr().out
+    assert "slow tests, executes changed code: 1 of 2 in 2 s" in capsys.readouterr().out
 
 
 def test_each_tree_gets_its_own_combinations():
@@ -164,8 +131,9 @@ def test_the_id_of_a_combination_repeats_it():
 
 CHOOSING = """
 from gate.selection import Candidate, choose
-tests = [Candidate(f"a.py::cheap{i}", i / 100) for i in range(1, 100)]  # 49.5 s, up to rounding
-print(choose([*tests, Candidate("a.py::last", 1.5)], [], "0", budget=51.0))
+tests = [Candidate(f"{i % 7}.py::equal{i}", 1.0) for i in range(99)]
+ids = [test.id for test in tests]
+print(choose(tests, [], "0", [dict.fromkeys(set(ids[:30]), 1.0), dict.fromkeys(set(ids[20:40]), 1.0)], set(ids[:60])))
 """
 
 
@@ -177,12 +145,12 @@ def test_every_process_chooses_alike():
         return subprocess.check_output([sys.executable, "-c", CHOOSING], env=variables, text=True, timeout=60)
 
     (only,) = set(map(choice, "1234"))
-    assert only.count("a.py::cheap") == 99  # rounding decides whether the last one fits
+    assert only.count("::equal") == 99
 
 
 def test_a_listed_name_must_match_a_test():
     with pytest.raises(LookupError, match=r"no test is called b\.py::twi$"):
-        choose(TESTS, ["b.py::twi"], "0", 0)
+        choose(TESTS, ["b.py::twi"], "0")
 
 
 def test_quick_tests_are_the_shortest_that_fit():
@@ -217,28 +185,84 @@ def test_a_test_changes_with_what_it_uses_in_its_file(old, new, changed):
     assert [name for name in "ab" if before[f"test_{name}"] != after[f"test_{name}"]] == [changed]
 
 
+OLD, NEW = (f"tests/unit/test_gate.py::{name}" for name in ("test_a_listed_name_must_match_a_test", "report"))
+
+
+def run_of(seconds, machine="", source="def f(): return 1", collected=(), **outcomes):
+    """Return a run of the present tree; `failed=` and `skipped=` name a test with that outcome."""
+    by_test = {test: outcome for outcome, test in outcomes.items()}
+    tests = {
+        test: Measurement(source_digest(durations.split(test)[0]), by_test.get(test, "passed"), each)
+        for test, each in seconds.items()
+    }
+    tree = Tree("", machine, {}, tuple(definitions_in("a.py", source)))
+    return Run(tree, tests, frozenset([*tests, *collected]))
+
+
+def in_the_next_change(record):
+    return replace(record, latest_code="of an earlier tree")
+
+
 def test_a_record_knows_new_rows_and_faulty_tests(tmp_path):
-    one, other = (f"tests/unit/test_gate.py::{name}" for name in ("test_a_listed_name_must_match_a_test", "report"))
-    Durations.measured({f"{one}[a]": 1.04, f"{one}[b]": 3.0, other: 0.5}, [other], "", "").write(tmp_path / "file")
+    Durations().renewed(run_of({f"{OLD}[a]": 1.04, f"{OLD}[b]": 3.0, NEW: 0.5}, failed=NEW)).write(tmp_path / "file")
     found = Durations.read(tmp_path / "file")
-    assert found.tests[one] == [source_digest(one), {"a": 1.0, "b": 3.0}]
-    assert [found.is_changed(test) for test in (f"{one}[a]", f"{one}[c]", other)] == [False, True, True]
-    assert [found.seconds(test) for test in (f"{one}[c]", other, "new.py::test")] == [2.0, 0.5, None]
-    assert found.changed_inputs() == set()
+    assert found.tests[OLD] == [source_digest(OLD), {"a": 1.0, "b": 3.0}]
+    assert [found.is_changed(test) for test in (f"{OLD}[a]", f"{OLD}[c]", NEW)] == [False, True, True]
+    assert [found.seconds(test) for test in (f"{OLD}[c]", NEW, "new.py::test")] == [2.0, 0.5, None]
 
 
 def test_a_new_test_from_a_faster_machine_is_added_in_the_seconds_of_the_record():
-    old, new = (f"tests/unit/test_gate.py::{name}" for name in ("test_a_listed_name_must_match_a_test", "report"))
-    record = Durations.measured({old: 6.0}, [], "", "slow").extended({old: 2.0, new: 0.5})
-    assert (record.seconds(old), record.seconds(new), record.machine) == (6.0, 1.5, "slow")
-    assert not record.is_changed(new)
+    record = Durations().renewed(run_of({OLD: 6.0}, "slow")).extended(run_of({OLD: 2.0, NEW: 0.5}, "fast"))
+    assert (record.seconds(OLD), record.seconds(NEW), record.machine) == (6.0, 1.5, "slow")
 
 
 @pytest.mark.parametrize(("seconds", "expected"), [(2.0, (1.5, "first")), (12.0, (0.5, "second"))])
 def test_a_new_record_has_the_seconds_of_the_slower_machine(seconds, expected):
-    old, new = (f"tests/unit/test_gate.py::{name}" for name in ("test_a_listed_name_must_match_a_test", "report"))
-    record = Durations.measured({old: 6.0}, [], "", "first").renewed({old: seconds, new: 0.5}, [], "", "second")
-    assert (record.seconds(new), record.machine) == expected
+    record = Durations().renewed(run_of({OLD: 6.0}, "first")).renewed(run_of({OLD: seconds, NEW: 0.5}, "second"))
+    assert (record.seconds(NEW), record.machine) == expected
+
+
+def test_an_interrupted_run_keeps_the_tests_that_it_has_not_reached():
+    rows = [f"{OLD}[{row}]" for row in ("run", "not reached", "gone")]
+    record = Durations().renewed(run_of(dict.fromkeys([*rows, NEW, "deleted.py::test"], 1.0)))
+    renewed = record.renewed(run_of({rows[0]: 2.0}, collected=rows[:2]))
+    assert renewed.all_seconds() == {rows[0]: 2.0, rows[1]: 1.0, NEW: 1.0}
+
+
+def test_what_a_gate_has_accepted_counts_as_changed_until_the_code_changes_again():
+    run = run_of({OLD: 1.0, NEW: 1.0}, source="def f(): return 2\ndef g(): return 1")
+    before = Durations().renewed(run_of({OLD: 1.0}, source="def f(): return 1\ndef g(): return 1"))
+    after = before.accepted(run)
+
+    def changes(record):
+        definitions = [each.name for each in record.changed_definitions(run.tree.definitions)]
+        return [*definitions, *filter(record.is_changed, [OLD, NEW])]
+
+    assert changes(before) == changes(after) == ["f", NEW]
+    assert after.accepted(run) == after
+    assert changes(in_the_next_change(after)) == []
+
+
+def test_extending_the_record_takes_nothing_out_of_this_gate():
+    run = run_of({NEW: 1.0}, source="def f(): return 2")
+    record = Durations().renewed(run_of({OLD: 1.0})).extended(run)
+    assert record.is_changed(NEW)
+    assert in_the_next_change(record).changed_definitions(run.tree.definitions) == list(run.tree.definitions)
+
+
+@pytest.mark.parametrize(("outcome", "expected"), [("skipped", [False, True, True]), ("failed", [True, True, True])])
+def test_only_rows_that_have_passed_are_entered(outcome, expected):
+    rows = [f"{NEW}[{row}]" for row in ("passed", "other", "not run")]
+    before = Durations(tests={NEW: ("edited since", {"passed": 1.0, "other": 1.0, "not run": 1.0})})
+    record = in_the_next_change(before.extended(run_of(dict.fromkeys(rows[:2], 1.0), **{outcome: rows[1]})))
+    assert [record.is_changed(row) for row in rows] == expected
+
+
+def test_a_few_tests_do_not_renew_the_record(monkeypatch, capsys):
+    monkeypatch.setattr(results, "read_run", lambda folder: run_of({OLD: 1.0}))
+    monkeypatch.setattr(Durations, "read", lambda: Durations(tests={NEW: ("", dict.fromkeys("abc", 1.0))}))
+    assert results.renew("folder") == 1
+    assert "only 1 of its 3 tests have run" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(("table", "is_changed"), [("tool.importlinter", False), ("project", True)])

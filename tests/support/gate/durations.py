@@ -1,10 +1,9 @@
-"""`tests/durations.json`: how long each test took in the last `.ci/run all`, and digests of what has been tested."""
+"""`tests/durations.json`: how long each test takes, and digests of the tests and code that have passed the gate."""
 
 from __future__ import annotations
 
 import ast
 import functools
-import hashlib
 import json
 import re
 import tomllib
@@ -13,13 +12,19 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from gate.measurements import Measurement, Run
+from gate.sources import PACKAGE, Definition, digest_of, digests_by_file
+
 ROOT = Path(__file__).parents[3]
 FILE = ROOT / "tests" / "durations.json"
 INPUTS = ("pyproject.toml", "README.md", "docs/**/*.md", "notebooks/*.ipynb", "scenarios/**/*.yaml")
 """A test counts as changed if one of these files has changed and its path is among the test's parameters."""
 
 LINTERS = ("ruff", "mypy", "importlinter")
-SOURCES = "psgdsim/"
+FAULTY = "faulty"
+"""Stands for the digest of a test function that has failed, so that it counts as changed."""
+
+Rows = dict[str, float]
 
 
 @dataclass(frozen=True)
@@ -27,63 +32,39 @@ class Durations:
     """The content of the file.
 
     Attributes:
-        date: of the run, in ISO format.
-        machine: its CPU and number of cores.
-        inputs: the digest of each of `INPUTS` and of each package's sources, by path.
+        date: of the last run of all tests, in ISO format.
+        machine: the CPU and number of cores whose seconds these are.
+        inputs: the digest of each of `INPUTS`, by path.
+        sources: the digests of the package's definitions, by file.
+        latest_code: the `code_digest` of the tree whose changes were entered last.
+        latest: the tests, definitions and inputs that were entered for that tree. They count as changed until the code
+            changes again, so that a clone of the commit gets the gate that its author had.
         tests: by test function, the digest of its source and the duration of each row [s].
     """
 
     date: str = ""
     machine: str = ""
     inputs: dict[str, str] = field(default_factory=dict)
-    tests: dict[str, tuple[str, dict[str, float]]] = field(default_factory=dict)
+    sources: dict[str, str] = field(default_factory=dict)
+    latest_code: str = ""
+    latest: list[str] = field(default_factory=list)
+    tests: dict[str, tuple[str, Rows]] = field(default_factory=dict)
 
     @classmethod
     def read(cls, file: Path = FILE) -> Durations:
         return cls(**json.loads(file.read_bytes())) if file.exists() else cls()
 
-    @classmethod
-    def measured(cls, seconds: Mapping[str, float], faulty: Iterable[str], date: str, machine: str) -> Durations:
-        """Return the record of a run of the present tree; the functions of faulty tests will count as changed."""
-        unproven = {split(test)[0] for test in faulty}
-        tests: dict[str, tuple[str, dict[str, float]]] = {}
-        for test in sorted(seconds):
-            function, row = split(test)
-            digest = "faulty" if function in unproven else source_digest(function)
-            tests.setdefault(function, (digest, {}))[1][row] = float(f"{round(seconds[test], 3):.2g}")
-        return cls(date, machine, input_digests() | package_digests(), tests)
-
-    def extended(self, seconds: Mapping[str, float]) -> Durations:
-        """Return the record with the new and changed functions of a run, in the seconds of the recorded machine."""
-        changed = {split(test)[0] for test in seconds if self.is_changed(test)}
-        factor = self._slowdown(seconds)
-        scaled = {test: factor * seconds[test] for test in seconds if split(test)[0] in changed}
-        tests = self.tests | self.measured(scaled, (), self.date, self.machine).tests
-        return replace(self, tests=tests)
-
-    def renewed(self, seconds: Mapping[str, float], faulty: Iterable[str], date: str, machine: str) -> Durations:
-        """Return the record of a run of all tests, in the seconds of the slower machine, which must keep the budget."""
-        factor = self._slowdown(seconds)
-        if factor > 1 and machine != self.machine:
-            seconds, machine = {test: factor * each for test, each in seconds.items()}, self.machine
-        return self.measured(seconds, faulty, date, machine)
-
-    def _slowdown(self, seconds: Mapping[str, float]) -> float:
-        """Return how many times longer the unchanged tests of a run took on the recorded machine; 1 without any."""
-        changed = {split(test)[0] for test in seconds if self.is_changed(test)}
-        known = [test for test in seconds if split(test)[0] not in changed]
-        total = sum(seconds[test] for test in known)
-        return sum(self.seconds(test) or 0.0 for test in known) / total if total else 1.0
-
     def write(self, file: Path = FILE) -> None:
-        """Write one line per test function, so that a diff can be read."""
+        """Write one line per test function and source file, so that a diff can be read."""
 
         def text(value: Any) -> str:
             if not isinstance(value, dict):
-                return json.dumps(value)
-            return "{\n" + ",\n".join(f"{json.dumps(key)}: {text(each)}" for key, each in value.items()) + "\n}"
+                return json.dumps(value, indent=0)
+            lines = [f"{json.dumps(key)}: {json.dumps(each)}" for key, each in value.items()]
+            return "{\n" + ",\n".join(lines) + "\n}"
 
-        file.write_text(text(asdict(self)) + "\n", encoding="utf-8")
+        parts = [f"{json.dumps(name)}: {text(value)}" for name, value in asdict(self).items()]
+        file.write_text("{\n" + ",\n".join(parts) + "\n}\n", encoding="utf-8")
 
     def seconds(self, test: str) -> float | None:
         """Return a test's duration; for a new row, the mean of its function's; None for a new function."""
@@ -93,22 +74,107 @@ class Durations:
             return None
         return rows[row] if row in rows else sum(rows.values()) / len(rows)
 
+    def all_seconds(self) -> dict[str, float]:
+        """Return the duration of each recorded test, by its id."""
+        return {
+            f"{function}[{row}]" if row else function: seconds
+            for function, (_, rows) in self.tests.items()
+            for row, seconds in rows.items()
+        }
+
     def is_changed(self, test: str) -> bool:
-        """Return whether a test is new, or its source differs from the one that was measured."""
-        function, row = split(test)
-        digest, rows = self._record(function)
-        return row not in rows or digest != source_digest(function)
+        """Return whether a test is new, or its source differs from the one that has passed."""
+        return test in self._pending or not self._has(test, source_digest(split(test)[0]))
 
     def changed_inputs(self) -> set[str]:
-        return {path for path, digest in input_digests().items() if self.inputs.get(path) != digest}
+        return self._changed_inputs(input_digests()) | (self._pending & self.inputs.keys())
 
-    def changed_packages(self) -> set[str]:
-        """Return the names of the packages whose sources have changed; none if the record knows of no package."""
-        if not any(path.startswith(SOURCES) for path in self.inputs):
-            return set()
-        return {Path(path).name for path, digest in package_digests().items() if self.inputs.get(path) != digest}
+    def changed_definitions(self, definitions: Iterable[Definition]) -> list[Definition]:
+        """Return the new and changed ones among the definitions; one that has only moved is neither."""
+        return [each for each in definitions if each.id in self._pending or self._is_new(each)]
 
-    def _record(self, function: str) -> tuple[str, dict[str, float]]:
+    def unrecorded(self, run: Run) -> set[str]:
+        """Return the tests of a run that have passed, with all rows of their function, and that the record lacks."""
+        failed = {split(test)[0] for test, each in run.tests.items() if each.outcome == "failed"}
+        passed = [test for test, each in run.tests.items() if each.outcome == "passed" and split(test)[0] not in failed]
+        return {test for test in passed if not self._has(test, run.tests[test].digest)}
+
+    def extended(self, run: Run) -> Durations:
+        """Return the record with the `unrecorded` tests of a run, in the seconds of the recorded machine."""
+        entered = self.unrecorded(run)
+        tests = self._with({test: run.tests[test] for test in entered}, self._slowdown(run))
+        return replace(self, tests=tests)._with_latest(entered)
+
+    def accepted(self, run: Run) -> Durations:
+        """Return the record after a gate that has passed: its tests, definitions and inputs have been tested."""
+        definitions = {each.id for each in run.tree.definitions if self._is_new(each)}
+        entered = definitions | self._changed_inputs(run.tree.inputs)
+        return self.extended(run)._with_latest(entered)._with_digests_of(run)
+
+    def renewed(self, run: Run, too_long: Iterable[str] = ()) -> Durations:
+        """Return the record after a run of all tests, or most. The tests that it has not reached keep their entries.
+
+        The seconds are those of the slower machine, on which the quick tests must be quick too.
+        """
+        factor = self._slowdown(run)
+        is_recorded_slower = factor > 1 and run.tree.machine != self.machine
+        machine, factor = (self.machine, factor) if is_recorded_slower else (run.tree.machine, 1.0)
+        tests = replace(self, tests=self._existing_tests(run))._with(run.tests, factor)
+        failed = [test for test, each in run.tests.items() if each.outcome == "failed"]
+        for function, _ in map(split, [*failed, *too_long]):
+            tests[function] = (FAULTY, tests[function][1])
+        return Durations(run.tree.date, machine, tests=tests)._with_digests_of(run)
+
+    def _existing_tests(self, run: Run) -> dict[str, tuple[str, Rows]]:
+        """Return the entries without deleted functions, and without rows that the run has seen to be gone."""
+        collected: dict[str, set[str]] = {}
+        for function, row in map(split, run.collected):
+            collected.setdefault(function, set()).add(row)
+        return {
+            function: (digest, {row: each for row, each in rows.items() if row in collected.get(function, rows)})
+            for function, (digest, rows) in self.tests.items()
+            if source_digest(function)
+        }
+
+    def _with(self, measured: Mapping[str, Measurement], factor: float) -> dict[str, tuple[str, Rows]]:
+        """Return the entries with some tests. The other rows of a changed function go, and so count as new."""
+        tests = dict(self.tests)
+        for test, each in sorted(measured.items()):
+            function, row = split(test)
+            digest, rows = tests.get(function) or self._record(function)
+            seconds = float(f"{round(factor * each.seconds, 3):.2g}")
+            kept_rows = rows if digest == each.digest else {}
+            tests[function] = (each.digest, kept_rows | {row: seconds})
+        return dict(sorted(tests.items()))
+
+    def _with_latest(self, entered: set[str]) -> Durations:
+        if not entered:
+            return self
+        earlier = self.latest if self.latest_code == code_digest() else ()
+        return replace(self, latest_code=code_digest(), latest=sorted({*earlier, *entered}))
+
+    def _with_digests_of(self, run: Run) -> Durations:
+        return replace(self, inputs=run.tree.inputs, sources=digests_by_file(run.tree.definitions))
+
+    def _slowdown(self, run: Run) -> float:
+        """Return how many times longer the unchanged tests of a run took on the recorded machine; 1 without any."""
+        known = [test for test, each in run.tests.items() if each.outcome == "passed" and self._has(test, each.digest)]
+        total = sum(run.tests[test].seconds for test in known)
+        return sum(self.seconds(test) or 0.0 for test in known) / total if total else 1.0
+
+    def _has(self, test: str, digest: str) -> bool:
+        function, row = split(test)
+        recorded_digest, rows = self._record(function)
+        return row in rows and digest == recorded_digest
+
+    def _is_new(self, definition: Definition) -> bool:
+        """Return whether no file had this definition; a record without any sources cannot tell."""
+        return bool(self.sources) and definition.digest not in self._source_digests
+
+    def _changed_inputs(self, digests: Mapping[str, str]) -> set[str]:
+        return {path for path, digest in digests.items() if self.inputs.get(path) != digest}
+
+    def _record(self, function: str) -> tuple[str, Rows]:
         """Return a function's digest and rows, also if it has moved to another file; a new one has neither."""
         if function in self.tests:
             return self.tests[function]
@@ -124,6 +190,14 @@ class Durations:
             functions.setdefault(function.partition("::")[2], []).append(function)
         return functions
 
+    @functools.cached_property
+    def _source_digests(self) -> set[str]:
+        return {digest for digests in self.sources.values() for digest in digests.split()}
+
+    @functools.cached_property
+    def _pending(self) -> set[str]:
+        return set(self.latest) if self.latest and self.latest_code == code_digest() else set()
+
 
 def split(test: str) -> tuple[str, str]:
     """Return the function and the row of a test's id: `file::name` and what stands in brackets."""
@@ -138,7 +212,7 @@ def without_group(test: str) -> str:
 
 def input_digests() -> dict[str, str]:
     paths = sorted(path for pattern in INPUTS for path in ROOT.glob(pattern))
-    return {path.relative_to(ROOT).as_posix(): _digest(_tested_text(path)) for path in paths}
+    return {path.relative_to(ROOT).as_posix(): digest_of(_tested_text(path)) for path in paths}
 
 
 def _tested_text(path: Path) -> str:
@@ -151,14 +225,11 @@ def _tested_text(path: Path) -> str:
     return json.dumps(tables)
 
 
-def package_digests() -> dict[str, str]:
-    """Return one digest for all modules of each package, by the path of its folder."""
-    digests = {}
-    for folder in sorted(file.parent for file in ROOT.glob(f"{SOURCES}*/__init__.py")):
-        files = sorted(folder.rglob("*.py"))
-        texts = [file.relative_to(folder).as_posix() + "\n" + file.read_text(encoding="utf-8") for file in files]
-        digests[f"{SOURCES}{folder.name}"] = _digest("\n".join(texts))
-    return digests
+@functools.cache
+def code_digest() -> str:
+    """Return one digest of all modules of the package and all test files."""
+    files = [*ROOT.glob(f"{PACKAGE}/**/*.py"), *ROOT.glob("tests/**/test_*.py")]
+    return digest_of("\n".join(sorted(file.read_text(encoding="utf-8") for file in files)))
 
 
 def source_digest(function: str) -> str:
@@ -189,7 +260,7 @@ def digests_in(source: str) -> dict[str, str]:
         needed = [name]
         for each in needed:
             needed += sorted((uses[each] & texts.keys()) - set(needed))
-        return _digest("\n".join(texts[each] for each in needed))
+        return digest_of("\n".join(texts[each] for each in needed))
 
     return {name: digest(name) for name in texts}
 
@@ -207,7 +278,3 @@ def _used_by(node: ast.AST) -> Iterator[str]:
             yield each.id
         elif isinstance(each, ast.arg):  # a fixture
             yield each.arg
-
-
-def _digest(text: str) -> str:
-    return hashlib.sha256(text.encode()).hexdigest()[:8]

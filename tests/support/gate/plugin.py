@@ -4,30 +4,26 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 from collections import Counter
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from gate import combinations
+from gate import combinations, recorder, schedule
+from gate.coverage import read_coverage
 from gate.durations import ROOT, Durations, without_group
-from gate.packages import packages_of
-from gate.selection import (
-    MAX_NEW_QUICK,
-    SLOW_SECONDS,
-    UNKNOWN_SECONDS,
-    VERSIONS_SECONDS,
-    Candidate,
-    choose,
-    is_named,
-    quick_limit,
-)
+from gate.impact import Impact
+from gate.measurements import read_run
+from gate.selection import MAX_NEW_QUICK, REQUIRED, UNKNOWN_SECONDS, Candidate, choose, is_named, quick_limit
+from gate.sources import read_definitions
 
 ALWAYS = ROOT / ".ci" / "always.txt"
 EXTERNAL = "tests/external/"
 MAX_ID = 100
+_LATEST_START = pytest.StashKey[float]()
 _QUEUED = pytest.StashKey[float]()
 
 
@@ -38,7 +34,11 @@ def lines_of(file: Path) -> list[str]:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("gate")
-    group.addoption("--gate-seed", metavar="SEED", help="run the slow tests that the gate chooses with this seed")
+    group.addoption("--gate-seed", metavar="SEED", help="run the slow tests in the gate's order for this seed")
+    group.addoption("--gate-deadline", type=float, metavar="UNIX_TIME", help="by when optional tests must have ended")
+    group.addoption("--gate-only", type=Path, metavar="FILE", help="run only the tests in this list, in its order")
+    group.addoption("--gate-record", type=Path, metavar="FOLDER", help="measure tests for the record")
+    group.addoption("--gate-resume", action="store_true", help="leave out the tests that the folder has as passed")
     group.addoption("--gate-limit", type=float, metavar="SECONDS", help="leave out longer tests, unless real or named")
     group.addoption("--gate-report", type=Path, metavar="FILE", help="write each test's outcome and duration as JSON")
 
@@ -46,6 +46,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("gate_report") and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Report(config.getoption("gate_report")))
+    if config.getoption("gate_record"):
+        recorder.register(config, config.getoption("gate_record").absolute())
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
+    return None if config.getoption("gate_seed") is None else schedule.RealInTurn(config, log)
 
 
 def pytest_make_parametrize_id(val: object) -> str | None:
@@ -57,12 +64,18 @@ def pytest_make_parametrize_id(val: object) -> str | None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     durations = Durations.read()
     _mark_slow(items, durations)
+    recorder.note_collected(config, items)
+    rounds = {}
     if (seed := config.getoption("gate_seed")) is not None:
-        _select(config, items, durations, seed)
+        rounds = _select(config, items, durations, seed)
+    if (only := config.getoption("gate_only")) is not None:
+        _keep_listed(config, items, lines_of(only))
+    if config.getoption("gate_resume"):
+        _keep_unmeasured(config, items)
     if (limit := config.getoption("gate_limit")) is not None:
         _limit(config, items, durations, limit)
     if hasattr(config, "workerinput"):
-        _group(items, durations)
+        _group(items, durations, rounds)
 
 
 def _has(item: pytest.Item, mark: str) -> bool:
@@ -93,11 +106,20 @@ def _keep(config: pytest.Config, items: list[pytest.Item], is_kept: Callable[[py
     items[:] = filter(is_kept, items)
 
 
+def _keep_listed(config: pytest.Config, items: list[pytest.Item], tests: Iterable[str]) -> None:
+    places = {test: place for place, test in enumerate(tests)}
+    _keep(config, items, lambda item: item.nodeid in places)
+    items.sort(key=lambda item: places[item.nodeid])
+
+
+def _keep_unmeasured(config: pytest.Config, items: list[pytest.Item]) -> None:
+    measured = read_run(config.getoption("gate_record")).tests
+    passed = {test for test, each in measured.items() if each.outcome == "passed"}
+    _keep(config, items, lambda item: item.nodeid not in passed)
+
+
 def _candidates(items: list[pytest.Item], durations: Durations) -> list[Candidate]:
     inputs = {ROOT / path for path in durations.changed_inputs()}
-    packages = durations.changed_packages()
-    files = {item.path for item in items}
-    affected = {file for file in files if packages & packages_of(file.as_posix(), file.read_text(encoding="utf-8"))}
 
     def candidate(item: pytest.Item) -> Candidate:
         values = item.callspec.params.values() if hasattr(item, "callspec") else ()
@@ -106,33 +128,53 @@ def _candidates(items: list[pytest.Item], durations: Durations) -> list[Candidat
             item.nodeid,
             _seconds(item, durations),
             is_quick=not _has(item, "slow"),
-            is_real=_has(item, "real"),
             is_changed=has_changed_input or durations.is_changed(item.nodeid),
-            is_of_changed_package=item.path in affected,
+            is_drawn=combinations.FIXTURE in getattr(item, "fixturenames", ()),
         )
 
     return [candidate(item) for item in items]
 
 
-def _budget(durations: Durations) -> float:
-    if "pyproject.toml" in durations.changed_inputs():
-        return SLOW_SECONDS - VERSIONS_SECONDS
-    return SLOW_SECONDS
-
-
-def _select(config: pytest.Config, items: list[pytest.Item], durations: Durations, seed: str) -> None:
-    tests = _candidates(items, durations)
-    # These rows were drawn for this tree, and no other gate would run them.
-    drawn = [item.nodeid for item in items if combinations.FIXTURE in getattr(item, "fixturenames", ())]
+def _reasons(tests: list[Candidate], durations: Durations, seed: str) -> dict[str, str]:
+    definitions = read_definitions(ROOT)
+    changed = durations.changed_definitions(definitions)
+    impact = Impact(definitions, read_coverage(), [test.id for test in tests])
     try:
-        reasons = choose(tests, lines_of(ALWAYS) + drawn, seed, budget=_budget(durations))
+        return choose(tests, lines_of(ALWAYS), seed, impact.covering(changed), impact.near(changed))
     except LookupError as error:
         raise pytest.UsageError(f"{ALWAYS.relative_to(ROOT)}: {error}") from None
-    left_out = [test for test in tests if test.is_changed and not test.is_quick and test.id not in reasons]
+
+
+def _select(config: pytest.Config, items: list[pytest.Item], durations: Durations, seed: str) -> dict[str, int]:
+    """Keep the slow tests, tell each optional one by when it must start, and return the round of each."""
+    tests = _candidates(items, durations)
+    reasons = _reasons(tests, durations, seed)
+    seconds = {test.id: test.seconds for test in tests}
+    rounds = schedule.rounds(reasons, seconds)
     _keep(config, items, lambda item: item.nodeid in reasons)
+    items.sort(key=lambda item: rounds[item.nodeid])
+    deadline = config.getoption("gate_deadline")
     for item in items:
         # Only the workers of pytest-xdist select, and only a test's properties reach the process that reports.
-        item.user_properties += [("reason", reasons[item.nodeid]), ("num_left_out", len(left_out))]
+        item.user_properties.append(("reason", reasons[item.nodeid]))
+        if deadline is not None and reasons[item.nodeid] not in REQUIRED:
+            item.stash[_LATEST_START] = schedule.latest_start(deadline, seconds[item.nodeid])
+    return rounds
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if time.time() > item.stash.get(_LATEST_START, float("inf")):
+        item.user_properties.append(("is_postponed", True))
+        pytest.skip("the gate's time is used up")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_report_teststatus(report: Any) -> tuple[str, str, str] | None:
+    """Count the tests without time apart from the skipped ones, and print no letter for each."""
+    if report.skipped and ("is_postponed", True) in getattr(report, "user_properties", ()):
+        return "postponed", "", ""
+    return None
 
 
 def _limit(config: pytest.Config, items: list[pytest.Item], durations: Durations, limit: float) -> None:
@@ -145,17 +187,22 @@ def _limit(config: pytest.Config, items: list[pytest.Item], durations: Durations
     _keep(config, items, is_kept)
 
 
-def _group(items: list[pytest.Item], durations: Durations) -> None:
-    """Give each file to one worker, which compiles its functions once; the longest first, so that all end together.
+def _group(items: list[pytest.Item], durations: Durations, rounds: Mapping[str, int]) -> None:
+    """Give a round's tests of one file to one worker, which compiles their functions once.
 
-    All tests that start processes form one group, lest they crowd each other out.
+    The longest groups come first, so that all end together. The tests that start processes form one group in each
+    round, lest they crowd each other out.
     """
-    groups = {item: "real" if _has(item, "real") else f"{item.path.parent.name}.{item.path.stem}" for item in items}
-    seconds: Counter[str] = Counter()
-    for item, group in groups.items():
-        item.add_marker(pytest.mark.xdist_group(group))
-        seconds[group] += _seconds(item, durations)
-    items.sort(key=lambda item: -seconds[groups[item]])
+    groups = {item: (rounds.get(item.nodeid, 0), _group_name(item)) for item in items}
+    seconds: Counter[tuple[int, str]] = Counter()
+    for item, (number, name) in groups.items():
+        item.add_marker(pytest.mark.xdist_group(f"{number}.{name}" if number else name))
+        seconds[number, name] += _seconds(item, durations)
+    items.sort(key=lambda item: (groups[item][0], -seconds[groups[item]]))
+
+
+def _group_name(item: pytest.Item) -> str:
+    return schedule.REAL if _has(item, "real") else f"{item.path.parent.name}.{item.path.stem}"
 
 
 def _time_queued() -> float:
@@ -191,10 +238,11 @@ class Report:
         test["seconds"] += getattr(report, "own_seconds", 0.0)
         properties = dict(getattr(report, "user_properties", ()))
         test["reason"] = properties.get("reason", "")
-        test["num_left_out"] = properties.get("num_left_out", 0)
         if report.failed:
             captured = [f"--- {title}\n{text}" for title, text in report.sections]
             test.update(outcome="failed", text="\n".join([test["text"], report.longreprtext, *captured]))
+        elif "is_postponed" in properties:
+            test["outcome"] = "postponed"
         elif report.skipped and not hasattr(report, "wasxfail"):
             test.update(outcome="skipped", text=report.longrepr[2])
 

@@ -1,28 +1,32 @@
-"""The gate's verdicts on the reports of `plugin.Report` in a folder; each public function returns an exit code."""
+"""The gate's verdicts on a folder of reports and measurements; each public function returns an exit code."""
 
 from __future__ import annotations
 
 import datetime
 import fnmatch
 import json
-import os
-import platform
-import re
 import subprocess
 from collections import Counter
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from gate.coverage import extend_coverage, renew_coverage
 from gate.durations import ROOT, Durations, split
+from gate.measurements import read_run
 from gate.plugin import lines_of
-from gate.selection import LONG_SECONDS
+from gate.selection import ALWAYS, BREADTH, CHANGED, COVERING, DRAWN, LONG_SECONDS, NEAR
 
 MAIN_STAGES = ("test", "slow")
 MAX_FLAKY = 3
+_COMMIT = "commit tests/durations.json and tests/coverage/"
 SKIPS = ROOT / ".ci" / "skips.txt"
 LONG = ROOT / "tests" / "long_tests.txt"
 MARGIN = 3
 """How many times slower than `LONG_SECONDS` a test must be to fail the gate: a slow or busy machine is no fault."""
+
+MIN_SHARE = 0.5
+"""The share of the recorded tests that a run must have to renew the record, which declares all code as tested."""
 
 Tests = dict[str, dict[str, Any]]
 
@@ -49,6 +53,8 @@ def retry(folder: str, stage: str) -> int:
         again = Path(folder, "again")
         again.unlink(missing_ok=True)
         command = [report["python"], "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--gate-report={again}", name]
+        if stage in MAIN_STAGES:
+            command.insert(-1, f"--gate-record={folder}")
         subprocess.run(command, check=False)
         if [test["outcome"] for test in _read(again)["tests"].values()] != ["passed"]:
             return 1
@@ -76,21 +82,21 @@ def skips(folder: str, *lacks: str) -> int:
     return int(num_unlisted > 0)
 
 
-def _unlisted(tests: Tests) -> dict[str, float]:
+def _unlisted(durations: Mapping[str, float]) -> dict[str, float]:
     """Return the durations of the new or changed tests that are long without a listed reason."""
-    durations, listed = Durations.read(), [line.partition(" | ")[0] for line in lines_of(LONG)]
+    record, listed = Durations.read(), [line.partition(" | ")[0] for line in lines_of(LONG)]
     return {
-        name: test["seconds"]
-        for name, test in tests.items()
-        if test["seconds"] > LONG_SECONDS
-        and durations.is_changed(name)
+        name: seconds
+        for name, seconds in durations.items()
+        if seconds > LONG_SECONDS
+        and record.is_changed(name)
         and not any(fnmatch.fnmatchcase(split(name)[0], f"tests/{pattern}") for pattern in listed)
     }
 
 
 def long(folder: str) -> int:
     """Print the new or changed tests that are long without a listed reason; fail if one is so beyond doubt."""
-    unlisted = _unlisted(_main_tests(folder))
+    unlisted = _unlisted({name: test["seconds"] for name, test in _main_tests(folder).items()})
     for name, seconds in unlisted.items():
         print(f"{seconds:5.1f} s  {name}")
     advice = f": shrink them, or give the reason in tests/{LONG.name}" if unlisted else ""
@@ -98,52 +104,58 @@ def long(folder: str) -> int:
     return int(any(seconds > MARGIN * LONG_SECONDS for seconds in unlisted.values()))
 
 
-def record(folder: str) -> int:
-    """Write the file of durations, if all tests have run. Those that failed the gate will run in the next one too."""
-    tests = _main_tests(folder)
-    is_whole = all(_read(Path(folder, f"{stage}.json"))["exit_code"] in (0, 1) for stage in MAIN_STAGES)
-    if not is_whole or any("::" not in name and test["outcome"] == "failed" for name, test in tests.items()):
-        print("tests/durations.json is left as it is, because not all tests have run")
+def renew(folder: str) -> int:
+    """Renew the record from a run of all tests, or most. Those that failed the gate will run in the next one too."""
+    run, durations = read_run(Path(folder)), Durations.read()
+    num_recorded = len(durations.all_seconds())
+    if len(run.tests) <= MIN_SHARE * num_recorded:
+        print(f"the record is left as it is, because only {len(run.tests)} of its {num_recorded} tests have run")
         return 1
-    seconds = {name: test["seconds"] for name, test in tests.items() if "::" in name}
-    faulty = [name for name, test in tests.items() if test["outcome"] == "failed"]
-    faulty += [name for name, each in _unlisted(tests).items() if each > MARGIN * LONG_SECONDS]
-    Durations.read().renewed(seconds, faulty, datetime.date.today().isoformat(), _machine()).write()
-    print(f"tests/durations.json has {len(seconds)} tests of {sum(seconds.values()):.0f} s together; commit it")
+    unlisted = _unlisted({name: test.seconds for name, test in run.tests.items()})
+    too_long = [name for name, seconds in unlisted.items() if seconds > MARGIN * LONG_SECONDS]
+    durations.renewed(run, too_long).write()
+    renew_coverage(run)
+    num_missing = len(run.collected - run.tests.keys())
+    print(f"the record has {len(run.tests)} renewed tests, and {num_missing} that have not run; {_COMMIT}")
     return 0
 
 
 def extend(folder: str) -> int:
-    """Add the new and changed tests that have passed to the file of durations, which keeps its machine."""
-    tests = _main_tests(folder)
-    unproven = {split(name)[0] for name, test in tests.items() if test["outcome"] != "passed"}
-    seconds = {name: test["seconds"] for name, test in tests.items() if split(name)[0] not in unproven}
-    Durations.read().extended(seconds).write()
+    """Enter the new and changed tests that have passed, and what the record lacks about the code that they execute."""
+    run, durations = read_run(Path(folder)), Durations.read()
+    entered = durations.unrecorded(run)
+    extend_coverage(run, entered)
+    durations.extended(run).write()
+    print(f"the record has {len(entered)} more new or changed tests; {_COMMIT}")
     return 0
 
 
-def _machine() -> str:
-    facts = Path("/proc/cpuinfo")
-    name = re.search(r"model name\s*: (.*)", facts.read_text(encoding="utf-8")) if facts.exists() else None
-    return f"{name[1] if name else platform.machine()}, {os.cpu_count()} cores"
+def accept(folder: str) -> int:
+    """Enter the changes that have passed a whole gate, so that the gate of the next change does not repeat them."""
+    run, durations = read_run(Path(folder)), Durations.read()
+    accepted = durations.accepted(run)
+    if accepted != durations:
+        extend_coverage(run, durations.unrecorded(run))
+        accepted.write()
+        print(f"the record has this tree's changes; {_COMMIT}")
+    return 0
 
 
 def summary(folder: str) -> int:
-    """Print the flaky tests, why the slow tests were chosen, what did not fit, and the age of the file of durations."""
+    """Print the flaky tests, how many slow tests ran for each reason, and the age of the record."""
     for file in sorted(Path(folder).glob("flaky/*")):
         print(file.read_text(encoding="utf-8"))
-    chosen = _read(Path(folder, "slow.json"))["tests"].values()
-    for reason in sorted({test["reason"] for test in chosen} - {""}):
-        seconds = [test["seconds"] for test in chosen if test["reason"] == reason]
-        print(f"slow tests, {reason}: {len(seconds)} in {sum(seconds):.0f} s")
-    if num_left_out := max((test["num_left_out"] for test in chosen), default=0):
-        print(f"NOT RUN: {num_left_out} new or changed tests did not fit into the budget; `.ci/run all` runs them")
+    slow = _read(Path(folder, "slow.json"))["tests"].values()
+    for reason in (CHANGED, DRAWN, ALWAYS, COVERING, NEAR, BREADTH):
+        if tests := [test for test in slow if test["reason"] == reason]:
+            seconds = [test["seconds"] for test in tests if test["outcome"] != "postponed"]
+            print(f"slow tests, {reason}: {len(seconds)} of {len(tests)} in {sum(seconds):.0f} s")
     if (durations := Durations.read()).date:
         days = (datetime.date.today() - datetime.date.fromisoformat(durations.date)).days
-        print(f"tests/durations.json is {days} days old ({durations.date}; {durations.machine})")
+        print(f"the record was renewed {days} days ago ({durations.date}; {durations.machine})")
     return 0
 
 
 def is_changed(path: str) -> int:
-    """Succeed if one of `INPUTS` has changed since the durations were measured."""
+    """Succeed if one of `INPUTS` counts as changed."""
     return int(path not in Durations.read().changed_inputs())

@@ -1,0 +1,50 @@
+"""How the gate's order of tests is spread over the workers of pytest-xdist, and when a test is too late to start."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from xdist.scheduler import LoadGroupScheduling
+
+from gate.selection import REQUIRED
+
+REAL = "real"
+"""The name of the group of tests that start processes."""
+
+ROUND_SECONDS = 150.0
+"""The recorded time of a round. Within it, tests run file by file, not by their importance."""
+
+SLOWDOWN = 2.0
+"""How many times longer than recorded a test may take, on a busy machine with cold caches."""
+
+
+def rounds(reasons: Mapping[str, str], seconds: Mapping[str, float]) -> dict[str, int]:
+    """Return the round of each test of `selection.choose`; all required tests are in round 0."""
+    numbers = {}
+    total = 0.0
+    for test, reason in reasons.items():
+        if reason in REQUIRED:
+            numbers[test] = 0
+        else:
+            numbers[test] = 1 + int(total / ROUND_SECONDS)
+            total += seconds[test]
+    return numbers
+
+
+def latest_start(deadline: float, seconds: float) -> float:
+    """Return by when a test of some recorded duration must start [s since the epoch]."""
+    return deadline - SLOWDOWN * seconds
+
+
+class RealInTurn(LoadGroupScheduling):
+    """Hands out the groups in their order, but the real groups of all rounds to one worker, which keeps them apart."""
+
+    def _assign_work_unit(self, node: Any) -> None:
+        takes_real = node is next(each for each in self.nodes if not each.shutting_down)
+        allowed = (group for group in self.workqueue if takes_real or group.rpartition(".")[2] != REAL)
+        if (group := next(allowed, None)) is None:
+            node.shutdown()
+            return
+        self.workqueue.move_to_end(group, last=False)
+        super()._assign_work_unit(node)
