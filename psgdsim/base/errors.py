@@ -15,7 +15,8 @@ import traceback
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from signal import SIGINT
+from typing import Any, Final
 
 _LETTERS_PER_TYPO: Final = (4, 10)
 """The least length of a name with one typing error, and with two."""
@@ -184,21 +185,52 @@ class RankFailed(NodeError):
         return f"{self.who}: {self.where}: {self.cause}"
 
 
-class Interrupted(PsgdsimError):
-    """The user or the system asked the run to end.
+class Interrupted(BaseException):
+    """A signal has ended a run.
+
+    This is no `Exception`, so that a loop over runs ends too. As with `OSError`, the number selects a subclass: a
+    `KeyboardInterrupt` for Ctrl-C, and a `SystemExit` for SIGTERM and the like.
 
     Args:
         signum: the signal's number; 2 for Ctrl-C.
+
+    Attributes:
+        run: the stopped run, if `psgdsim.run` or `psgdsim.resume` has written its folder; otherwise None.
     """
+
+    def __new__(cls, signum: int) -> Any:
+        """Return an instance of the subclass for the signal."""
+        return super().__new__(CtrlC if signum == SIGINT else Terminated, signum)
 
     def __init__(self, signum: int) -> None:
         super().__init__(signum)
         self.signum = signum
         self.exit_code = 128 + signum
+        self.run: Any = None
 
     def __str__(self) -> str:
         name = {2: "Ctrl-C", 15: "SIGTERM"}.get(self.signum, f"signal {self.signum}")
         return f"interrupted by {name}"
+
+    def _render_traceback_(self) -> list[str]:
+        """Return the traceback for IPython: the frames in the user's code, the message and the run's folder."""
+        return [*map(str.rstrip, traceback.format_list(_user_frames(self))), str(self), *error_notes(self)]
+
+
+class CtrlC(Interrupted, KeyboardInterrupt):
+    """The user has pressed Ctrl-C."""
+
+
+class Terminated(Interrupted, SystemExit):
+    """The process is asked to end, so even a loop that skips a run at Ctrl-C must not go on."""
+
+    def __init__(self, signum: int) -> None:
+        super().__init__(signum)
+        self.code = self.exit_code
+
+
+RunError = Exception | Interrupted
+"""What ends a run early."""
 
 
 class SimulationError(PsgdsimError):
@@ -374,14 +406,14 @@ def format_value(value: object) -> str:
 
 def format_error(error: BaseException) -> str:
     """Return the message of an error in a program, with the error's location in the user's code."""
-    if not isinstance(error, PsgdsimError):
+    if not isinstance(error, PsgdsimError | Interrupted):
         in_callback = _CALLBACK_ERROR.search(str(error))
         return in_callback[1] if in_callback else f"{type(error).__name__}: {error}{error_location(error)}"
     is_mistake = isinstance(error, ProgramError | CodecError)
     return f"{error}{_format_location(_user_frames(error))}" if is_mistake else str(error)
 
 
-def wrap_program_error(error: BaseException, where: str) -> Exception:
+def wrap_program_error(error: BaseException, where: str) -> RunError:
     """Return the exception to show the user when a program ends with an error.
 
     Args:
@@ -390,7 +422,7 @@ def wrap_program_error(error: BaseException, where: str) -> Exception:
     """
     if isinstance(error, ProgramError | CodecError):
         return type(error)(format_error(error)).with_traceback(error.__traceback__)
-    if isinstance(error, PsgdsimError):
+    if isinstance(error, PsgdsimError | Interrupted):
         return error
     message = f"{where}: {format_error(error)}" if where else format_error(error)
     wrapped = OutOfMemory(message) if _is_lack_of_memory(error) else StrategyError(message)

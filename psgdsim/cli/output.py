@@ -7,12 +7,12 @@ import json
 import math
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TextIO
 
 import typer
 
-from psgdsim.base.errors import error_notes
+from psgdsim.base.errors import Interrupted, RunError, error_notes
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, TextTable, as_text
 from psgdsim.base.output.log import print_message as print_message  # noqa: PLC0414 - the commands take it from here
 from psgdsim.base.output.terminal import TextLayout, stream_layout
@@ -74,6 +74,17 @@ class StreamingTable:
         show(self._layout._replace(rows=[cells]), err=self._err)
 
 
+def result_even_if_stopped(start: Callable[[], StoredRun]) -> StoredRun:
+    """Return the result of `start`; a run that a signal has stopped has a summary to print too."""
+    try:
+        return start()
+    except Interrupted as interruption:
+        stopped: StoredRun | None = interruption.run
+        if stopped is None:
+            raise
+        return stopped
+
+
 def finish(result: StoredRun, *, is_json: bool, is_named: bool = True) -> None:
     """Print a run's summary, and raise the error of a failed run; `is_named` if the user knows the folder."""
     if is_json:
@@ -83,7 +94,8 @@ def finish(result: StoredRun, *, is_json: bool, is_named: bool = True) -> None:
 
         show(*summary_blocks(result.summary, result.folder))
     if result.error is not None:
-        result.error.add_note(f"partial results are in {result.folder}")
+        if (note := f"partial results are in {result.folder}") not in error_notes(result.error):
+            result.error.add_note(note)
         if steps := saved_steps(result.folder):
             later = " or a later one" if result.summary["mode"] == "real" else ""  # ranks may have saved by themselves
             command = f"psgdsim resume {shell.quote(result.folder)}"
@@ -109,6 +121,6 @@ def abandon_stdout(error: OSError) -> None:
     sys.stdout = None
 
 
-def print_error(error: Exception) -> None:
+def print_error(error: RunError) -> None:
     """Print an error's message and notes to standard error."""
     show(StyledText(str(error), "error"), *error_notes(error), err=True)

@@ -9,8 +9,9 @@ from typing import Any, Final
 import typer
 from typer.core import TyperGroup
 
-from psgdsim.base.errors import closest_name, correct_typo, normalize_name
+from psgdsim.base.errors import Interrupted, closest_name, correct_typo, normalize_name
 from psgdsim.base.system import shell
+from psgdsim.cli import output
 
 RUN_PANEL: Final = "Run a scenario"
 COMPARE_PANEL: Final = "Run many and compare"
@@ -32,6 +33,9 @@ class PanelGroup(TyperGroup):
         arguments = list(ctx.args)  # invoking consumes them
         try:
             return super().invoke(ctx)
+        except Interrupted as interruption:  # typer would exit without a word
+            output.print_error(interruption)
+            raise typer.Exit(interruption.exit_code) from None
         except Exception as error:
             if hasattr(error, "possibilities") and hasattr(error, "option_name"):  # typer does not export its class
                 _refine_suggestions(error, ctx.invoked_subcommand, arguments)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -39,7 +40,8 @@ def resume(
         progress = stack.enter_context(ProgressLine())
         from psgdsim.runs.resume import resume as resume_run
 
-        result = resume_run(
+        start = partial(
+            resume_run,
             folder,
             overrides=[*(overrides or []), *settings],
             hosts=hosts,
@@ -49,6 +51,7 @@ def resume(
             check=False,
             reuse=False,
         )
+        result = output.result_even_if_stopped(start)
     output.finish(result, is_json=as_json)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -113,7 +114,8 @@ def run_and_print(
     with ProgressLine() as progress:
         from psgdsim.runs.run import run as run_scenario
 
-        result = run_scenario(
+        start = partial(
+            run_scenario,
             scenario,
             mode=mode,
             out=out,
@@ -127,4 +129,5 @@ def run_and_print(
             check=False,
             reuse=False,
         )
+        result = output.result_even_if_stopped(start)
     output.finish(result, is_json=is_json, is_named=out is not None)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, StrategyError, format_count
+from psgdsim.base.errors import PsgdsimError, RunError, ScenarioError, StrategyError, format_count
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.system import shell
 from psgdsim.cli import output
@@ -106,7 +106,7 @@ def _run_fault_search(file: Path, scenario: Scenario, num_scripts: int) -> None:
     from psgdsim.scenario.non_defaults import non_default_settings
     from psgdsim.testing.faults import search_faults
 
-    errors: list[Exception | None] = []
+    errors: list[RunError | None] = []
     find = search_faults([{"name": scenario.name, **non_default_settings(scenario)}], num_scripts, on_end=errors.append)
     if find is not None:
         raise StrategyError(f"{file}: faults break the run: {find}")

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
 
+from psgdsim.base.errors import RunError
 from psgdsim.base.io.row_file import RowFile, RowLink
 from psgdsim.base.io.row_series import LINK_KEY, chain_rows
 from psgdsim.base.output.diagnostics import Diagnostic
@@ -628,7 +629,7 @@ class Outcome:
     reports: list[RankReport]
     evals: Sequence[dict[str, Any]]
     models: list[Any]
-    error: Exception | None = None
+    error: RunError | None = None
     links: list[LinkReport] = field(default_factory=list)
     link_bins: list[LinkBin] = field(default_factory=list)
     network_events: list[TraceEvent] = field(default_factory=list)

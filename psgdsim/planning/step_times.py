@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim._version import __version__
-from psgdsim.base.errors import Interrupted, PsgdsimError
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.file_list import DamagedFile, checked
 from psgdsim.runs.results import write_listed
 from psgdsim.runs.sweeps.plan import ScenarioSource, simulation_job
@@ -37,8 +37,6 @@ class StepTimeCache:
                 job = simulation_job(source, setting, {}, 0)
                 if job.key not in self._seconds:
                     self._seconds[job.key] = timer(job.resolved).seconds
-            except Interrupted:
-                raise
             except PsgdsimError:
                 times.append(math.inf)
             else:

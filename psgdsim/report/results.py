@@ -12,6 +12,7 @@ from dataclasses import fields
 from functools import cached_property, wraps
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
 
+from psgdsim.base.errors import Interrupted
 from psgdsim.base.output.display import DisplayableResult, DisplayBlock, as_lines
 from psgdsim.base.output.terminal import TextLayout
 from psgdsim.report import views
@@ -170,7 +171,12 @@ def _with_public_result(
 
     @wraps(function)
     def public(*arguments: _Arguments.args, **keywords: _Arguments.kwargs) -> _Result:
-        return _to_public_result(result_class, function(*arguments, **keywords))
+        try:
+            return _to_public_result(result_class, function(*arguments, **keywords))
+        except Interrupted as interruption:
+            if interruption.run is not None:
+                interruption.run = _to_public_result(RunResult, interruption.run)
+            raise
 
     public.__module__ = __name__  # a process pool finds a function by its module and name
     public.__annotations__ = function.__annotations__ | {"return": result_class}

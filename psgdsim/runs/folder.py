@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from psgdsim import scenario
-from psgdsim.base.errors import PsgdsimError, explain_os_error
+from psgdsim.base.errors import PsgdsimError, RunError, explain_os_error
 from psgdsim.base.io import file_list
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
@@ -148,7 +148,7 @@ def list_results(folder: Path, written: Iterable[Path]) -> None:
         file_list.list_files(folder, [path.name for path in written if path.parent == folder])
 
 
-def _traceback_lines(error: Exception | None) -> list[str]:
+def _traceback_lines(error: RunError | None) -> list[str]:
     """Return the traceback of an unexpected error."""
     if error is None or error.__cause__ is None:
         return []

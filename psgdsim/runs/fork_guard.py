@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from psgdsim import scenario
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import Interrupted, PsgdsimError, RunError, ScenarioError
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.processes import after_fork, start_module
 from psgdsim.base.xla.internals import has_started_backend
@@ -65,7 +65,16 @@ def simulate(
                 reply = RunReply(**sent)
             elif (listener := listeners[sent[0]]) is not None:
                 listener(*sent[1:])
+    error = _reported_error(reply)
+    if error is not None and not reply.has_results:
+        raise error
+    return StoredRun(folder, load_run(folder).summary, error)
+
+
+def _reported_error(reply: RunReply) -> RunError | None:
+    if reply.error is None:
+        return None
+    if reply.signum:
+        return Interrupted(reply.signum)
     kind = ScenarioError if reply.kind == ScenarioError.__name__ else PsgdsimError
-    if not reply.has_results:
-        raise kind(reply.error)
-    return StoredRun(folder, load_run(folder).summary, None if reply.error is None else kind(reply.error))
+    return kind(reply.error)

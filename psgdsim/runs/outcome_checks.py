@@ -6,7 +6,7 @@ import math
 from array import array
 from typing import Final
 
-from psgdsim.base.errors import PeerLost, PsgdsimError, RankFailed, StrategyError
+from psgdsim.base.errors import PeerLost, PsgdsimError, RankFailed, RunError, StrategyError
 from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
@@ -120,7 +120,7 @@ def _ignored_attackers_error(experiment: Experiment, outcome: Outcome) -> Psgdsi
     return None
 
 
-def _is_rank_loss(error: Exception) -> bool:
+def _is_rank_loss(error: RunError) -> bool:
     """Whether a rank was lost after start-up."""
     return isinstance(error, PeerLost) or (isinstance(error, RankFailed) and error.where != "start-up")
 

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.arrays import trees
-from psgdsim.base.errors import Interrupted, first_line, format_error
+from psgdsim.base.errors import first_line, format_error
 from psgdsim.base.io.file_list import rewriting
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.system.limits import num_cores
@@ -154,8 +154,6 @@ def run_probe(text: str, like: Scenario) -> CodeProbe:
     try:
         with contextlib.redirect_stdout(io.StringIO()), files.recording():
             computed = context_with_digests().run(_with_results, probe, like)
-    except Interrupted:
-        raise
     except Exception as error:  # the run itself reports it
         return probe._replace(error=first_line(format_error(error)))
     finally:

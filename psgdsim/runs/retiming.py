@@ -79,8 +79,6 @@ def retime(
         outcome.evals = [row | {"time": times[step]} for step, rows in evals.items() for row in rows]
         outcome.ways.append(fast_paths.RETIMING.name)
         _fill_in_values(outcome, experiment, run, journal)
-    except Interrupted:
-        raise
     except (PsgdsimError, OSError, LookupError, ValueError):  # the source is damaged
         return None
     return outcome

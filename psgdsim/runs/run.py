@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim import scenario
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.streams import occupy_standard_streams
 from psgdsim.core.trace import ProgressCallback
@@ -72,7 +72,7 @@ def run(
         stage: called with the name of each stage, such as `compiling`.
         track: experiment trackers to feed during the run: `tensorboard`, `mlflow`, `wandb`, or a list of such names.
         hosts: a file with the machines on which the ranks of real mode are started by ssh; by default this machine.
-        check: whether to raise an error if the run fails; the run folder is written either way.
+        check: whether to raise an error if the run fails; the run folder is written either way. A signal always raises.
         reuse: whether to return the completed simulation in `out`, if the fingerprints match. With the user's code, the
             first updates and a small evaluation are repeated after the run, and must come out the same at a reuse.
             With `reuse`, an interrupted or failed run in `out` moves to `OUT-unfinished`, and the run starts again.
@@ -83,6 +83,7 @@ def run(
     Raises:
         ScenarioError: the scenario is not valid, or needs emulation in real mode; nothing was started or written.
         PsgdsimError: the run failed.
+        KeyboardInterrupt: Ctrl-C has stopped the run; see `Interrupted`, also for SIGTERM.
 
     Example:
         >>> import psgdsim, tempfile
@@ -144,8 +145,11 @@ def _prepare_for_children(resolved: Scenario, mode: Mode) -> None:
 
 
 def raise_if_failed(result: StoredRun, *, check: bool) -> StoredRun:
-    """Return a result, or raise the run's error if the run failed and `check` is set."""
-    if check and result.error is not None:
-        result.error.add_note(f"partial results are in {result.folder}")
-        raise result.error
-    return result
+    """Return a result, or raise the run's error: always after a signal, and otherwise if `check` is set."""
+    error = result.error
+    if isinstance(error, Interrupted):
+        error.run = result
+    elif error is None or not check:
+        return result
+    error.add_note(f"partial results are in {result.folder}")
+    raise error

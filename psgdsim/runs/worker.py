@@ -70,11 +70,12 @@ class RunRequest(NamedTuple):
 
 
 class RunReply(NamedTuple):
-    """The message and class name of a run's error, if any, and whether the run has results."""
+    """The message and class name of a run's error, if any, whether the run has results, and its signal, or 0."""
 
     error: str | None
     kind: str = ""
     has_results: bool = False
+    signum: int = 0
 
 
 def main(arguments: list[str]) -> None:
@@ -136,7 +137,7 @@ def _handle_request(
     cache: TaskCache | None = None,
 ) -> RunReply:
     from psgdsim import scenario
-    from psgdsim.base.errors import PsgdsimError
+    from psgdsim.base.errors import Interrupted, PsgdsimError
     from psgdsim.real.launchers import devices
     from psgdsim.scenario.parts.families import import_plugin
     from psgdsim.scenario.parts.local_code import pins_digests
@@ -148,9 +149,17 @@ def _handle_request(
         if request.mode != "real":  # the sweep cannot know the GPUs of a cluster's machines
             devices.prepare(resolved, is_real=False)
         failure = pins_digests(execute_request)(request, resolved, progress, stage, cache)
-    except PsgdsimError as error:
-        return RunReply(str(error), type(error).__name__)
-    return RunReply(None if failure is None else str(failure), type(failure).__name__, has_results=True)
+    except (PsgdsimError, Interrupted) as error:
+        return _reply(error, has_results=False)
+    return _reply(failure, has_results=True)
+
+
+def _reply(error: BaseException | None, *, has_results: bool) -> RunReply:
+    from psgdsim.base.errors import Interrupted
+
+    message = None if error is None else str(error)
+    signum = error.signum if isinstance(error, Interrupted) else 0
+    return RunReply(message, type(error).__name__, has_results, signum)
 
 
 def execute_request(

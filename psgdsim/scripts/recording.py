@@ -91,7 +91,8 @@ class ScriptRecorder:
         """Execute the script.
 
         Raises:
-            PsgdsimError: the script has failed, hangs, was refused or interrupted, or has made no step.
+            PsgdsimError: the script has failed, hangs, was refused, or has made no step.
+            Interrupted: a signal has arrived.
         """
         with route_interrupts(self._on_signal):
             try:
@@ -100,6 +101,8 @@ class ScriptRecorder:
                 if not self._may_need_gpu():
                     raise
                 self._attempt_with_gpu(error)
+        if self._signum:  # it came while the ranks were ending
+            raise Interrupted(self._signum)
 
     def _record_once(self) -> None:
         self._comparison = RankComparison()

@@ -271,7 +271,7 @@ def _try_engine(
         return _cause_message(declined)
     except Exception as error:
         is_refused = isinstance(error, ScenarioError) and experiment.resumed is not None
-        if is_refused or isinstance(error, Interrupted | Standstill):
+        if is_refused or isinstance(error, Standstill):
             raise
         return format_error(error)
     if isinstance(outcome.error, Interrupted | Standstill | None):

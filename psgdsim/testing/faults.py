@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import PsgdsimError, RunError, ScenarioError
 from psgdsim.base.libraries.extras import install_command
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system.user_cache import user_cache_folder
@@ -62,7 +62,7 @@ class FaultFinding(NamedTuple):
 class _FaultScriptRunner:
     """A scenario, prepared for many runs."""
 
-    def __init__(self, data: ScenarioData, on_end: Callable[[Exception | None], None] = lambda _error: None) -> None:
+    def __init__(self, data: ScenarioData, on_end: Callable[[RunError | None], None] = lambda _error: None) -> None:
         self._on_end = on_end
         self._data = {key: value for key, value in data.items() if key not in ("faults", "sweep", "checkpoint")}
         self._data["execution"] = "exact"
@@ -132,7 +132,7 @@ def search_faults(
     scenarios: Sequence[ScenarioData],
     num_scripts: int = 100,
     seed: int = 0,
-    on_end: Callable[[Exception | None], None] = lambda _error: None,
+    on_end: Callable[[RunError | None], None] = lambda _error: None,
 ) -> FaultFinding | None:
     """Run scenarios with `faults` replaced by random crashes, returns, freezes, cuts, delays and late joins.
 

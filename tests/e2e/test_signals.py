@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 from collections.abc import Callable
 from contextlib import suppress
@@ -161,3 +162,94 @@ with signals.route_interrupts(print):
 def test_a_signal_to_a_fork_is_not_the_second(execute: Execute) -> None:
     ended = execute(WITH_A_FORK)
     assert (ended.returncode, ended.stdout.split()[-1]) == (0, "2")
+
+
+LOOP = """
+def interrupt_when_training(folder):
+    while not any(path.stat().st_size for path in Path(folder).glob("**/live/steps.csv")):
+        time.sleep(0.05)
+    os.killpg(0, signal.{signal})  # as a terminal or a scheduler does
+
+from pathlib import Path
+os.setpgrp()
+signal.signal(signal.SIGINT, signal.default_int_handler)
+threading.Thread(target=interrupt_when_training, args=["out0"], daemon=True).start()
+try:
+    for out in ("out0", "out1"):
+        try:
+            psgdsim.{call}
+        except Exception:
+            pass
+        print("the loop goes on", flush=True)
+        os._exit(0)
+except KeyboardInterrupt as interruption:
+    run = getattr(interruption, "run", None)
+    print("Ctrl-C", run and (type(run).__name__, run.folder.name))
+"""
+CALLS = {
+    "sim": 'run("s.yaml", out=out)',
+    "unchecked": 'run("s.yaml", out=out, check=False)',
+    "real": 'run("s.yaml", out=out, mode="real")',
+    "sweep": 'sweep("s.yaml", {"seed": [0, 1]}, out=out, jobs=1)',
+}
+ENDLESS = {"max_steps": 10**7, "world_size": 2}
+
+
+@pytest.mark.parametrize("case", CALLS)
+def test_ctrl_c_ends_a_loop_that_catches_exceptions(execute: Execute, tmp_path: Path, case: str) -> None:
+    ended = execute(LOOP.format(signal="SIGINT", call=CALLS[case]), **ENDLESS)
+    if case == "sweep":
+        assert ended.stdout == "Ctrl-C None\n", ended.stderr
+        return
+    assert ended.stdout == "Ctrl-C ('RunResult', 'out0')\n", ended.stderr
+    summary = psgdsim.load_run(tmp_path / "out0").summary
+    assert (summary["status"], summary["error"]["type"]) == ("stopped", "Interrupted")
+
+
+@pytest.mark.parametrize("case", ["unchecked", "real", "sweep"])
+def test_sigterm_ends_even_a_program_that_catches_ctrl_c(execute: Execute, tmp_path: Path, case: str) -> None:
+    code = LOOP.format(signal="SIGTERM", call=CALLS[case]).replace("os.killpg(0,", "os.kill(os.getpid(),")
+    ended = execute(code, **ENDLESS)
+    assert (ended.returncode, ended.stdout) == (128 + 15, ""), ended.stderr
+    if case != "sweep":
+        assert psgdsim.load_run(tmp_path / "out0").summary["status"] == "stopped"
+
+
+@pytest.mark.parametrize(("name", "said"), [("SIGINT", "Ctrl-C"), ("SIGTERM", "SIGTERM")])
+def test_a_stopped_command_prints_its_summary_and_the_signal(execute: Execute, name: str, said: str) -> None:
+    code = f"""
+from psgdsim.sim.simulation import Simulation
+before(Simulation, "_process_events", lambda: signal.raise_signal(signal.{name}))
+main(["run", "s.yaml", "--out", "run", "--json"])
+"""
+    ended = execute(code)
+    assert ended.returncode == 128 + getattr(signal, name)
+    assert json.loads(ended.stdout)["status"] == "stopped"
+    assert ended.stderr.splitlines()[-2:] == [f"interrupted by {said}", "partial results are in run"]
+
+
+LATE_SIGNALS = {
+    "real": """
+from psgdsim.real.coordinator.run import ProcessGroup
+before(ProcessGroup, "stop", lambda: signal.raise_signal(signal.SIGINT))
+psgdsim.run("s.yaml", out="run", mode="real")
+""",
+    "step time": """
+from psgdsim.errors import Interrupted
+from psgdsim.sim.step_time import StepTimer
+
+def interrupt():
+    raise Interrupted(signal.SIGINT)
+
+before(StepTimer, "__call__", interrupt)
+sized = {"model": {"kind": "sized", "parameters": 1000}, "data": {"kind": "none"}, "max_steps": 2}
+psgdsim.run("s.yaml", out="run", overrides=sized | {"strategy": {"kind": "all_reduce", "double_buffer": True}})
+""",
+}
+
+
+@pytest.mark.parametrize("case", LATE_SIGNALS)
+def test_a_signal_after_the_last_step_is_not_lost(execute: Execute, tmp_path: Path, case: str) -> None:
+    ended = execute("signal.signal(signal.SIGINT, signal.default_int_handler)" + LATE_SIGNALS[case])
+    assert ended.stderr.endswith("KeyboardInterrupt\n")
+    assert psgdsim.load_run(tmp_path / "run").summary["status"] == "completed"

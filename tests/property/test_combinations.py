@@ -25,6 +25,7 @@ from draws.combinations import Draw, draw, is_accepted, plain_scenario
 from draws.drawn_jobs import by_group_clock, by_messages
 from draws.ignored_keys import OF_SCENARIO, ignored_keys
 from draws.survival import may_fail
+from harness.stopped_runs import even_if_stopped
 from instruments.early_storage import store_early
 from instruments.run_folders import assert_same_results, retimed
 
@@ -74,7 +75,9 @@ class Case:
         scenario = self.scenario | {"execution": "exact"} | changes
         is_repeated = name == "plain"  # the others need no probe of a user's part
         out = self.folder / name
-        return psgdsim.run(scenario, out=out, progress=progress, stage=stage, check=False, reuse=is_repeated)
+        return even_if_stopped(
+            psgdsim.run, scenario, out=out, progress=progress, stage=stage, check=False, reuse=is_repeated
+        )
 
     @property
     def saving(self) -> dict[str, Any]:

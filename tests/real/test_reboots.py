@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from builders.scenarios import HEARTBEAT_TIMEOUT, SMALL
+from harness.stopped_runs import even_if_stopped
 
 import psgdsim
 from psgdsim.real.coordinator import rendezvous
@@ -58,7 +59,9 @@ class Machines:
         changes = {"world_size": 2, "max_steps": 3000, "evaluate": {"every": None}, "checkpoint": {"every": "5 steps"}}
         given = {**SMALL, **changes, "strategy": strategy, "real": real}
         options = {"out": self.folder / "run", "hosts": self.folder / "hosts.yaml", "check": False}
-        return psgdsim.run(given, mode="real", progress=progress, announce=self._hear, stage=self._hear, **options)
+        return even_if_stopped(
+            psgdsim.run, given, mode="real", progress=progress, announce=self._hear, stage=self._hear, **options
+        )
 
     def _hear(self, line: str) -> None:
         self.said.append(line)

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from builders.churn import scenario, spec, views
 from builders.scenarios import HEARTBEAT_TIMEOUT
+from harness.stopped_runs import even_if_stopped
 
 import psgdsim
 from psgdsim.core import run_checkpoints
@@ -45,7 +46,7 @@ class Cluster:
         self._script, self._awaited = script, "--connect"
         given = {**given, "real": {**PATIENT, "processes": "manual", "join_timeout": "60 s"}}
         callbacks = {"announce": self._hear, "stage": self._hear, "progress": self._see}
-        return psgdsim.run(given, mode="real", out=self.folder, check=False, **callbacks)
+        return even_if_stopped(psgdsim.run, given, mode="real", out=self.folder, check=False, **callbacks)
 
     def _hear(self, line: str) -> None:
         self.said.append(line)

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, NamedTuple, cast
 
 from psgdsim import scenario
-from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError, first_line
+from psgdsim.base.errors import PsgdsimError, ScenarioError, first_line
 from psgdsim.base.output.log import log_progress
 from psgdsim.planning.arguments import read_over
 from psgdsim.planning.axis import PlanAxis
@@ -282,8 +282,6 @@ def _time_methods(
         log_progress(f"timing {method.name}, {num} of {len(valid)}")
         try:
             timed.append(time_method(method))
-        except Interrupted:
-            raise
         except PsgdsimError as error:
             left_out[method.name] = first_line(error)
     if not timed:

@@ -97,7 +97,7 @@ async def find_root_cause(
     events: asyncio.Queue[CoordinatorEvent],
     is_known: Callable[[CoordinatorEvent], bool],
     members: Sequence[Member],
-) -> PsgdsimError:
+) -> PsgdsimError | Interrupted:
     """Return the error that describes the root cause of a failure.
 
     Args:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, RankFailed
+from psgdsim.base.errors import Interrupted, PsgdsimError, RankFailed
 from psgdsim.core.views.downtimes import DowntimeLog
 from psgdsim.core.views.history import ViewHistory
 from psgdsim.real.coordinator.barriers import TrainingController
@@ -68,7 +68,9 @@ class RestartTracker:
         self.on_training(now)
         return now
 
-    def record_failure(self, error: PsgdsimError, supervisor: Supervisor, training: TrainingController) -> None:
+    def record_failure(
+        self, error: PsgdsimError | Interrupted, supervisor: Supervisor, training: TrainingController
+    ) -> None:
         """Record the failure of an attempt, and set `is_due`."""
         self.has_trained = training.has_begun
         is_loss = (

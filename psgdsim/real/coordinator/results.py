@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from psgdsim.base.errors import ProtocolError, PsgdsimError
+from psgdsim.base.errors import Interrupted, ProtocolError, PsgdsimError
 from psgdsim.real.control import messages
 from psgdsim.real.control.messages import MAX_CAUSE_LENGTH
 from psgdsim.real.coordinator.barriers import TrainingController
@@ -75,7 +75,7 @@ class ReportCollector:
         return True
 
     async def collect_partial(
-        self, error: PsgdsimError, *, is_restart: bool = False, is_deserted: bool = False
+        self, error: PsgdsimError | Interrupted, *, is_restart: bool = False, is_deserted: bool = False
     ) -> list[str]:
         """Abort all ranks and collect their partial results, for as long as data keeps arriving.
 

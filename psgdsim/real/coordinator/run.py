@@ -16,7 +16,7 @@ from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import logger
-from psgdsim.base.system.signals import route_interrupts
+from psgdsim.base.system.signals import pass_on, route_interrupts
 from psgdsim.core.trace import PAUSED_STAGE, Outcome, ProgressCallback, RunJournal
 from psgdsim.core.views.groups import RankGroups
 from psgdsim.core.views.rules import describe_ranks
@@ -104,7 +104,10 @@ def run_real(
         inputs=inputs,
     )
     with route_interrupts(coordinator.interrupt):
-        return run_in_a_loop(lambda: coordinator.run(commands or default_commands()))
+        outcome = run_in_a_loop(lambda: coordinator.run(commands or default_commands()))
+    if coordinator.signum and outcome.error is None:  # too late to stop this run, but the caller must not go on
+        pass_on(coordinator.signum)
+    return outcome
 
 
 def _plan_layout(experiment: Experiment, hosts: HostsFile | None, restarts: RestartTracker | None) -> ProcessLayout:
@@ -180,7 +183,7 @@ class Coordinator:
         self._journal = journal
         self._schedule = experiment.task.schedule
         self._restarts, self._is_restarted = restarts, restarts is not None and restarts.last_failure is not None
-        self._signum, self._stage = 0, ""
+        self.signum, self._stage = 0, ""
         self._is_paused = False
         self._relay_machine = relay_machine(experiment.scenario, hosts)
         layout = _plan_layout(experiment, hosts, restarts)
@@ -214,7 +217,7 @@ class Coordinator:
 
     def interrupt(self, signum: int) -> None:
         """Let a signal end the run; may be called from any thread, at any time."""
-        event, self._signum = SignalReceived(signum), signum
+        event, self.signum = SignalReceived(signum), signum
         if self._loop is None:
             self._membership.events.put_nowait(event)
             return
@@ -223,7 +226,7 @@ class Coordinator:
 
     async def run(self, commands: LaunchCommands) -> Outcome:
         """Run to the end, or to the first failure; no process outlives this call."""
-        error: PsgdsimError | None = None
+        error: PsgdsimError | Interrupted | None = None
         timeout = 0.0
         restarts = self._restarts
         is_restart = False
@@ -235,7 +238,7 @@ class Coordinator:
             self._training.compare_replicas()
             await self._saver.finish()
             timeout = launch.STOP_TIMEOUT
-        except PsgdsimError as failure:
+        except (PsgdsimError, Interrupted) as failure:
             error, self._membership.on_rejoin = failure, None
             self._training.record_failure_time()
             if restarts is not None:
@@ -248,9 +251,9 @@ class Coordinator:
             await self._saver.flush()
             timeout = launch.STOP_TIMEOUT if is_deserted else 0.0
         finally:
-            await self._group.stop(timeout=timeout, is_restart=is_restart and not self._signum)
-        if self._signum and restarts is not None and restarts.is_due:
-            error, restarts.is_due = Interrupted(self._signum), False
+            await self._group.stop(timeout=timeout, is_restart=is_restart and not self.signum)
+        if self.signum and restarts is not None and restarts.is_due:
+            error, restarts.is_due = Interrupted(self.signum), False
         if self._training.has_begun:
             self._rows.write_index()
         outcome = self._build_outcome(error)
@@ -398,7 +401,7 @@ class Coordinator:
         evaluating = [member for member in training if member.rank == self._training.lead_rank]
         self._membership.send_all(evaluating, messages.EvaluationsStored(step))
 
-    def _build_outcome(self, error: PsgdsimError | None) -> Outcome:
+    def _build_outcome(self, error: PsgdsimError | Interrupted | None) -> Outcome:
         workers = [member for _, member in sorted(self._membership.workers.items())]
         copied = self._collector.relayed_nbytes
         reports = []

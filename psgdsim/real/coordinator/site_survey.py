@@ -99,7 +99,7 @@ class _SiteSurvey:
             if self._signum:
                 raise Interrupted(self._signum)
             is_done = True
-        except PsgdsimError as error:
+        except (PsgdsimError, Interrupted) as error:
             abort = messages.AbortRun(str(error)[: messages.MAX_CAUSE_LENGTH], is_heir=False)
             membership.send_all(membership.members, abort)
             raise

@@ -6,7 +6,7 @@ import math
 import time
 from dataclasses import replace
 
-from psgdsim.base.errors import Interrupted, PsgdsimError
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
 from psgdsim.core.timeline_budget import EXPLAINED_EVENTS, TIMELINE_EVENTS
 from psgdsim.core.trace import Outcome
@@ -26,8 +26,6 @@ def with_longer_timeline(run: StoredRun, trace: RunTrace) -> RunTrace:
         return trace
     try:
         experiment, outcome = _simulate_clock(run, num_steps)
-    except Interrupted:
-        raise
     except (PsgdsimError, OSError):  # a file of the run is gone, or its code is not in this process
         return trace
     is_same_step = (run.steps["step"] == num_steps) & np.isin(run.steps["rank"], experiment.counting_ranks)

@@ -6,10 +6,10 @@ short run of streaming DiLoCo, whose last step averages all fragments at once, b
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any, Literal
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import Interrupted, PsgdsimError
+from psgdsim.base.system import signals
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 
@@ -60,6 +60,10 @@ def _steady_seconds(experiment: Experiment, outcome: Outcome, steps: int) -> flo
 def _time_longer_run(experiment: Experiment) -> float | None:
     from psgdsim.sim.step_time import StepTimer
 
-    with suppress(PsgdsimError):  # also a signal, which must not cost the finished run its results
+    try:
         return StepTimer()(experiment.scenario).seconds
-    return None
+    except Interrupted as interruption:  # it takes effect once the finished run has been saved
+        signals.pass_on(interruption.signum)
+        return None
+    except PsgdsimError:
+        return None

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.arrays import trees
-from psgdsim.base.errors import PsgdsimError, name_hint
+from psgdsim.base.errors import PsgdsimError, RunError, name_hint
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
 from psgdsim.base.io.file_list import DamagedFile, check_files, checked, read_list, suppress_unless_damaged
@@ -70,7 +70,7 @@ class StoredRun:
 
     folder: Path
     summary: dict[str, Any]
-    error: Exception | None = None
+    error: RunError | None = None
     _objects: UserObjects = field(default_factory=dict, compare=False)
 
     def __getstate__(self) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 
 from psgdsim._version import __version__
 from psgdsim.base.arrays import trees
-from psgdsim.base.errors import Interrupted, error_notes
+from psgdsim.base.errors import Interrupted, RunError, error_notes
 from psgdsim.compat.summaries import FORMER_ENGINES
 from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, metric_values
 from psgdsim.core.trace import Outcome
@@ -192,8 +192,9 @@ def _engine_entries(outcome: Outcome) -> dict[str, Any]:
     return {"way": FORMER_ENGINES[outcome.engine], "engine": outcome.engine, "ways": outcome.ways}
 
 
-def _error_entry(error: Exception) -> dict[str, Any]:
-    entries: dict[str, Any] = {"type": type(error).__name__, "message": str(error)}
+def _error_entry(error: RunError) -> dict[str, Any]:
+    kind = Interrupted if isinstance(error, Interrupted) else type(error)  # the message names the signal
+    entries: dict[str, Any] = {"type": kind.__name__, "message": str(error)}
     if notes := error_notes(error):
         entries["notes"] = notes
     return entries
@@ -225,7 +226,7 @@ def _parameter_counts(experiment: Experiment) -> dict[str, Any]:
     return {} if model is None else {"parameters": {"trained": model.num_trained, "frozen": model.num_frozen}}
 
 
-def _status_from_error(error: Exception | None) -> RunStatus:
+def _status_from_error(error: RunError | None) -> RunStatus:
     if error is None:
         return "completed"
     return "stopped" if isinstance(error, Interrupted) else "failed"

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error, format_list
+from psgdsim.base.errors import Interrupted, PsgdsimError, RunError, ScenarioError, explain_os_error, format_list
 from psgdsim.base.output.diagnostics import Diagnostic, no_effect
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import cli_or_python, setting_advice, sim_mode_advice
@@ -59,7 +59,7 @@ class _RecordResult(NamedTuple):
     """A record (if any), the error that ended the recording, the run that supplied the record, and warnings."""
 
     record: ScriptRecord | None
-    error: Exception | None = None
+    error: RunError | None = None
     source: str = ""
     notes: tuple[Diagnostic, ...] = ()
 
@@ -118,7 +118,7 @@ class ScriptWorkload(Workload):
         try:
             _save_record(result.record, run.live.run_folder)  # first, because recording took long
             return self._time_record(run, result.record, result)
-        except PsgdsimError as error:
+        except (PsgdsimError, Interrupted) as error:
             return Outcome(0.0, [], [], [], result.error or error)
 
     def _time_record(self, run: ActiveRun, record: ScriptRecord, result: _RecordResult) -> Outcome:
@@ -223,7 +223,7 @@ def _record_script(
             place_rank = place_ranks(resolved, mode, machines, closing, notes)
             recording = ScriptRecorder(job, resolved.world_size, place_rank, live.run_folder / "output", monitor)
             recording.run()
-    except PsgdsimError as error:
+    except (PsgdsimError, Interrupted) as error:
         return _RecordResult(recording.record if recording else None, error)
     return _RecordResult(recording.record, notes=tuple(notes))
 

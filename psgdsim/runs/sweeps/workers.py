@@ -109,7 +109,7 @@ class InlineWorker:
         try:  # in a context of its own, the run's messages go only to its own log
             request = build_request(job, mode, out)
             error = context_with_digests().run(execute_request, request, job.resolved, cache=self._cache)
-        except PsgdsimError as refusal:
+        except (PsgdsimError, Interrupted) as refusal:
             error = refusal
         if isinstance(error, Interrupted):  # the run has taken a signal that is meant for the whole sweep
             signals.pass_on(error.signum)

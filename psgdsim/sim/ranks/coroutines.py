@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import simpy
 
-from psgdsim.base.errors import ProgramError
+from psgdsim.base.errors import Interrupted, ProgramError
 
 MAX_CLOSE_ATTEMPTS: Final = 100
 """The number of awaits in `finally` blocks that are aborted before a coroutine counts as uncancellable."""
@@ -80,7 +80,7 @@ class CoroutineRunner:
                 event = self._coroutine.throw(self._foreign_await_error(event))
         except StopIteration as stop:
             self._end(stop.value, None)
-        except Exception as error:  # any exception from a program becomes its outcome
+        except (Exception, Interrupted) as error:  # any exception from a program becomes its outcome
             self._end(None, error)
         else:
             if self._must_cancel:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from psgdsim.base.errors import Interrupted, wrap_program_error
+from psgdsim.base.errors import Interrupted, RunError, wrap_program_error
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.values import processes
 from psgdsim.sim.values.handles import explain_handle_error
@@ -50,7 +50,7 @@ class FailureState:
         if processes.is_distributed() and (signum := processes.end_step(step, self.signum)):
             self.error = Interrupted(signum)
 
-    def located_error(self) -> Exception | None:
+    def located_error(self) -> RunError | None:
         """Return the error with its rank and time, for the run's outcome."""
         if self.error is None:
             return None

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 from builders.churn import STRATEGIES, scenario, spec, views
 from builders.scenarios import star
+from harness.stopped_runs import even_if_stopped
 
 import psgdsim
 from psgdsim.base.errors import RankFailed, ScenarioError
@@ -165,7 +166,7 @@ def test_a_resumed_run_equals_an_unbroken_one(last, tmp_path):
 
     saved = scenario(spec("diloco"), codec=FEEDBACK, checkpoint={"every": "1 step"})
     whole = psgdsim.run(saved, out=tmp_path / "whole")
-    resumed = psgdsim.resume(psgdsim.run(saved, out=tmp_path / "parts", progress=interrupt, check=False).folder)
+    resumed = psgdsim.resume(even_if_stopped(psgdsim.run, saved, out=tmp_path / "parts", progress=interrupt).folder)
     for key in ("params_sha256", "time_s", "bytes", "membership"):
         assert resumed.summary[key] == whole.summary[key]
     assert resumed.evals["step"].tolist() == [5, 10, 15, 16]

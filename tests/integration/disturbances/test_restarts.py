@@ -7,6 +7,7 @@ import signal
 import pytest
 from builders.churn import scenario, spec, views
 from builders.scenarios import star
+from harness.stopped_runs import even_if_stopped
 from matplotlib.figure import Figure
 
 import psgdsim
@@ -201,7 +202,7 @@ def test_a_run_with_restarts_resumes_like_an_unbroken_one(stop, tmp_path):
 
     source = scenario(spec("all_reduce"), faults=all_crash(6.5, 1, 3, 3, 3), **CLOCK, **SAVED)
     whole = psgdsim.run(source, out=tmp_path / "whole").summary
-    psgdsim.run(source, out=tmp_path / "run", progress=interrupt, check=False)
+    even_if_stopped(psgdsim.run, source, out=tmp_path / "run", progress=interrupt)
     resumed = psgdsim.resume(tmp_path / "run").summary
     assert all(resumed[key] == whole[key] for key in ("params_sha256", "final", "restarts", "membership"))
 

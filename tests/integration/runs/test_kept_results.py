@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from builders.finished_run import accept_edits
 from builders.scenarios import small_scenario, star
+from harness.stopped_runs import even_if_stopped
 
 import psgdsim
 from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
@@ -93,7 +94,7 @@ def test_a_resume_that_is_stopped_or_crashes_keeps_the_completed_run(run, monkey
         psgdsim.resume(run, overrides="max_steps=5")
     assert files(run) == before
     ending_with(Interrupted(2), monkeypatch)
-    assert psgdsim.resume(run, overrides="max_steps=7", check=False).summary["status"] == "stopped"
+    assert even_if_stopped(psgdsim.resume, run, overrides="max_steps=7", check=False).summary["status"] == "stopped"
     assert files(run / backup.LAST_COMPLETED) == before
 
 

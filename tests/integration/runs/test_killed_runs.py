@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from builders.scenarios import small_scenario, star
+from harness.stopped_runs import even_if_stopped
 from instruments.kill_points import kill_points, listing
 
 import psgdsim
@@ -76,7 +77,7 @@ def finish(folder: Path) -> None:
 
 def resumed_with_kill_points(folder: Path, overrides: Sequence[str] = ()) -> list[Path]:
     with kill_points(folder, folder.with_name(f"{folder.name}-copies")) as killed:
-        psgdsim.resume(folder, overrides=overrides, check=False)
+        even_if_stopped(psgdsim.resume, folder, overrides=overrides, check=False)
     return killed
 
 

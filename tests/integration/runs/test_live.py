@@ -89,8 +89,9 @@ def test_a_real_run_can_be_opened_while_it_is_under_way(strategy: Any, tiny: dic
             signal.raise_signal(signal.SIGINT)
 
     scenario = {**tiny, "max_steps": 10**6, "evaluate": {"every": "10 steps"}, "strategy": strategy}
-    run = psgdsim.run(scenario, mode="real", out=tmp_path / "run", progress=look, stage=stages.append, check=False)
-    assert isinstance(run.error, Interrupted)
+    with pytest.raises(Interrupted) as raised:
+        psgdsim.run(scenario, mode="real", out=tmp_path / "run", progress=look, stage=stages.append)
+    run = raised.value.run
     assert [stage.split()[0] for stage in stages] == ["reading", "starting", "compiling", "training", "saving"]
     assert rows_of(seen[0].steps) < rows_of(run.steps)
     assert rows_of(seen[0].evals) <= rows_of(run.evals)
@@ -103,8 +104,9 @@ def test_an_interrupted_run_has_all_its_evaluations(case: str, tiny: dict[str, A
             signal.raise_signal(signal.SIGINT)
 
     scenario = {**tiny, "batch_size": 2, "evaluate": {"every": "1 step"}, **ENGINES[case][1], "max_steps": 1000}
-    run = psgdsim.run(scenario, out=tmp_path / "run", progress=interrupt, check=False)
-    assert isinstance(run.error, Interrupted)
+    with pytest.raises(Interrupted) as raised:
+        psgdsim.run(scenario, out=tmp_path / "run", progress=interrupt)
+    run = raised.value.run
     assert set(run.evals["step"]) >= set(range(1, 5))
 
 

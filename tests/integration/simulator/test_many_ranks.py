@@ -8,6 +8,7 @@ from typing import get_args
 import pytest
 from builders.scenarios import sized_scenario
 from draws.drawn_jobs import by_messages
+from harness.stopped_runs import even_if_stopped
 
 import psgdsim
 from psgdsim import collectives
@@ -125,7 +126,7 @@ def test_a_stopped_run_resumes_and_a_finished_one_is_extended():
             signal.raise_signal(signal.SIGTERM)
 
     saved = {"checkpoint": {"every": "2 steps"}}
-    stopped = psgdsim.run(JOB | saved, out="stopped", progress=interrupt, check=False)
+    stopped = even_if_stopped(psgdsim.run, JOB | saved, out="stopped", progress=interrupt)
     assert (stopped.summary["status"], stopped.summary["steps"]) == ("stopped", 2)
     extended = psgdsim.resume(psgdsim.resume(stopped), overrides={"max_steps": 5})
     assert list(extended.steps["time"]) == list(run(**saved, max_steps=5).steps["time"])

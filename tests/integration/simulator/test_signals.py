@@ -43,7 +43,8 @@ def signal_in(number, monkeypatch):
 def test_a_signal_ends_the_clock(kind, monkeypatch):
     started = signal_in(1, monkeypatch)
     outcome = run_clock(build(from_dict({**SIZED, "strategy": {"kind": kind}})))
-    assert (type(outcome.error), len(started)) == (Interrupted, 1)
+    assert isinstance(outcome.error, Interrupted)
+    assert len(started) == 1
 
 
 @pytest.mark.parametrize("world_size", [4, 128])
