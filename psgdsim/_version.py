@@ -3,4 +3,4 @@
 __version__ = "0.28.0"
 
 LAST_CORRECTION = "0.28.0"
-"""The newest version with "Corrected results" in the changelog; runs of earlier versions are outdated."""
+"""The newest release in the changelog's table "Corrected results"; runs of earlier versions are outdated."""
