@@ -48,12 +48,6 @@ class SgdSettings(NamedTuple):
     weight_decay: float = 0.0
 
 
-HASHED_IF_SET: Final = {"hashed": "if set"}
-"""The metadata of a dataclass field that the stored hashes of users' objects lack; it counts unless it is empty."""
-
-NOT_HASHED: Final = {"hashed": "never"}
-"""Likewise, for a field that only repeats what the hash covers already."""
-
 PersonalParams: TypeAlias = "dict[int, dict[str, Any]]"
 """The parameters that workers keep for themselves: by rank, and then by name."""
 

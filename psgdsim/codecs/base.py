@@ -33,6 +33,7 @@ from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import flatten_util, jax, np
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.types import Payload, PyTree
+from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.codecs.empty import passing_empty
 from psgdsim.codecs.other_names import CODEC_ALIASES
 
@@ -201,6 +202,7 @@ codecs = PartRegistry("codec", product=Codec, names=CODEC_ALIASES)
 register_codec = codecs.register
 
 
+@remembers_call
 def stateless(
     encode: Callable[[PyTree, jax.Array], Payload],
     decode: Callable[[Payload, PyTree], PyTree],

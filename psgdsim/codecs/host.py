@@ -20,6 +20,7 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.state.serialiser import UnsavableValueError
 from psgdsim.base.state.snapshots import ObjectSnapshotter
 from psgdsim.base.types import Array, Key, Payload, PyTree
+from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.base.user_code.reach import StatefulAdapter
 from psgdsim.codecs.base import Codec
 
@@ -32,6 +33,7 @@ ON_HOST_ADVICE: Final = (
 """The advice for a codec that cannot be compiled."""
 
 
+@remembers_call
 def on_host(make: Callable[[], Any], *, arrays: Literal["numpy", "torch"] = "numpy") -> Codec:
     """Create a codec from a class in numpy or PyTorch, which runs uncompiled and may keep state in its attributes.
 

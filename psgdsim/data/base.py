@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
 from psgdsim.base.io.model_metadata import ColumnScale
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
-from psgdsim.base.types import HASHED_IF_SET, Array, Key, TorchSampleReader
+from psgdsim.base.types import Array, Key, TorchSampleReader
 from psgdsim.data.other_names import DATASET_NAMES, PARTITION_NAMES
 from psgdsim.data.site_rows import SiteSamples
 from psgdsim.data.source import DataProvenance
@@ -70,8 +70,8 @@ class Dataset:
     stop_tokens: tuple[int, ...] = ()
     input_scale: ColumnScale | None = None
     target_scale: ColumnScale | None = None
-    sites: tuple[SiteSamples, ...] = field(default=(), metadata=HASHED_IF_SET)
-    agreement: Any = field(default=None, metadata=HASHED_IF_SET)
+    sites: tuple[SiteSamples, ...] = ()
+    agreement: Any = None
 
     def trial_ids(self, ids: np.ndarray) -> np.ndarray:
         """Return the ids on which to try a model before a run: `ids`, or with sites as many made-up samples."""
@@ -173,7 +173,7 @@ class Partition:
     keeps_groups: bool = False
 
 
-datasets = PartRegistry("dataset", product=DatasetPart, names=DATASET_NAMES)
+datasets = PartRegistry("dataset", product=DatasetPart, names=DATASET_NAMES, reads_files_later=True)
 register_dataset = datasets.register
 
 partitions = PartRegistry("partition", product=Partition, names=PARTITION_NAMES)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from psgdsim.base.types import HASHED_IF_SET, NOT_HASHED
+from psgdsim.base.user_code.own_objects import hashed_as
 
 
+@hashed_as("data provenance")
 @dataclass
 class DataProvenance:
     """The origin of a data set, which `report` formats as text.
@@ -42,10 +43,10 @@ class DataProvenance:
     groups: list[str] = field(default_factory=list)
     example: str = ""
     warning_codes: dict[str, str] = field(default_factory=dict)
-    filled: dict[str, int] = field(default_factory=dict, metadata=HASHED_IF_SET)
-    class_counts: list[list[int]] = field(default_factory=list, metadata=NOT_HASHED)
-    derived: dict[str, tuple[str, str]] = field(default_factory=dict, metadata=NOT_HASHED)
-    is_shuffled: bool = field(default=False, metadata=NOT_HASHED)
+    filled: dict[str, int] = field(default_factory=dict)
+    class_counts: list[list[int]] = field(default_factory=list)
+    derived: dict[str, tuple[str, str]] = field(default_factory=dict)
+    is_shuffled: bool = False
 
     def derive(self, key: str, facts: str, example: str) -> None:
         """Record facts that were taken from the samples, although the scenario's `key` could give them."""

@@ -13,6 +13,7 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.system.limits import address_limit
 from psgdsim.base.tables import cells
 from psgdsim.base.user_code.home_thread import call_in_home_thread
+from psgdsim.base.user_code.own_objects import hashed_as
 from psgdsim.data.site_rows import SiteRows
 
 MAX_LOADED_NBYTES: Final = 2**30
@@ -25,6 +26,7 @@ _RUNTIME_NBYTES: Final = 2**31
 """About the address space that jax and its threads take."""
 
 
+@hashed_as("streamed rows", lambda rows: {"read": rows._read, "places": rows._indices})  # noqa: SLF001 - its own
 class StreamedRows:
     """An array-like object that reads rows on demand; see `some_rows` for the arguments."""
 

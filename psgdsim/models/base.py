@@ -15,7 +15,8 @@ from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.parts.groups import check_groups
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.parts.settings import DataPath
-from psgdsim.base.types import HASHED_IF_SET, NOT_HASHED, Params, TorchSampleReader
+from psgdsim.base.types import Params, TorchSampleReader
+from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.base.xla.jit import HeldArrays
 from psgdsim.compat.keys import LegacyFlag
 from psgdsim.models.host import HostExecutor
@@ -58,6 +59,7 @@ class Stage:
         return params
 
 
+@remembers_call
 def compose(stages: Sequence[Stage]) -> Callable[[Params, jax.Array], jax.Array]:
     """Return the function that applies the stages in sequence.
 
@@ -358,8 +360,8 @@ class Facts:
     blocks: tuple[int, int] | None = None
     of_optimizer: tuple[str, ...] | None = None
     active_parameters: int | None = None
-    count_terms: Callable[[Any], Any] | None = field(default=None, metadata=NOT_HASHED)
-    frozen_dtype: str | None = field(default=None, metadata=HASHED_IF_SET)
+    count_terms: Callable[[Any], Any] | None = None
+    frozen_dtype: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

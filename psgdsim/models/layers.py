@@ -13,6 +13,8 @@ from pydantic import Field
 from psgdsim.base.errors import ScenarioError, name_hint
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Params
+from psgdsim.base.user_code.origins import remembers_call
+from psgdsim.base.user_code.own_objects import hashed_as
 from psgdsim.models.base import Model, Stage
 
 Width = Annotated[int, Field(ge=1, le=65536)]
@@ -117,6 +119,7 @@ def dense(layer: dict[str, Any], inputs: jax.Array) -> jax.Array:
     return outputs
 
 
+@hashed_as("dense layer")
 def first_dense(layer: dict[str, Any], inputs: jax.Array) -> jax.Array:
     """Apply `dense` to flattened samples."""
     return dense(layer, flatten(inputs))
@@ -160,6 +163,7 @@ def convolve(layer: dict[str, Any], images: jax.Array, stride: int = 1, padding:
     return convolved + bias
 
 
+@hashed_as("cross entropy")
 def cross_entropy(outputs: jax.Array, targets: jax.Array) -> jax.Array:
     """Return -log softmax(outputs)[target] for each sample [nat].
 
@@ -184,6 +188,7 @@ def cross_entropy(outputs: jax.Array, targets: jax.Array) -> jax.Array:
     return -jnp.sum(chosen * jax.nn.log_softmax(outputs), axis=-1)
 
 
+@hashed_as("half squared error")
 def half_squared_error(outputs: jax.Array, targets: jax.Array) -> jax.Array:
     """Return half the squared error of each sample; targets are `(samples, width)`, or `(samples,)` for width 1."""
     if not jnp.issubdtype(targets.dtype, jnp.floating):
@@ -193,16 +198,19 @@ def half_squared_error(outputs: jax.Array, targets: jax.Array) -> jax.Array:
     return 0.5 * jnp.sum((outputs - targets.reshape(outputs.shape)) ** 2, axis=-1)
 
 
+@hashed_as("right class")
 def is_argmax(outputs: jax.Array, targets: jax.Array) -> jax.Array:
     """Return for each sample whether the target class has the largest logit; ties go to the lowest class."""
     return jnp.argmax(outputs, axis=-1) == targets
 
 
+@hashed_as("token loss")
 def token_loss(outputs: jax.Array, targets: jax.Array) -> jax.Array:
     """Return the mean cross-entropy over the tokens of each sample [nat]."""
     return cross_entropy(outputs, targets).mean(axis=-1)
 
 
+@hashed_as("right tokens")
 def share_right(outputs: jax.Array, targets: jax.Array) -> jax.Array:
     """Return the fraction of correctly predicted tokens in each sample."""
     return is_argmax(outputs, targets).mean(axis=-1)
@@ -238,6 +246,7 @@ def apply_dropout(values: jax.Array, rate: float, key: jax.Array) -> jax.Array:
     return jnp.where(jax.random.bernoulli(key, 1 - rate, values.shape), values / (1 - rate), 0).astype(values.dtype)
 
 
+@remembers_call
 def classifier(
     init: Callable[[jax.Array, tuple[int, ...], int], Params],
     apply: Callable[[Params, jax.Array], jax.Array],

@@ -5,6 +5,7 @@ from __future__ import annotations
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.types import Params
+from psgdsim.base.user_code.own_objects import hashed_as
 from psgdsim.models.base import Facts, Model, register_model
 from psgdsim.models.layers import first_dense, half_squared_error, init_layer, num_features
 
@@ -24,6 +25,7 @@ def linear_regression() -> Model:
     return Model(init, first_dense, half_squared_error, facts=Facts(targets="numbers", min_loss=_least_squares))
 
 
+@hashed_as("least squares")
 def _least_squares(inputs: np.ndarray, targets: np.ndarray) -> float:
     """Return the lowest mean loss, computed in float64."""
     features = np.column_stack([inputs.reshape(len(inputs), -1).astype(float), np.ones(len(inputs))])

@@ -15,6 +15,7 @@ from psgdsim.base.arrays.layout import LAST_AXIS, Layout
 from psgdsim.base.errors import ScenarioError, name_hint
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params
+from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.models import layers
 from psgdsim.models.base import STATE_KEY, Facts, Model, StateMode
 from psgdsim.models.flags import (
@@ -39,6 +40,7 @@ _InitializedModule = tuple[Params, Any, Callable[..., tuple[Any, Any]], ModuleDe
 """Parameters, state, `(params, state, inputs, key) -> (outputs, state)` with no key in evaluation, and the survey."""
 
 
+@remembers_call
 def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
     """Wrap a `flax.linen` module as a model.
 
@@ -76,6 +78,7 @@ def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: Sta
     return _model(start, predict, state)
 
 
+@remembers_call
 def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
     """Wrap a `flax.nnx` module as a model; psgdsim calls `train()` or `eval()` and reseeds the RNG streams.
 
@@ -114,6 +117,7 @@ def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateM
     return _model(start, predict, state)
 
 
+@remembers_call
 def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
     """Wrap an equinox module as a model.
 
@@ -155,6 +159,7 @@ def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: St
     return _model(start, predict, state)
 
 
+@remembers_call
 def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
     """Wrap a function that uses haiku modules as a model.
 

@@ -9,11 +9,13 @@ from typing import Any, Literal, get_args
 from psgdsim.base.errors import name_hint
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.models.base import STATE_KEY, Model
 
 Precision = Literal["float32", "bfloat16", "mixed"]
 
 
+@remembers_call
 def in_precision(model: Model, dtype: Precision) -> Model:
     """Convert a float32 model to another precision; outputs, loss and state stay in float32.
 

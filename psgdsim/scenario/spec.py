@@ -25,7 +25,7 @@ from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, Val
 from psgdsim.base.errors import PsgdsimError, correct_typo, name_hint
 from psgdsim.base.parts.registry import REQUIRED, PartParameter, PartRegistry, RegisteredPart
 from psgdsim.base.parts.settings import Label, Settings
-from psgdsim.base.types import HASHED_IF_SET
+from psgdsim.base.user_code.own_objects import hashed_as
 from psgdsim.base.user_code.repeatable import call_loader, repeatable_draws
 from psgdsim.base.xla.jit import enable_jit_cache
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart, datasets, partitions
@@ -58,6 +58,7 @@ FAMILY_KEY: Final = "x-psgdsim-family"
 """Marks the position of a spec in a JSON schema until the family's definitions are filled in."""
 
 
+@hashed_as("part", lambda spec: {"part": spec.part, "keys": dict(sorted(spec.parameters.items()))})
 @dataclass(frozen=True, repr=False)
 class PartSpec:
     """A part that a scenario names, with all parameters.
@@ -123,6 +124,11 @@ class PartSpec:
         return bool(_PATH_KEY.fullmatch(key))
 
 
+def _data_keys(spec: DataSpec) -> dict[str, Any]:
+    return {"data": PartSpec(spec.part, spec.parameters), PARTITION: spec.partition, SITES: spec.sites}
+
+
+@hashed_as("data part", _data_keys)
 @dataclass(frozen=True, repr=False)
 class DataSpec(PartSpec):
     """A data set, and how its samples are partitioned into blocks.
@@ -133,7 +139,7 @@ class DataSpec(PartSpec):
     """
 
     partition: PartSpec
-    sites: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET)
+    sites: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
         places = f" at {', '.join(self.sites)}" if self.sites else ""

@@ -10,7 +10,7 @@ from pydantic import Field
 
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Count, FloatType, Settings
-from psgdsim.base.types import HASHED_IF_SET, Params
+from psgdsim.base.types import Params
 from psgdsim.core.privacy import PrivacyBudget
 from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
@@ -81,7 +81,7 @@ class Steps:
     mean_weight: Callable[[Mapping[float, float]], float] | None = None
     has_own_optimizer: bool = False
     num_messages: Callable[[int], int] | None = None
-    num_gradients: Callable[[int], int] | None = field(default=None, metadata=HASHED_IF_SET)
+    num_gradients: Callable[[int], int] | None = None
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):
@@ -196,8 +196,8 @@ class Models:
     shard: Shard | None = None
     keeps_state: Callable[[Params], bool] = lambda _params: False
     shares_worker_state: bool = False
-    sends_state_uncoded: bool = field(default=False, metadata=HASHED_IF_SET)
-    has_own_copies: bool = field(default=False, metadata=HASHED_IF_SET)
+    sends_state_uncoded: bool = False
+    has_own_copies: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -12,11 +12,13 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import format_list
+from psgdsim.base.user_code.own_objects import hashed_as
 
 METADATA_FILE: Final = "meaning.json"
 FORMAT: Final = 1
 
 
+@hashed_as("column scale")
 class ColumnScale(NamedTuple):
     """The standardization of table columns: the model sees `(value - mean) / spread`."""
 

@@ -42,6 +42,8 @@ from psgdsim.base.parts.aliases import (
     iter_aliases,
 )
 from psgdsim.base.user_code import edits
+from psgdsim.base.user_code.origins import is_own, remembers_call
+from psgdsim.base.user_code.own_objects import REGISTRY, hashed_as
 from psgdsim.base.user_code.sources import top_level_name
 
 Factory = TypeVar("Factory", bound=Callable[..., Any])
@@ -60,6 +62,7 @@ class PartParameter:
     help: str
 
 
+@hashed_as("registered part", lambda part: {"family": part.family, "kind": part.name, "factory": part.factory})
 @dataclass(frozen=True)
 class RegisteredPart:
     """A factory registered under a name in a family.
@@ -208,6 +211,12 @@ def _check_replacement(old: RegisteredPart, new: RegisteredPart) -> None:
     warn("replaced-setting", f"{new.family} {new.name!r}: {second} replaces {first}")
 
 
+def _registry_keys(family: PartRegistry) -> dict[str, Any]:
+    """Return a family's name and the user's parts, any of which code with the registry may build."""
+    return {"family": family.name, "parts": [part for part in family if not part.is_built_in]}
+
+
+@hashed_as(REGISTRY, _registry_keys)
 class PartRegistry:
     """The registry of one family of parts, such as all codecs, by name.
 
@@ -221,6 +230,7 @@ class PartRegistry:
         supplied: the arguments that a strategy gives the registered functions, such as `world_size`; not in specs.
             If there are any, building a part does not call the function, but makes `product(name, function,
             parameters)`.
+        reads_files_later: as in `remembers_call`, for the built-in factories.
     """
 
     def __init__(
@@ -230,7 +240,10 @@ class PartRegistry:
         finish: Callable[..., Any] | None = None,
         names: FamilyAliases | None = None,
         supplied: tuple[str, ...] = (),
+        *,
+        reads_files_later: bool = False,
     ) -> None:
+        self._reads_files_later = reads_files_later
         self.supplied = supplied
         self.names = names or FamilyAliases()
         self.name = name
@@ -258,6 +271,9 @@ class PartRegistry:
             caller = sys._getframe(1)  # noqa: SLF001 - documented, and `inspect.stack` reads all source files
             is_of_main = "__main__" in (factory.__module__, caller.f_globals.get("__name__"))
             registrant = _registering_module(caller)
+            if is_own(factory) and top_level_name(caller.f_globals.get("__name__", "")) == "psgdsim":
+                factory = remembers_call(factory, reads_files_later=self._reads_files_later)
+                hashed_as(f"{self.name} {name}")(factory)
             part = RegisteredPart(
                 self.name, name, factory, self.product, self._finish, registrant, is_of_main, supplied=self.supplied
             )

@@ -1,7 +1,6 @@
 """A hash of a Python object's code and values, which is the same in every process that makes an equal object.
 
-Run folders store these hashes, and psgdsim's own classes and closures count by name. So a name that a model, a data set
-or a notebook's part can reach must stay; `tests/integration/compat/hashed_names.txt` lists such names.
+Run folders store these hashes. psgdsim's own objects count by their kind and keys; see `own_objects`.
 """
 
 from __future__ import annotations
@@ -20,35 +19,25 @@ from psgdsim.base.arrays.tensors import is_tensor
 from psgdsim.base.lazy import np
 from psgdsim.base.randomness.generators import generator_state, global_generators, is_global_generator
 from psgdsim.base.randomness.global_rng import RNG_LOCK
-from psgdsim.base.types import HASHED_IF_SET, NOT_HASHED
 from psgdsim.base.user_code.functions import bytecode_operands, closure_values, code_names, import_user_module
+from psgdsim.base.user_code.origins import is_own
+from psgdsim.base.user_code.own_objects import REGISTRY, declared_kind, own_parts
 from psgdsim.base.user_code.sources import is_library, is_users, top_level_name
 
 MAX_NBYTES: Final = 2**30
 """Of a larger array, evenly spaced rows of about this size are hashed."""
 
+_PartsOf = Callable[[Any], list[Any]]
+
 _ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 _PER_PROCESS_CLASSES: Final = frozenset({"Random", "RandomState", "Logger"})
 """Classes whose objects differ between processes: the generator behind `random.randint`, and a script's logger."""
 
-_HASHED_NAMES: Final = {
-    "psgdsim.base.arrays.layout": "psgdsim.base.layout",
-    "psgdsim.base.arrays.per_rank": "psgdsim.base.per_rank",
-    "psgdsim.base.per_rank.EngineNotApplicable": "psgdsim.base.per_rank.Parted",
-    "psgdsim.scenario.fields": "psgdsim.scenario.schema",
-    "psgdsim.scenario.schema.Script": "psgdsim.scenario.script.Script",
-}
-"""The names that stored hashes have for modules, and then for single classes, that are called otherwise today."""
 
-
-def content_digest(root: object, *, is_former: bool = False) -> str:
+def content_digest(root: object) -> str:
     """Return a hash of all that an object refers to: attributes, arrays, and the user's code with its globals.
 
     Functions and classes of installed libraries count by name. Files that the object reads do not count.
-
-    Args:
-        root: the object.
-        is_former: whether to hash as psgdsim 0.22 did, where a global counted if any attribute had its name.
 
     Example:
         >>> def scale(factor):
@@ -56,18 +45,14 @@ def content_digest(root: object, *, is_former: bool = False) -> str:
         >>> [content_digest(scale(factor)) == content_digest(scale(2)) for factor in (2, 3)]
         [True, False]
     """
-
-    def former_parts(value: Any) -> list[Any]:
-        return _function_parts(value, is_former=True) if isinstance(value, FunctionType) else _object_parts(value)
-
-    return _hash_object_graph(root, former_parts if is_former else _object_parts)
+    return _hash_object_graph(root, _object_parts)
 
 
 def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
     """Return a hash of a factory that has no file, and the user's functions that the factory refers to.
 
-    This is stricter than `content_digest`, whose hashes are in stored runs and must not change. The names of
-    arguments count, as do the attributes of functions and the user's modules that a function imports.
+    This is stricter than `content_digest`: the names of arguments count, as do the attributes of functions and the
+    user's modules that a function imports.
     """
     functions = []
 
@@ -90,10 +75,13 @@ def user_objects(root: object) -> list[Any]:
             return _user_function_parts(value)
         if not is_library(type(value).__module__):
             found.append(value)
-        is_registry = type(value).__name__ == "PartRegistry"  # it leads to parts that the run does not use
-        return [] if is_registry or isinstance(value, np.ndarray) or is_tensor(value) else _object_parts(value)
+        return [] if isinstance(value, np.ndarray) or is_tensor(value) else _object_parts(value)
 
-    _hash_object_graph(root, parts_of)
+    def keys_of(value: Any) -> list[Any]:
+        parts = own_parts(value)
+        return parts[:1] if declared_kind(type(value)) == REGISTRY else parts  # a run does not use all its parts
+
+    _hash_object_graph(root, parts_of, keys_of)
     return found
 
 
@@ -130,7 +118,8 @@ def _is_user_data(value: object) -> bool:
     return value is not None and not is_code
 
 
-def _hash_object_graph(root: object, parts_of: Callable[[Any], list[Any]]) -> str:
+def _hash_object_graph(root: object, parts_of: _PartsOf, keys_of: _PartsOf = own_parts) -> str:
+    """Return a hash of all parts; `keys_of` describes psgdsim's own objects, and `parts_of` the rest."""
     hasher, todo = hashlib.sha256(), [root]
     seen: dict[int, tuple[int, object]] = {}  # it holds each object, so that no other gets its id
     while todo:
@@ -142,8 +131,9 @@ def _hash_object_graph(root: object, parts_of: Callable[[Any], list[Any]]) -> st
         else:
             if type(value) not in (tuple, frozenset):  # whether equal constants are one object is up to Python
                 seen[id(value)] = len(seen), value
-            parts = parts_of(value)
-            hasher.update(f"{type(value).__qualname__}({len(parts)}".encode())
+            own = keys_of(value)
+            label, parts = ("psgdsim", own) if own else (type(value).__qualname__, parts_of(value))
+            hasher.update(f"{label}({len(parts)}".encode())
             todo += parts
     return hasher.hexdigest()
 
@@ -181,9 +171,7 @@ def _wrapper_parts(wrapper: Any) -> list[Any]:
 
 def _class_parts(kind: type) -> list[Any]:
     if is_library(kind.__module__):
-        module = _HASHED_NAMES.get(kind.__module__, kind.__module__)
-        stored_name = _HASHED_NAMES.get(f"{module}.{kind.__qualname__}")
-        return [*stored_name.rsplit(".", 1)] if stored_name else [module, kind.__qualname__]
+        return [kind.__module__, kind.__qualname__]
     defined = class_attributes(kind).items()
     members = [(name, member) for name, member in defined if isinstance(member, FunctionType) or name[:2] != "__"]
     return [kind.__qualname__, kind.__bases__, *members]
@@ -208,12 +196,16 @@ def _unwrap_step(step: Any) -> Any:
     return getattr(step, "__wrapped__", step) if is_hooked else step
 
 
-def _function_parts(function: FunctionType, *, is_former: bool = False) -> list[Any]:
-    parts = [function.__qualname__, *closure_values(function).values()]
+def _function_parts(function: FunctionType) -> list[Any]:
+    has_internal_name = is_own(vars(function).get("__wrapped__"))  # `functools.wraps` has copied it
+    name = function.__code__.co_qualname if has_internal_name else function.__qualname__
+    parts = [name, *closure_values(function).values()]
+    if is_own(function):  # it has no kind, and another module may have a function of its name
+        return [function.__module__, *parts, function.__defaults__, function.__kwdefaults__]
     if is_library(function.__globals__.get("__name__", "")):
         return parts
     names = code_names(function.__code__)
-    read = names if is_former else bytecode_operands(function.__code__, "LOAD_GLOBAL", "LOAD_NAME")
+    read = bytecode_operands(function.__code__, "LOAD_GLOBAL", "LOAD_NAME")
     spaces = [function.__globals__]
     for space in spaces:  # it grows by the user's modules, for `nets.UNet`
         for value in (space[name] for name in names if name in space and (name in read or space is not spaces[0])):
@@ -288,14 +280,8 @@ def _value_parts(value: Any) -> list[Any]:
     if isinstance(value, set | frozenset):  # the order of texts differs between processes
         return sorted(repr(member) for member in value if type(member) in (*_ATOMS, tuple))
     if dataclasses.is_dataclass(kind) and is_library(kind.__module__):  # without what it has cached
-        fields = (field for field in dataclasses.fields(kind) if _is_hashed(field, getattr(value, field.name)))
-        return [kind, *(getattr(value, field.name) for field in fields)]
+        return [kind, *(getattr(value, field.name) for field in dataclasses.fields(kind))]
     return [] if kind.__name__ in _PER_PROCESS_CLASSES else _pickle_state(value)
-
-
-def _is_hashed(field: dataclasses.Field[Any], value: Any) -> bool:
-    is_empty = value is None or value is False or (isinstance(value, tuple | list | dict) and not value)
-    return field.metadata != NOT_HASHED and not (field.metadata == HASHED_IF_SET and is_empty)
 
 
 def _sample_rows(array: Any) -> Any:

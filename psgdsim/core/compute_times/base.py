@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final, Protocol
 
 from pydantic import Field
 
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
-from psgdsim.base.types import HASHED_IF_SET
 from psgdsim.base.units import TIME
+from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.compute_times.other_names import COMPUTE_ALIASES
 
@@ -74,7 +74,7 @@ class ComputeTime:
     context: int | None = None
     device: Accelerator | None = None
     sample_many: Callable[[np.random.Generator, int], np.ndarray] | None = None
-    recomputes: bool = field(default=False, metadata=HASHED_IF_SET)
+    recomputes: bool = False
 
     @property
     def is_measured(self) -> bool:
@@ -87,6 +87,7 @@ class ComputeTime:
         return {"kind": "constant", "time": TIME.format(seconds), "rows": rows, "device": device}
 
 
+@remembers_call
 def proportional(sample: Callable[[np.random.Generator], float], mean: float) -> ComputeTime:
     """Return a model with independent times per batch, scaled in proportion to the load.
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.registry import PartRegistry
-from psgdsim.base.types import NOT_HASHED, Params
+from psgdsim.base.types import Params
 from psgdsim.core.metrics.positive import PositiveClass
 from psgdsim.data.base import Dataset
 from psgdsim.models.base import Model
@@ -116,9 +116,9 @@ class Metric:
     check: Callable[[Model], None] | None = None
     for_data: Callable[[Dataset], Metric] | None = None
     positive: PositiveClass | None = None
-    sums: Callable[[np.ndarray, np.ndarray], Any] | None = field(default=None, metadata=NOT_HASHED)
-    of_sums: Callable[[np.ndarray], Any] | None = field(default=None, metadata=NOT_HASHED)
-    needs_samples: bool = field(default=False, metadata=NOT_HASHED)
+    sums: Callable[[np.ndarray, np.ndarray], Any] | None = None
+    of_sums: Callable[[np.ndarray], Any] | None = None
+    needs_samples: bool = False
 
     @property
     def is_mergeable(self) -> bool:

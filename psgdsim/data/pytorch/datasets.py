@@ -8,12 +8,14 @@ from typing import Any
 
 from psgdsim.base.lazy import np
 from psgdsim.base.types import TorchSampleReader
+from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart
 from psgdsim.data.pytorch.pairs import as_lazy_dataset
 from psgdsim.data.pytorch.samples import TorchSamples, as_dataset_error
 from psgdsim.data.pytorch.streamed import StreamLoader, is_stream
 
 
+@remembers_call
 def from_torch(
     train: Any,
     test: Any = None,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -13,7 +13,7 @@ from psgdsim.base.errors import DatasetError, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.randomness.global_rng import seeded
 from psgdsim.base.system.processes import allow_loader_processes
-from psgdsim.base.types import HASHED_IF_SET, TorchSampleReader
+from psgdsim.base.types import TorchSampleReader
 from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.base.user_code.signatures import num_required_args
 from psgdsim.data.base import DataDemand
@@ -50,7 +50,7 @@ class StreamLoader:
     collate_fn: Collate | None
     drop_last: bool
     num_outputs: int | None
-    example: Any = field(default=None, metadata=HASHED_IF_SET)
+    example: Any = None
 
     def __call__(self, seed: int, *, needs_labels: bool = False, demand: DataDemand | None = None) -> Any:  # noqa: ARG002
         """Open the streams, and find the batches that evaluations use; return a site's stream as a `StreamReader`."""

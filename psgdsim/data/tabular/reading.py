@@ -19,7 +19,6 @@ from psgdsim.base.tables import bulk, libsvm
 from psgdsim.base.tables.cells import MISSING_TEXT, TableChunk, TableReadOptions, as_texts
 from psgdsim.base.tables.formats import detect_format
 from psgdsim.base.tables.reading import check_column, read_chunks
-from psgdsim.base.types import HASHED_IF_SET
 from psgdsim.data.reading import cache as table_cache
 from psgdsim.data.reading.table_files import TableFile, find_tables
 from psgdsim.data.source import DataProvenance
@@ -54,11 +53,11 @@ class Request:
     is_series: bool
     text: str | None = None
     quoting: bool | None = None
-    classes: Sequence[str] = field(default=(), metadata=HASHED_IF_SET)
-    categories: Mapping[str, Sequence[str]] = field(default_factory=dict, metadata=HASHED_IF_SET)
-    scales: Mapping[str, tuple[float, float]] = field(default_factory=dict, metadata=HASHED_IF_SET)
-    is_site: bool = field(default=False, metadata=HASHED_IF_SET)
-    indices: range | None = field(default=None, metadata=HASHED_IF_SET)
+    classes: Sequence[str] = ()
+    categories: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    scales: Mapping[str, tuple[float, float]] = field(default_factory=dict)
+    is_site: bool = False
+    indices: range | None = None
 
     def with_written(
         self, classes: Sequence[str], categories: Mapping[str, Sequence[str]], scales: Mapping[str, tuple[float, float]]

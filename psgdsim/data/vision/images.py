@@ -6,7 +6,6 @@ import io
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, NamedTuple
 
@@ -173,16 +172,17 @@ def images(
             data = replace(data, train_groups=groups[train_ids], test_groups=test_groups)
         return data, classes.dtype.kind in "iuf"
 
+    class_names = tuple(map(str, classes))
+    options = ImageOptions(standardize, crop, flip, tuple((mean, spread) for mean, spread in scales))
+
     @within_memory(f"data images: {path}")
-    def load(_seed: int, *, demand: DataDemand | None = None, written: tuple[Any, Any] = ((), ())) -> Any:
-        (data, are_numbers), options = read(), ImageOptions(standardize, crop, flip, written[1])
+    def load(_seed: int, *, demand: DataDemand | None = None) -> Any:
+        data, are_numbers = read()
         is_site = demand is not None and demand.is_site
-        reader = ArrayReader(data, options, written[0], are_numbers=are_numbers, is_site=is_site)
+        reader = ArrayReader(data, options, class_names, are_numbers=are_numbers, is_site=is_site)
         return dataset_or_reader(reader, demand)
 
-    # Stored runs hash the closure of `load`, so it must not gain a variable.
-    written = tuple(map(str, classes)), tuple((mean, spread) for mean, spread in scales)
-    return DatasetPart(partial(load, written=written) if any(written) else load)
+    return DatasetPart(load)
 
 
 def _read_train_and_test(

@@ -10,6 +10,7 @@ from types import FunctionType
 from typing import Any, cast
 
 from psgdsim.base.user_code.functions import closure_values
+from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.base.user_code.signatures import accepts_num_args, num_required_args
 from psgdsim.models import layers
 from psgdsim.models.base import Model, ModelContext, StateMode
@@ -28,6 +29,7 @@ from psgdsim.models.pytorch.worker import TrainFn, copy_module
 from psgdsim.models.tuning import format_names
 
 
+@remembers_call
 def from_torch(
     make: Callable[..., Any],
     predict: Predict = "class",
@@ -117,12 +119,10 @@ def from_torch(
             )
         return network
 
-    def prepare(model: Model, problem: ModelContext, aggregate: AggregateFn | None = None) -> Model:
+    def prepare(model: Model, problem: ModelContext) -> Model:
         return prepare_model(model, problem, partial(create, model), _choose_loss, optimizer, aggregate=aggregate)
 
-    # Stored runs hash the closure of `prepare`, so it must not gain a variable.
-    preparation = prepare if aggregate is None else partial(prepare, aggregate=aggregate)
-    model = unprepared(preparation, predict, cast(StateMode, state) if isinstance(state, str) else "shared")
+    model = unprepared(prepare, predict, cast(StateMode, state) if isinstance(state, str) else "shared")
     used_keys = _used_optimizer_keys(train, optimizer)
     facts = replace(model.facts, has_own_loss=has_own_loss, of_optimizer=used_keys, count_terms=count)
     return replace(model, facts=facts, is_correct=None if has_own_loss else model.is_correct)

@@ -55,15 +55,15 @@ def code_digest(part: RegisteredPart) -> str:
     return _digest_at_first_use(part, lambda: _present_digest(part), lambda: factory_digest(part.factory)[0])
 
 
-def object_digest(value: object, *, is_former: bool = False) -> str:
+def object_digest(value: object) -> str:
     """Return `content_digest` of a model or data set, without the changes that calls of psgdsim have made."""
-    present = partial(content_digest, value, is_former=is_former)
+    present = partial(content_digest, value)
 
     def unused() -> str:
         current = present()
         return _digest_before_use.get(current, current)
 
-    return _digest_at_first_use((id(value), is_former), unused, present)
+    return _digest_at_first_use(id(value), unused, present)
 
 
 def _digest_at_first_use(key: Hashable, unused: Callable[[], str], present: Callable[[], str]) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
 
+from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.postprocessors import Postprocessor
@@ -14,6 +15,7 @@ from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.common.averaging import can_sum_payloads
 
 
+@remembers_call
 def postprocessed(strategy: Strategy, postprocessor: Postprocessor, ranks: Collection[int] | None = None) -> Strategy:
     """Return a strategy whose workers change each update before the scenario's codec encodes it.
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import json
 import os
 import sys
 from dataclasses import replace
@@ -12,16 +11,14 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from builders.finished_run import accept_edits
 from builders.scenarios import small_scenario, star
 
 import psgdsim
-from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.base.user_code.module_constants import module_constants
 from psgdsim.base.user_code.outside_inputs import environment_digests
 from psgdsim.errors import PsgdsimError
 from psgdsim.runs.probe import CodeProbe
-from psgdsim.runs.results.identity import OBJECT_PREFIX, read_identity
+from psgdsim.runs.results.identity import read_identity
 from psgdsim.strategies import ClientSelection, register_client_selection
 
 RATES = {"optimizer.learning_rate": [0.1, 0.2]}
@@ -313,23 +310,11 @@ def _with_an_attribute():
     return 1.0 + 0 * range(3).step
 
 
-def test_a_global_that_only_shares_an_attributes_name_does_not_count_and_older_runs_are_recognised(monkeypatch):
+def test_a_global_that_only_shares_an_attributes_name_does_not_count(monkeypatch):
     monkeypatch.setattr(sys.modules[__name__], "step", 1, raising=False)
-    first, _ = sweep(_with_an_attribute)
+    sweep(_with_an_attribute)
     monkeypatch.setattr(sys.modules[__name__], "step", 2)
     assert len(sweep(_with_an_attribute)[0].reused) == 2
-    former = content_digest(scaled_model(_with_an_attribute), is_former=True)
-    for run in first.runs:
-        identity = read_identity(run.folder)
-        assert identity.inputs[f"{OBJECT_PREFIX}model"] != former
-        old = replace(identity, inputs={f"{OBJECT_PREFIX}model": former}, version="0.22.0", probe=None)
-        old.write(run.folder)
-        record = run.folder / "sweep.json"
-        record.write_text(json.dumps(json.loads(record.read_bytes()) | {"key": old.key}), encoding="utf-8")
-        accept_edits(run.folder)
-    again, said = sweep(_with_an_attribute)
-    assert len(again.reused) == 2
-    assert "for 2 of them, only the hash of your code could be compared" in said
 
 
 @pytest.mark.parametrize(("machine", "change", "differs"), [("a", 1e-6, True), ("b", 1e-6, False), ("b", 1e-2, True)])

@@ -15,6 +15,7 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
+from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
@@ -30,6 +31,7 @@ from psgdsim.strategies.symmetric import inherit_symmetry
 MinWorkers = Annotated[int, Field(ge=1)]
 
 
+@remembers_call
 def elastic(
     strategy: Strategy,
     on_peer_loss: OnPeerLoss = "drop",
