@@ -52,7 +52,7 @@ def plan(
     jobs: JobsOption = None,
     executor: ExecutorOption = "local",
     reuse: Reuse = True,
-    recompute_old: RecomputeOld = False,
+    recompute_old: RecomputeOld = True,
 ) -> None:
     """Find the method that reaches a target first.
 

@@ -20,7 +20,7 @@ ExecutorOption = Annotated[
 Reuse = Annotated[bool, typer.Option(help="Reuse finished runs; with --no-reuse, they move to outdated/.")]
 RecomputeOld = Annotated[
     bool,
-    typer.Option("--recompute-old", help="Recompute the runs from before a corrected result; they move to outdated/."),
+    typer.Option(help="Recompute the runs from before a corrected result, which move to outdated/; or reuse them."),
 ]
 
 
@@ -43,7 +43,7 @@ def sweep(
         typer.Option(metavar="FILE", help="Real mode: run on the machines in this file, as many runs at once as fit."),
     ] = None,
     reuse: Reuse = True,
-    recompute_old: RecomputeOld = False,
+    recompute_old: RecomputeOld = True,
     baseline: Annotated[
         bool | None,
         typer.Option(help="Add plain SGD on one worker, for speed-ups (default: if a simulated sweep needs it)."),

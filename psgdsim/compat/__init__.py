@@ -8,7 +8,6 @@
 | `records` | the replay of records with other calls | up to 0.5 |
 | `settings` | resuming, replaying and exporting a run with the settings that it began with | up to 0.6 |
 | `summaries` | summaries that lack keys | up to 0.8 |
-| `sweeps` | the reuse of runs by their old lookup key | `bba5c55` |
 
 These modules import only from `base`. A caller passes in the stored data and any facts from higher layers, and gets the
 current form back. Read `settings` first.

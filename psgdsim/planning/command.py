@@ -87,7 +87,7 @@ def plan(
     jobs: int | None = None,
     executor: str = "local",
     reuse: bool = True,
-    recompute_old: bool = False,
+    recompute_old: bool = True,
     quiet: bool = False,
     progress: bool | None = None,
     announce: Callable[[str], None] | None = None,

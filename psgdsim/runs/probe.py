@@ -163,7 +163,7 @@ def run_probe(text: str, like: Scenario) -> CodeProbe:
 
 
 def stored_probe(folder: Path) -> CodeProbe | None:
-    """Return the probe of a run; None for a run without the user's code, or of psgdsim 0.22 or earlier."""
+    """Return the probe of a run; None if it has none, as without the user's code."""
     identity = read_identity(folder)
     return None if identity is None else CodeProbe.from_document(identity.probe)
 

@@ -8,25 +8,27 @@ from pathlib import Path
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, explain_os_error, format_list
-from psgdsim.base.output.log import logger, warn
+from psgdsim.base.output.log import logger
 from psgdsim.base.user_code.outside_inputs import OpenedFiles, file_digests
 from psgdsim.core import run_checkpoints
 from psgdsim.runs import fork_guard
 from psgdsim.runs.probe import CodeProbe, has_user_code, probed_scenario, run_probe, store_probe, user_constants
 from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.claim import is_claimed
-from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity
+from psgdsim.runs.results.identity import LOCAL_PART_PREFIX, OBJECT_PREFIX, RunIdentity, compute_identity, read_identity
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
 from psgdsim.runs.results.recovery import load_partial_run
 from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.sweeps.plan import reserve_name
 from psgdsim.runs.sweeps.reuse import matches_local_device
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.file_digests import has_changed
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.stored import resume_obstacle
 
 
 def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
-    """Return the completed simulation of a scenario in a folder; None if the folder has no completed simulation.
+    """Return the completed simulation of a scenario in a folder; None if there is none, or it is outdated.
 
     Raises:
         PsgdsimError: the folder's simulation has another scenario, other inputs or another kind of device.
@@ -35,7 +37,7 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     if stored is None or stored.mode != "sim" or not (folder / backup.SUMMARY).exists():
         return None
     run = load_run(folder)
-    if run.summary["status"] != "completed":
+    if run.summary["status"] != "completed" or outdated_run(resolved, folder):
         return None
     wanted = compute_identity(resolved, "sim")
     probe = CodeProbe.from_document(stored.probe)
@@ -44,19 +46,59 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
             f"{folder}: its run differs in {format_list(differences, 5)}; a run never overwrites: choose another out=, "
             "leave that out for a new folder, or remove this one"
         )
+    if is_outdated(run):  # another command has claimed it
+        return None
     check = "" if probe is None or probe.error else ", as are the first updates and a small evaluation"
     if has_user_code(resolved) and not check:
         check = "; only the hash of your code could be compared"
     logger.info(f"{folder}: reusing its finished simulation, whose scenario and inputs are the same{check}")
-    if is_outdated(run):
-        warn(
-            "outdated-run",
-            f"it is of psgdsim {psgdsim_versions(run)[0]}, and results were corrected up to {LAST_CORRECTION} (see "
-            "CHANGELOG.md); another out= recomputes it",
-        )
     for warning in read_remarks(run.summary):
         logger.info(warning)
     return run
+
+
+def outdated_run(resolved: Scenario, folder: Path) -> StoredRun | None:
+    """Return the completed simulation of a scenario in a folder, if a later release may have corrected it."""
+    if not (folder / backup.SUMMARY).exists() or is_claimed(folder):
+        return None
+    try:
+        run = load_run(folder)
+    except PsgdsimError:  # the files may be the user's
+        return None
+    if not is_outdated(run) or (run.summary["mode"], run.summary["status"]) != ("sim", "completed"):
+        return None
+    return run if _has_scenario_and_files(run, compute_identity(resolved, "sim")) else None
+
+
+def _has_scenario_and_files(run: StoredRun, wanted: RunIdentity) -> bool:
+    """Whether a run is the wanted one, apart from objects and local parts, which another release hashes differently."""
+    if (stored := read_identity(run.folder)) is not None:
+        files = (name for name in wanted.inputs if not name.startswith((OBJECT_PREFIX, LOCAL_PART_PREFIX)))
+        if any(has_changed(stored.inputs, name, wanted.inputs[name]) for name in files):
+            return False
+        if stored.settings == wanted.settings:
+            return True
+    try:
+        return non_default_settings(run.scenario) == wanted.settings  # the defaults may have changed
+    except PsgdsimError:
+        return False
+
+
+def move_outdated_aside(run: StoredRun) -> None:
+    """Rename the folder of an outdated run, so that its recomputation can take the name."""
+    reason = f"it is of psgdsim {psgdsim_versions(run)[0]}, and results were corrected up to {LAST_CORRECTION}"
+    target = _move_aside(run, "outdated")
+    logger.info(f"{run.folder}: recomputing its run, because {reason}; the old one is in {target}")
+
+
+def _move_aside(run: StoredRun, adjective: str) -> Path:
+    folder = run.folder.absolute()
+    taken = {path.name.lower() for path in folder.parent.iterdir()}
+    name = reserve_name(f"{folder.name}-{adjective}", taken)
+    target = (run.folder if run.folder.name else folder).with_name(name)  # `out` may be "."
+    with explain_os_error(f"{run.folder}: cannot move its {adjective} run to {target}"):
+        run.folder.rename(target)
+    return target
 
 
 def unfinished_run(folder: Path) -> StoredRun | None:
@@ -75,11 +117,7 @@ def move_attempt_aside(out: Path) -> None:
     """Rename the folder of an unfinished run, if there is one, so that another attempt can take its name."""
     if (run := unfinished_run(out)) is None:
         return
-    folder = run.folder.absolute()
-    taken = {path.name.lower() for path in folder.parent.iterdir()}
-    target = run.folder.with_name(reserve_name(f"{folder.name}-unfinished", taken))
-    with explain_os_error(f"{run.folder}: cannot move its unfinished run to {target}"):
-        run.folder.rename(target)
+    target = _move_aside(run, "unfinished")
     has_progress = bool(run_checkpoints.saved_steps(target))
     advice = f"; psgdsim.resume({str(target)!r}) would continue it from its checkpoint" if has_progress else ""
     logger.info(f"{run.folder}: starting again; its {run.summary['status']} run is now in {target}{advice}")

@@ -21,7 +21,14 @@ from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import RunStart
 from psgdsim.runs.importing import require_importable, require_unchanged_modules
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.reuse import finished_run, move_attempt_aside, run_with_probe, unfinished_run
+from psgdsim.runs.reuse import (
+    finished_run,
+    move_attempt_aside,
+    move_outdated_aside,
+    outdated_run,
+    run_with_probe,
+    unfinished_run,
+)
 from psgdsim.runs.tracking.background import track_in_background
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.runs.workload import Mode
@@ -76,6 +83,7 @@ def run(
         reuse: whether to return the completed simulation in `out`, if the fingerprints match. With the user's code, the
             first updates and a small evaluation are repeated after the run, and must come out the same at a reuse.
             With `reuse`, an interrupted or failed run in `out` moves to `OUT-unfinished`, and the run starts again.
+            So does a simulation from before a corrected result, which moves to `OUT-outdated`.
 
     Returns:
         The run, read from its folder.
@@ -102,16 +110,19 @@ def run(
         full_source = SourceWithObjects.of_call(source, model, data)
         resolved, written = scenario.read_as_written(full_source, changes)
         full_source.log_interpretations()
+        trackers = check_trackers(track)
         may_reuse = reuse and mode == "sim" and hosts is None
         if may_reuse and out is not None and (finished := finished_run(resolved, Path(out))):
             if track:
                 logger.info("a reused run is not sent to trackers; with another out=, it runs again and is tracked")
             return raise_if_failed(replace(finished, _objects=scenario_objects(resolved)), check=check)
-        if reuse and out is not None and unfinished_run(Path(out)):
+        if may_reuse and out is not None and (outdated := outdated_run(resolved, Path(out))):
             preflight.check(resolved, mode, None, hosts)  # a call that is refused must move nothing
+            move_outdated_aside(outdated)
+        if reuse and out is not None and unfinished_run(Path(out)):
+            preflight.check(resolved, mode, None, hosts)
             move_attempt_aside(Path(out))
         folder, machines = preflight.check(resolved, mode, out, hosts)
-        trackers = check_trackers(track)
         _prepare_for_children(resolved, mode)
         start = RunStart(written, warnings=tuple(full_source.notes))
 

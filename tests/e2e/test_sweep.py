@@ -171,7 +171,7 @@ def test_existing_runs_are_matched_by_key_not_by_label(tiny, tmp_path):
     for job in labelled(tiny, "short", "long"):
         SweepRecord(tmp_path / job.name, job.key, job.settings, None).write()
         (tmp_path / job.name / "summary.json").write_text("{}")
-    jobs, kept = match_finished_runs(labelled(tiny, "long", "longer", "short"), tmp_path, "sim", is_local=True)
+    jobs, kept = match_finished_runs(labelled(tiny, "long", "longer", "short"), tmp_path, is_local=True)
     assert [job.name for job in jobs] == ["length=short", "length=long", "length=short-2"]
     assert [kept[job.name].settings["length"] for job in jobs[:2]] == ["long", "longer"]
     assert json.loads((tmp_path / "length=short" / "sweep.json").read_text())["settings"]["length"] == "long"
@@ -197,4 +197,4 @@ def test_a_run_that_was_resumed_keeps_its_folder(tiny, tmp_path):
     SweepRecord(tmp_path / job.name, job.key, job.settings, None).write()
     (tmp_path / job.name / "checkpoints").mkdir()
     backup.back_up_results(tmp_path / job.name)
-    assert match_finished_runs([job], tmp_path, "sim", is_local=True) == ([job._replace(name=f"{job.name}-2")], {})
+    assert match_finished_runs([job], tmp_path, is_local=True) == ([job._replace(name=f"{job.name}-2")], {})

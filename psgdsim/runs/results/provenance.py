@@ -9,7 +9,6 @@ from collections.abc import Collection, Iterable
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import format_count, format_list
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
-from psgdsim.base.output.wording import cli_or_python
 from psgdsim.compat.summaries import EARLY_RELEASE, is_of_early_release
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.read import StoredRun
@@ -78,5 +77,4 @@ def mixed_versions_warning(runs: Iterable[StoredRun]) -> str | None:
     mix = f"the runs mix versions of psgdsim: {count_versions(run for run, _ in known)}"
     if not any(is_outdated(run) for run, _ in known):
         return mix
-    sweep = cli_or_python("sweep --recompute-old", "sweep(..., recompute_old=True)")
-    return f"{mix}; results were corrected up to {LAST_CORRECTION}, and {sweep} recomputes earlier runs"
+    return f"{mix}; results were corrected up to {LAST_CORRECTION}, and repeating a sweep recomputes its earlier runs"

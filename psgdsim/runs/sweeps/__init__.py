@@ -3,7 +3,7 @@
 sweep.csv       a row for each run: its settings and its results
 SETTING,.../    its run folder
 baseline/       the runs on one worker that the sweep has added for speed-ups
-outdated/       the runs that `recompute_old` or `reuse=False` has replaced
+outdated/       the runs that were computed again, after a correction or with `reuse=False`
 
 `plan` expands the settings into jobs, `reuse` finds the finished jobs, and `workers` run the rest on one of the
 `executors`. `table` writes the results, and `result` reads them back. Read `run` first.

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.file_list import DamagedFile
+from psgdsim.runs.sweeps.outdated import outdated_runs
 from psgdsim.runs.sweeps.plan import ScenarioSource, SweepJob, job_from_settings
 from psgdsim.runs.sweeps.result import load_sweep
 from psgdsim.runs.sweeps.table import SweepRecord, read_added, read_record, read_records
@@ -34,7 +35,7 @@ def earlier_jobs(source: ScenarioSource, axes: Mapping[str, Sequence[str]], mode
     for record in records:
         with suppress(PsgdsimError):
             job = job_from_settings(source, record.settings, mode)
-            if job.key == record.key:
+            if job.key == record.key or outdated_runs([record.folder]):  # another release may have other keys
                 jobs.append(job._replace(name=record.folder.name, is_added=record.folder.name in added))
     return jobs
 

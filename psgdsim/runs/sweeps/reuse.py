@@ -12,26 +12,22 @@ from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
-from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, format_list
 from psgdsim.base.io.atomic import leftover_temp_files
 from psgdsim.base.output.log import warn
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.xla.plugins import has_accelerator_plugin
-from psgdsim.compat.sweeps import LegacySweepRun
 from psgdsim.data.sites.agreement import AGREEMENT_FILE
 from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.claim import LOCK_FILE, is_claimed
-from psgdsim.runs.results.identity import RunIdentity, compute_identity, device_kinds, read_identity
+from psgdsim.runs.results.identity import RunIdentity, device_kinds, read_identity
 from psgdsim.runs.results.private import LEDGER_FILE
 from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.results.recovery import is_unused
 from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
 from psgdsim.runs.sweeps.table import SweepRecord, read_records
 from psgdsim.scenario.cluster.hosts import HostsFile
-from psgdsim.scenario.file_digests import file_hash, has_changed
-from psgdsim.scenario.reading.inputs import input_files
-from psgdsim.scenario.stored import scenario_data
+from psgdsim.scenario.file_digests import has_changed
 
 _DEVICE_PROBE = (
     "import jax; d = jax.devices()[0]; print(d.platform, '' if d.platform == 'cpu' else f'({d.device_kind})')"
@@ -39,7 +35,7 @@ _DEVICE_PROBE = (
 
 
 def match_finished_runs(
-    planned: Sequence[SweepJob], folder: Path, mode: str, *, is_local: bool, stale: Container[Path] = ()
+    planned: Sequence[SweepJob], folder: Path, *, is_local: bool, stale: Container[Path] = ()
 ) -> tuple[list[SweepJob], dict[str, SweepRecord]]:
     """Return the jobs with folder names assigned, and the existing runs keyed by folder name.
 
@@ -51,7 +47,7 @@ def match_finished_runs(
     by_key: dict[str, list[SweepRecord]] = {}
     for record in records.values():
         if record.error is None and record.folder not in stale and (record.folder / backup.SUMMARY).exists():
-            by_key.setdefault(_reuse_key(record, planned, mode, is_local=is_local), []).append(record)
+            by_key.setdefault(_reuse_key(record, is_local=is_local), []).append(record)
     runs = [by_key[job.key].pop(0) if by_key.get(job.key) else None for job in planned]
     keys = {job.key for job in planned}
     names = {path.name.lower() for path in folder.iterdir() if not _is_disposable(path, records.get(path.name), keys)}
@@ -109,12 +105,10 @@ def _is_disposable(folder: Path, record: SweepRecord | None, keys: set[str]) -> 
     return identity.key in keys or (identity.mode == "real" and replace(identity, mode=ON_HOSTS).key in keys)
 
 
-def _reuse_key(record: SweepRecord, planned: Sequence[SweepJob], mode: str, *, is_local: bool) -> str:
+def _reuse_key(record: SweepRecord, *, is_local: bool) -> str:
     """Return the key of the jobs that can reuse a finished run; empty if there are none."""
     identity = read_identity(record.folder)
     if identity is None:
-        with suppress(PsgdsimError, OSError, LookupError):
-            return _key_of_old_run(record, planned, mode) or record.key
         return record.key
     if identity.mode != "sim" and (record.folder / AGREEMENT_FILE).exists():
         return ""  # only the sites know whether their files have changed
@@ -123,21 +117,6 @@ def _reuse_key(record: SweepRecord, planned: Sequence[SweepJob], mode: str, *, i
     if is_local and not matches_local_device(record.folder, identity):
         return ""
     return record.key
-
-
-def _key_of_old_run(record: SweepRecord, planned: Sequence[SweepJob], mode: str) -> str | None:
-    """Return the key that a run without a fingerprint would have today, if the input files are unchanged."""
-    version = load_run(record.folder).summary["versions"]["psgdsim"]
-    old = LegacySweepRun(record.folder, record.key, scenario_data(record.folder), version, file_hash)
-    computes = {repr(job.resolved.compute): job.resolved.compute for job in planned}.values()
-    request = old.original_request([compute.document() for compute in computes if compute.build().resolve], mode)
-    if request is None:
-        return None
-    settings, key_mode = request
-    resolved = scenario.from_dict(settings)
-    if old.has_newer_files(settings, input_files(resolved)):
-        return None
-    return replace(compute_identity(resolved, mode), mode=key_mode).key
 
 
 def matches_local_device(folder: Path, identity: RunIdentity) -> bool:

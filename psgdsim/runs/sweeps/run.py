@@ -86,7 +86,7 @@ def sweep(
     executor: str = "local",
     hosts: str | os.PathLike[str] | None = None,
     reuse: bool = True,
-    recompute_old: bool = False,
+    recompute_old: bool = True,
     overrides: Overrides = (),
     baseline: bool | None = None,
     quiet: bool = False,
@@ -98,8 +98,8 @@ def sweep(
     Finished runs in the sweep's folder are reused if the fingerprint is unchanged: scenario, inputs, plugins,
     objects, mode and kind of device. With the user's code, the first updates and a small evaluation must also come out
     the same again. So the same call continues an interrupted sweep, and further settings extend the sweep.
-    No finished run is ever removed; a damaged one moves to `damaged/`, and is computed again. Runs from before a
-    corrected result are reused with a warning.
+    No finished run is ever removed; a damaged one moves to `damaged/`, and is computed again. So is a run that a
+    later release may have corrected, which moves to `outdated/`.
 
     Args:
         source: a scenario, a scenario file or name, or a mapping with a file's content; any `sweep` section also
@@ -119,7 +119,8 @@ def sweep(
         executor: where to run: `local`; `slurm`, as jobs in the queue; or `dask`, on an existing cluster.
         hosts: a file with machines for real mode, as in `run`; each run gets exclusive use of a subset of the machines.
         reuse: whether to reuse finished runs; if not, they move to `outdated/`.
-        recompute_old: whether to recompute the runs from before a corrected result; the old runs move to `outdated/`.
+        recompute_old: whether to recompute the runs from before a corrected result, which move to `outdated/`; if not,
+            they are reused with a warning.
         overrides: changes for all runs, as in `run`.
         baseline: whether to add plain SGD on one worker, in `baseline/`, for speed-ups. By default a simulated sweep
             over `world_size` adds a baseline, unless the sweep already has a run on one worker.
@@ -200,6 +201,8 @@ class RunJobs:
         is_silent = self.is_quiet or below is not None
         log = logger.debug if is_silent else logger.info
         reusable = session.find_reusable(folder, mode, planned, is_quiet=is_silent)
+        if not self.is_quiet:
+            session.report_moves()
         for line in session.reuse_lines(len(planned)) if reusable.reused else ():
             log(line)
         if self.hosts is not None:
@@ -225,7 +228,8 @@ def sweep_session(
     """Yield a function that runs jobs; `on_done` gets the key of each job that has been computed.
 
     The folder stays locked, and the workers keep their compiled programs, from one call to the next. A quiet session
-    says what it has reused only at its end. `own_files` are the files that the caller adds to the folder.
+    says what it has reused or moved only at its end. `own_files` are the files that the caller adds to the
+    folder.
     """
     num_without_hosts = 1 if mode == "real" else place.num_cores
     num = num or (len(hosts.hosts) if hosts else num_without_hosts)
@@ -240,6 +244,7 @@ def sweep_session(
         finally:
             for worker in workers:
                 worker.stop()
+            session.report_moves()
         for line in session.reuse_lines() if is_quiet and session.reused else ():
             logger.info(line)
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,7 +12,6 @@ from psgdsim.base.output.log import logger, warn
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.runs.importing import SET_VARIABLE_ADVICE, require_unchanged_modules
 from psgdsim.runs.probe import has_user_code, stored_probe
-from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.sweeps import outdated
 from psgdsim.runs.sweeps.damaged import set_damaged_aside
@@ -28,7 +28,7 @@ class ReusePolicy(NamedTuple):
     """The arguments of `sweep` that decide which finished runs count."""
 
     reuse: bool = True
-    recompute_old: bool = False
+    recompute_old: bool = True
 
 
 class ReusableRuns(NamedTuple):
@@ -67,6 +67,8 @@ class SweepSession:
         self._computed: set[Path] = set()
         self._checked: set[Path] = set()
         self._stale: dict[Path, str] = {}
+        self._replaced: set[Path] = set()
+        self._unreported_moves = Counter[Path]()
         self._group_rates = FixedGroupRates()
         self._probes = SweepProbes(folder, workers)
 
@@ -82,6 +84,9 @@ class SweepSession:
             self.workers = [InlineWorker()]
             self._probes, self._stale, known_stale = SweepProbes(self._folder, self.workers), {}, set()
             found = self._match(folder, mode, planned)
+        if self._replaced:  # only now, so that a call that is refused moves nothing
+            self._move_replaced_aside(folder)
+            found = self._match(folder, mode, planned)  # their names are free
         if len(found.reused) < len(found.jobs) and (stale := self._stale.keys() - known_stale):
             logger.info(_stale_line({path: self._stale[path] for path in sorted(stale)}))
         if found.outdated_folders and not is_quiet:
@@ -92,30 +97,40 @@ class SweepSession:
 
     def _match(self, folder: Path, mode: str, planned: Sequence[SweepJob]) -> ReusableRuns:
         while True:  # leaving out a run may uncover another copy of it
-            jobs, reused = match_finished_runs(planned, folder, mode, is_local=self.is_local, stale=self._stale)
+            excluded = self._replaced.union(self._stale)
+            jobs, reused = match_finished_runs(planned, folder, is_local=self.is_local, stale=excluded)
             earlier = {folder / job.name: job for job in jobs if job.name in reused}
             earlier = {path: job for path, job in earlier.items() if path not in self._computed}
-            if self._move_aside(folder, [*earlier]):
+            missing = [job for job in jobs if job.name not in reused]
+            if replaced := self._runs_to_replace(folder, mode, earlier, missing) - self._replaced:
+                self._replaced |= replaced
                 continue
             if not (stale := self._probes.stale_runs(earlier)):
                 break
             self._stale |= stale
-        probed = {job.name: job for job in self._probes.with_probes([job for job in jobs if job.name not in reused])}
+        probed = {job.name: job for job in self._probes.with_probes(missing)}
         jobs = [probed.get(job.name) or job._replace(probe=stored_probe(folder / job.name)) for job in jobs]
         return ReusableRuns(jobs, reused, {run.folder for run in outdated.outdated_runs(earlier)})
 
-    def _move_aside(self, folder: Path, earlier: Sequence[Path]) -> bool:
-        """Move away the runs that the policy does not reuse; return whether there were any."""
-        if not self._policy.reuse:
-            runs = list(load_existing_runs(earlier))
-            description = format_count(len(runs), "finished run")
-        else:
-            runs = outdated.outdated_runs(earlier) if self._policy.recompute_old else []
-            description = f"runs of psgdsim {count_versions(runs)}"
-        if runs:
-            outdated.move_aside([run.folder for run in runs], folder / outdated.FOLDER)
-            logger.info(f"recomputing {description}; the old ones are in {folder / outdated.FOLDER}")
-        return bool(runs)
+    def _runs_to_replace(
+        self, folder: Path, mode: str, earlier: Iterable[Path], missing: Sequence[SweepJob]
+    ) -> set[Path]:
+        """Return the `earlier` runs that the policy does not reuse, and the outdated runs of the `missing` jobs."""
+        if self._policy.reuse and not self._policy.recompute_old:
+            return set()
+        matched = outdated.outdated_runs(earlier) if self._policy.reuse else load_existing_runs(earlier)
+        return {run.folder for run in (*matched, *outdated.replaced_runs(folder, mode, missing))}
+
+    def _move_replaced_aside(self, folder: Path) -> None:
+        outdated.move_aside(sorted(self._replaced), folder / outdated.FOLDER)
+        self._unreported_moves[folder / outdated.FOLDER] += len(self._replaced)
+        self._replaced = set()
+
+    def report_moves(self) -> None:
+        """Say how many runs have moved aside since the last report, and where they are."""
+        for archive, num in self._unreported_moves.items():
+            logger.info(outdated.recomputation_line(num, archive, is_corrected=self._policy.reuse))
+        self._unreported_moves.clear()
 
     def _needs_this_process(self, jobs: Sequence[SweepJob]) -> bool:
         """Whether the workers' copy of the user's code differs from this process's; raise if it must not."""

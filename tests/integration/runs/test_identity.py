@@ -87,9 +87,9 @@ def test_a_sweep_gives_up_only_its_own_failed_attempts(tiny, tmp_path):
     (folders[2] / "notes.txt").write_text("mine")
     SweepRecord(folders[4], jobs[4].key, jobs[4].settings, None).write()
     replace(compute_identity(jobs[4].resolved, "sim"), device="tpu (elsewhere)").write(folders[4])
-    found, kept = match_finished_runs(jobs, tmp_path, "sim", is_local=True)
+    found, kept = match_finished_runs(jobs, tmp_path, is_local=True)
     assert ([job.name for job in found], kept) == (["seed=1-2", "seed=2", "seed=3-2", "seed=4-2", "seed=5-2"], {})
-    assert list(match_finished_runs(jobs, tmp_path, "sim", is_local=False)[1]) == ["seed=5"]
+    assert list(match_finished_runs(jobs, tmp_path, is_local=False)[1]) == ["seed=5"]
 
 
 def test_a_whole_part_does_not_replace_a_value_within_it(tiny):
@@ -201,14 +201,6 @@ def old(tmp_path, monkeypatch):
     shutil.unpack_archive(archive, tmp_path, filter="data")
     monkeypatch.chdir(tmp_path)
     return tmp_path
-
-
-def test_an_old_sweep_is_reused_until_its_data_changes(old):
-    axes = {"compute": ["{kind: constant, time: 10 ms}", "{kind: flops, rate: 1 MFLOP/s}"]}
-    assert len(psgdsim.sweep("old.yaml", {"compute": ",".join(axes["compute"])}, out="sweep").runs) == 2
-    assert sum(each.is_dir() for each in (old / "sweep").iterdir()) == 2
-    (old / "table.csv").write_text("x,y\n1,2\n")
-    assert match_finished_runs(plan("old.yaml", axes, None, "sim")[0], old / "sweep", "sim", is_local=True)[1] == {}
 
 
 @pytest.mark.default_flags

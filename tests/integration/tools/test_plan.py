@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-import shutil
 from pathlib import Path
 
 import pytest
@@ -12,7 +11,6 @@ from builders.scenarios import star
 import psgdsim
 from psgdsim.report.html import save_report
 from psgdsim.report.plots.dispatch import plot
-from psgdsim.sweeps import load_sweep
 
 PROBLEM = {
     "model": {"kind": "softmax_regression"},
@@ -121,28 +119,3 @@ def test_a_plan_says_where_runs_fail_and_where_faults_come_too_late(tiny, tmp_pa
     assert "this has changed nothing: faults.0 (crash)" in notes
     assert "the scenario as written " in notes
     assert "with one seed" in notes
-
-
-@pytest.mark.real
-def test_a_plan_of_an_earlier_release_opens_and_continues(tmp_path, monkeypatch):
-    """The archive has a scenario, and its plan over two latencies as 7c463f5 wrote it, without the plots."""
-    shutil.unpack_archive(
-        Path(__file__).parents[2] / "support" / "earlier_releases" / "plan_of_7c463f5.tar.xz", tmp_path, filter="data"
-    )
-    monkeypatch.chdir(tmp_path)
-    assert any("plan.csv has its answer" in remark for remark in psgdsim.compare("plan").remarks)
-    with Path("plan/plan.csv").open(newline="") as file:
-        before = list(csv.DictReader(file))
-    runs = {file: file.read_bytes() for file in Path("plan").glob("*/summary.json")}
-
-    over = {"topology.latency": "1 ms,1 s"}
-    found = psgdsim.plan("s.yaml", over, metric="train_loss", target=0.004, seeds=1, out="plan", jobs=1)
-    with Path("plan/plan.csv").open(newline="") as file:
-        after = list(csv.DictReader(file))
-    assert [*after[0]][: len(before[0])] == [*before[0]]
-    # All candidates compute for 80 ms. Two ranks need one hop for a sum, where that release's ring took two.
-    waits = [[float(row["time_s"]) - 0.08 for row in rows] for rows in (before, after)]
-    assert [2 * each for each in waits[1]] == pytest.approx(waits[0], rel=1e-3)
-    completed = {file: text for file, text in runs.items() if b'"status": "completed"' in text}
-    assert {file: file.read_bytes() for file in completed} == completed
-    assert any(file.parent.name in load_sweep(found.folder).table["folder"] for file in completed)

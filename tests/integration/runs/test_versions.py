@@ -1,4 +1,4 @@
-"""Runs of earlier versions are named, recomputed on request, and never passed off as new."""
+"""Runs of earlier versions are named, recomputed, and never passed off as new."""
 
 from __future__ import annotations
 
@@ -6,22 +6,21 @@ import csv
 import importlib
 import json
 import shutil
-from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 from builders.finished_run import accept_edits
 from builders.scenarios import small_scenario
+from instruments.in_process_sweeps import InProcess, sweep_in_process
 
 import psgdsim
 from psgdsim._version import LAST_CORRECTION, __version__
 from psgdsim.cli import main
 from psgdsim.comparisons import plot
+from psgdsim.errors import PsgdsimError
 from psgdsim.report import plot_loss
-from psgdsim.runs import worker
 from psgdsim.runs.results import provenance
-from psgdsim.runs.sweeps.executors import SweepExecutor
-from psgdsim.runs.sweeps.workers import build_request
+from psgdsim.runs.sweeps.probes import SweepProbes
 from psgdsim.strategies.catalogue.entry import PlanCandidate
 from psgdsim.sweeps import load_sweep
 
@@ -30,36 +29,30 @@ SCENARIO = small_scenario(
     model={"kind": "quadratic", "dim": 2}, data={"kind": "none"}, compute={"kind": "constant", "time": "250 ms"},
 )  # fmt: skip
 RIGHT, WRONG = 1.0, 3.0
-MIX = f"the runs mix versions of psgdsim: 0.1.0 (1 run), {__version__} (1 run)"
-
-
-class InProcess:
-    """A sweep's worker without a process of its own."""
-
-    def run(self, job, mode, out):
-        return worker._handle_request(
-            worker.RunRequest(**json.loads(build_request(job, mode, out).to_json_line()))
-        ).error
-
-    def stop(self):
-        pass
+OLD = "0.27.0"
+MIX = f"the runs mix versions of psgdsim: {OLD} (1 run), {__version__} (1 run)"
 
 
 @pytest.fixture(autouse=True)
 def _in_process(monkeypatch, tmp_path):
-    executor = SweepExecutor(1, lambda _lock: InProcess())
-    for module in ("psgdsim.runs.sweeps.run", "psgdsim.planning.command"):
-        monkeypatch.setattr(importlib.import_module(module), "use_executor", lambda _name: nullcontext(executor))
+    sweep_in_process(monkeypatch)
     monkeypatch.chdir(tmp_path)
 
 
 def backdate(run: Path, **changes: float) -> None:
-    """Make a run look like one of release 7c463f5."""
+    """Make a run look like one of an earlier release."""
     summary, identity = (json.loads((run / name).read_text()) for name in ("summary.json", "fingerprint.json"))
-    summary["versions"]["psgdsim"] = "0.1.0"
-    del identity["version"]
+    summary["versions"]["psgdsim"] = identity["version"] = OLD
     (run / "summary.json").write_text(json.dumps(summary | changes))
     (run / "fingerprint.json").write_text(json.dumps(identity))
+    accept_edits(run)
+
+
+def forget_key(run: Path) -> None:
+    """Give a sweep's run the key of a release that hashes differently."""
+    record, identity = (json.loads((run / name).read_text()) for name in ("sweep.json", "fingerprint.json"))
+    (run / "sweep.json").write_text(json.dumps(record | {"key": "another"}))
+    (run / "fingerprint.json").write_text(json.dumps(identity | {"inputs": {"the object given as model": "another"}}))
     accept_edits(run)
 
 
@@ -91,25 +84,102 @@ def old():
 
 @pytest.fixture
 def _mixed(old):
-    sweep({"seed": [0, 1]})
+    sweep({"seed": [0, 1]}, recompute_old=False)
 
 
 @pytest.mark.usefixtures("old")
-def test_sweep_reuses_an_outdated_run_and_warns_once(capsys):
-    done, said = sweep({"seed": [0, 1]})
+def test_sweep_reuses_an_outdated_run_on_request_and_warns_once(capsys):
+    done, said = sweep({"seed": [0, 1]}, recompute_old=False)
     assert done.table["time_s"].tolist() == [WRONG, RIGHT]
-    assert said.count("0.1.0 (1 run)") == said.count("recompute_old=True") == 1
+    assert said.count(f"{OLD} (1 run)") == said.count("recompute_old=False") == 1
     assert not capsys.readouterr().err
 
 
-def test_recompute_old_archives_the_old_run_and_compare_ignores_it(old, capsys):
+@pytest.mark.parametrize("flags", [[], ["--recompute-old"]])
+def test_a_sweep_archives_the_old_run_and_compare_ignores_it(old, capsys, flags):
     before = files(old)
     Path("upgrade.yaml").write_text(json.dumps(SCENARIO))
-    command(capsys, "sweep", "upgrade.yaml", "--set", "seed=0,1", "--out", "runs", "--recompute-old")
+    arguments = ["sweep", "upgrade.yaml", "--set", "seed=0,1", "--out", "runs"]
+    command(capsys, *arguments, "--no-recompute-old")
+    assert files(old) == before
+    command(capsys, *arguments, *flags)
     assert files(Path("runs/outdated", old.name)) == before
     found = psgdsim.compare("runs")
     assert (found.rows[0].num, found.rows[0].measures["time [s]"].mean, found.remarks) == (2, RIGHT, ())
-    assert sweep({"seed": [0, 1]}, recompute_old=True)[1] == "2 of 2 runs are there already"
+    assert sweep({"seed": [0, 1]})[1] == "2 of 2 runs are there already"
+
+
+def test_only_the_old_runs_that_a_call_asks_for_move_whatever_their_keys():
+    runs = [run.folder for run in sweep({"seed": [0, 1, 2]})[0].runs]
+    for run in runs:
+        backdate(run, time_s=WRONG)
+        forget_key(run)
+    before = list(map(files, runs))
+    done, said = sweep({"seed": [0, 1]})
+    assert [run.folder for run in done.runs] == runs[:2]
+    assert done.table["time_s"].tolist() == [RIGHT, RIGHT]
+    assert list(map(files, [*sorted(Path("runs/outdated").iterdir()), runs[2]])) == before
+    assert said.startswith(
+        f"recomputing 2 finished runs, because results were corrected up to psgdsim {LAST_CORRECTION}; "
+        f"the old ones are in {Path('runs/outdated')}\n"
+    )
+
+
+def test_a_simulation_moves_no_real_run(old):
+    forget_key(old)
+    backdate(old, mode="real")
+    before = files(old)
+    sweep({"seed": [0]})
+    assert files(old) == before
+
+
+def test_a_baseline_is_computed_again():
+    sweep({"world_size": [2, 3]})
+    [baseline] = (file.parent for file in Path("runs/baseline").glob("*/summary.json"))
+    backdate(baseline)
+    forget_key(baseline)
+    before = files(baseline)
+    assert "recomputing 1 finished run" in sweep({"world_size": [2, 3]})[1]
+    assert files(Path("runs/baseline/outdated", baseline.name)) == before
+    assert not provenance.is_outdated(psgdsim.load_run(baseline))
+
+
+def test_a_failed_recomputation_loses_nothing(old, monkeypatch):
+    before = files(old)
+    with monkeypatch.context() as patch:
+        patch.setattr(InProcess, "run", lambda *_: "out of memory")
+        assert sweep({"seed": [0]})[0].table["status"].tolist() == ["failed"]
+    assert sweep({"seed": [0]})[0].table["time_s"].tolist() == [RIGHT]
+    assert [files(run) for run in Path("runs/outdated").iterdir()] == [before]
+
+
+def test_a_sweep_that_ends_during_its_probes_moves_nothing(old, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(SweepProbes, "with_probes", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        sweep({"seed": [0]})
+    assert [run.folder for run in load_sweep("runs").runs] == [old]
+
+
+def test_run_computes_its_outdated_simulation_again():
+    backdate(psgdsim.run(SCENARIO, out="run").folder, time_s=WRONG)
+    before, said = files(Path("run")), []
+    assert psgdsim.run(SCENARIO, out="run", announce=said.append).summary["time_s"] == RIGHT
+    assert files(Path("run-outdated")) == before
+    assert said[0].endswith("the old one is in run-outdated")
+    psgdsim.run(SCENARIO, out="run", announce=said.append)
+    assert "reusing" in said[-1]
+
+
+@pytest.mark.parametrize("change", [{"seed": 1}, {"reuse": False}, {"track": "nothing"}])
+def test_run_leaves_an_outdated_simulation_that_it_does_not_repeat(change):
+    backdate(psgdsim.run(SCENARIO, out="run").folder)
+    before = files(Path("run"))
+    with pytest.raises(PsgdsimError):
+        psgdsim.run(SCENARIO, out="run", **change)
+    assert files(Path("run")) == before
 
 
 def test_an_interrupted_recomputation_loses_nothing(old, monkeypatch):
@@ -120,17 +190,17 @@ def test_an_interrupted_recomputation_loses_nothing(old, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(importlib.import_module("psgdsim.runs.sweeps.run"), "run_all", interrupt)
         with pytest.raises(KeyboardInterrupt):
-            sweep({"seed": [0]}, recompute_old=True)
+            sweep({"seed": [0]})
     assert sweep({"seed": [0]})[0].table["time_s"].tolist() == [RIGHT]
     backdate(old)
-    sweep({"seed": [0]}, recompute_old=True)
+    sweep({"seed": [0]})
     assert files(Path("runs/outdated", old.name)) == before
     assert len(list(Path("runs/outdated").iterdir())) == 2
 
 
 @pytest.mark.usefixtures("old")
 def test_new_runs_share_their_training_with_each_other_but_not_with_an_outdated_run():
-    runs = sweep({"compute.time": "250 ms,1 s,2 s"})[0].runs
+    runs = sweep({"compute.time": "250 ms,1 s,2 s"}, recompute_old=False)[0].runs
     assert [run.summary.get("values_from") for run in runs] == [None, None, runs[1].folder.name]
 
 
@@ -149,9 +219,9 @@ def test_a_plan_warns_and_recomputes_and_continues_no_outdated_run(monkeypatch):
     assert later
     backdate(Path("plan", psgdsim.load_run(later[0]).summary["continued_from"]))
     shutil.rmtree(later[0])
-    assert "recompute_old=True" in str(plan())
+    assert "recompute_old=False" in str(plan(recompute_old=False))
     assert "continued_from" not in psgdsim.load_run(later[0]).summary
-    assert "recompute_old=True" not in str(plan(recompute_old=True))
+    assert "recompute_old=False" not in str(plan())
 
 
 @pytest.mark.usefixtures("_mixed")
@@ -190,7 +260,7 @@ def test_a_run_that_began_with_an_earlier_version_stays_outdated():
     for steps in (6, 8):
         run = psgdsim.resume("run", overrides=f"max_steps={steps}")
         assert provenance.is_outdated(run)
-    assert f"0.1.0 resumed with {__version__} (1 run)" in psgdsim.compare("run").remarks[0]
+    assert f"{OLD} resumed with {__version__} (1 run)" in psgdsim.compare("run").remarks[0]
 
 
 def test_only_an_outdated_run_says_that_it_continues_under_the_corrected_rules():
@@ -198,17 +268,10 @@ def test_only_an_outdated_run_says_that_it_continues_under_the_corrected_rules()
     backdate(psgdsim.run(saved, out="old").folder)
     psgdsim.run(saved, out="new")
     assert psgdsim.resume("old", overrides="max_steps=6").summary["remarks"] == [
-        f"the run began with psgdsim 0.1.0, and results were corrected up to {LAST_CORRECTION} (see the changelog); "
+        f"the run began with psgdsim {OLD}, and results were corrected up to {LAST_CORRECTION} (see the changelog); "
         "it continues under the corrected rules"
     ]
     assert "remarks" not in psgdsim.resume("new", overrides="max_steps=6").summary
-
-
-def test_the_releases_that_share_a_version_are_told_apart(old):
-    archive = Path(__file__).parents[2] / "support" / "earlier_releases" / "sweeps_and_checkpoints_of_0_1_0.tar.xz"
-    shutil.unpack_archive(archive, "early", filter="data")
-    assert psgdsim.compare("early/sweep").remarks == ()
-    assert "0.1.0 (1 run), 0.1.0 before 7c463f5 (2 runs)" in psgdsim.compare("early/sweep", old).remarks[0]
 
 
 @pytest.mark.parametrize(("version", "is_outdated"), [("0.1.0", True), (LAST_CORRECTION, False), ("0.100.0", False)])
