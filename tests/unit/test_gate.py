@@ -110,9 +110,9 @@ def test_too_many_new_tests_are_slow(monkeypatch, request):
 
 def test_the_summary_counts_the_tests_that_had_no_time(tmp_path, capsys):
     tests = {name: {"seconds": 2, "reason": COVERING, "outcome": name} for name in ("passed", "postponed")}
-    (tmp_path / "slow.json").write_text(json.dumps({"tests": tests}))
+    (tmp_path / "slow.json").write_text(json.dumps({"tests": tests, "num_by_reason": {COVERING: 5}}))
     results.summary(tmp_path)
-    assert "slow tests, executes changed code: 1 of 2 in 2 s" in capsys.readouterr().out
+    assert "slow tests, executes changed code: 1 of 5 in 2 s" in capsys.readouterr().out
 
 
 def test_each_tree_gets_its_own_combinations():

@@ -212,17 +212,15 @@ def test_the_record_has_what_fixtures_new_processes_and_killed_forks_execute(pro
     assert found == expected | {"test_direct": {"direct", "shared"}}
 
 
-def test_after_the_deadline_only_required_tests_start(project):
+@pytest.mark.parametrize("num_workers", [0, 2])
+def test_after_the_deadline_only_required_tests_start(num_workers, project):
     (project / "tests/test_a.py").write_text(PROJECT_TESTS + "pytestmark = pytest.mark.extra\n")
     python_in(project, "pytest", "--gate-record=out")
     python_in(project, "gate", "renew", "out")
     (project / "psgdsim/__init__.py").write_text(PACKAGE.replace("killed(): return 1", "killed(): return 2"))
     (project / "tests/test_b.py").write_text("import pytest\n@pytest.mark.real\ndef test_new(): pass")
-    python_in(project, "pytest", "-n2", "--gate-seed=0", "--gate-deadline=0", "--gate-report=report")
-    tests = json.loads((project / "report").read_bytes())["tests"]
-    found = {name.partition("::")[2]: (test["reason"], test["outcome"]) for name, test in tests.items()}
-    assert found == {
-        "test_new": ("new or changed", "passed"),
-        "test_killed": ("executes changed code", "postponed"),
-        **{f"test_{name}": ("breadth", "postponed") for name in ("direct", "shared", "started")},
-    }
+    python_in(project, "pytest", f"-n{num_workers}", "--gate-seed=0", "--gate-deadline=0", "--gate-report=report")
+    report = json.loads((project / "report").read_bytes())
+    started = {name: test["outcome"] for name, test in report["tests"].items() if test["outcome"] != "postponed"}
+    assert started == {"tests/test_b.py::test_new": "passed"}
+    assert report["num_by_reason"] == {"new or changed": 1, "executes changed code": 1, "breadth": 3}

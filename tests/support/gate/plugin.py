@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import sys
 import time
 from collections import Counter
@@ -35,7 +36,9 @@ def lines_of(file: Path) -> list[str]:
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("gate")
     group.addoption("--gate-seed", metavar="SEED", help="run the slow tests in the gate's order for this seed")
-    group.addoption("--gate-deadline", type=float, metavar="UNIX_TIME", help="by when optional tests must have ended")
+    group.addoption(
+        "--gate-deadline", type=float, default=math.inf, metavar="UNIX_TIME", help="when optional tests end"
+    )
     group.addoption("--gate-only", type=Path, metavar="FILE", help="run only the tests in this list, in its order")
     group.addoption("--gate-record", type=Path, metavar="FOLDER", help="measure tests for the record")
     group.addoption("--gate-resume", action="store_true", help="leave out the tests that the folder has as passed")
@@ -52,7 +55,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    return None if config.getoption("gate_seed") is None else schedule.RealInTurn(config, log)
+    return None if config.getoption("gate_seed") is None else schedule.GateScheduling(config, log)
 
 
 def pytest_make_parametrize_id(val: object) -> str | None:
@@ -154,17 +157,19 @@ def _select(config: pytest.Config, items: list[pytest.Item], durations: Duration
     _keep(config, items, lambda item: item.nodeid in reasons)
     items.sort(key=lambda item: rounds[item.nodeid])
     deadline = config.getoption("gate_deadline")
+    num_by_reason = dict(Counter(reasons.values()))
     for item in items:
+        reason = reasons[item.nodeid]
         # Only the workers of pytest-xdist select, and only a test's properties reach the process that reports.
-        item.user_properties.append(("reason", reasons[item.nodeid]))
-        if deadline is not None and reasons[item.nodeid] not in REQUIRED:
+        item.user_properties += [("reason", reason), ("num_by_reason", num_by_reason)]
+        if reason not in REQUIRED:
             item.stash[_LATEST_START] = schedule.latest_start(deadline, seconds[item.nodeid])
     return rounds
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if time.time() > item.stash.get(_LATEST_START, float("inf")):
+    if time.time() > item.stash.get(_LATEST_START, math.inf):
         item.user_properties.append(("is_postponed", True))
         pytest.skip("the gate's time is used up")
 
@@ -196,7 +201,7 @@ def _group(items: list[pytest.Item], durations: Durations, rounds: Mapping[str, 
     groups = {item: (rounds.get(item.nodeid, 0), _group_name(item)) for item in items}
     seconds: Counter[tuple[int, str]] = Counter()
     for item, (number, name) in groups.items():
-        item.add_marker(pytest.mark.xdist_group(f"{number}.{name}" if number else name))
+        item.add_marker(pytest.mark.xdist_group(schedule.group_id(number, name)))
         seconds[number, name] += _seconds(item, durations)
     items.sort(key=lambda item: (groups[item][0], -seconds[groups[item]]))
 
@@ -228,6 +233,7 @@ class Report:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._tests: dict[str, dict[str, Any]] = {}
+        self._num_by_reason: dict[str, int] = {}
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if not report.passed:
@@ -238,6 +244,7 @@ class Report:
         test["seconds"] += getattr(report, "own_seconds", 0.0)
         properties = dict(getattr(report, "user_properties", ()))
         test["reason"] = properties.get("reason", "")
+        self._num_by_reason.update(properties.get("num_by_reason", {}))
         if report.failed:
             captured = [f"--- {title}\n{text}" for title, text in report.sections]
             test.update(outcome="failed", text="\n".join([test["text"], report.longreprtext, *captured]))
@@ -248,4 +255,5 @@ class Report:
 
     def pytest_sessionfinish(self, exitstatus: int) -> None:
         report = {"python": sys.executable, "exit_code": int(exitstatus), "tests": self._tests}
+        report["num_by_reason"] = self._num_by_reason
         self._file.write_text(json.dumps(report), encoding="utf-8")

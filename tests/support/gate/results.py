@@ -15,7 +15,7 @@ from gate.coverage import extend_coverage, renew_coverage
 from gate.durations import ROOT, Durations, split
 from gate.measurements import read_run
 from gate.plugin import lines_of
-from gate.selection import ALWAYS, BREADTH, CHANGED, COVERING, DRAWN, LONG_SECONDS, NEAR
+from gate.selection import LONG_SECONDS
 
 MAIN_STAGES = ("test", "slow")
 MAX_FLAKY = 3
@@ -145,11 +145,11 @@ def summary(folder: str) -> int:
     """Print the flaky tests, how many slow tests ran for each reason, and the age of the record."""
     for file in sorted(Path(folder).glob("flaky/*")):
         print(file.read_text(encoding="utf-8"))
-    slow = _read(Path(folder, "slow.json"))["tests"].values()
-    for reason in (CHANGED, DRAWN, ALWAYS, COVERING, NEAR, BREADTH):
-        if tests := [test for test in slow if test["reason"] == reason]:
-            seconds = [test["seconds"] for test in tests if test["outcome"] != "postponed"]
-            print(f"slow tests, {reason}: {len(seconds)} of {len(tests)} in {sum(seconds):.0f} s")
+    report = _read(Path(folder, "slow.json"))
+    started = [test for test in report["tests"].values() if test["outcome"] != "postponed"]
+    for reason, number in report.get("num_by_reason", {}).items():
+        seconds = [test["seconds"] for test in started if test["reason"] == reason]
+        print(f"slow tests, {reason}: {len(seconds)} of {number} in {sum(seconds):.0f} s")
     if (durations := Durations.read()).date:
         days = (datetime.date.today() - datetime.date.fromisoformat(durations.date)).days
         print(f"the record was renewed {days} days ago ({durations.date}; {durations.machine})")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -37,10 +38,25 @@ def latest_start(deadline: float, seconds: float) -> float:
     return deadline - SLOWDOWN * seconds
 
 
-class RealInTurn(LoadGroupScheduling):
-    """Hands out the groups in their order, but the real groups of all rounds to one worker, which keeps them apart."""
+def group_id(number: int, name: str) -> str:
+    """Return what pytest-xdist calls a group of a round."""
+    return f"{number}.{name}" if number else name
+
+
+def _is_optional(group: str) -> bool:
+    return group.partition(".")[0].isdecimal()
+
+
+class GateScheduling(LoadGroupScheduling):
+    """Hands out the groups in their order, but the real groups of all rounds to one worker, which keeps them apart.
+
+    After the deadline it drops the optional groups: the workers would need many seconds to postpone each test.
+    """
 
     def _assign_work_unit(self, node: Any) -> None:
+        if time.time() > self.config.getoption("gate_deadline"):
+            for group in list(filter(_is_optional, self.workqueue)):
+                del self.workqueue[group]
         takes_real = node is next(each for each in self.nodes if not each.shutting_down)
         allowed = (group for group in self.workqueue if takes_real or group.rpartition(".")[2] != REAL)
         if (group := next(allowed, None)) is None:
