@@ -84,9 +84,9 @@ def test_which_tests_of_a_function_come_first(tests, expected):
 
 
 def test_optional_tests_form_rounds_in_their_order():
-    reasons = {"a": "always", "b": COVERING, "c": COVERING, "d": BREADTH}
+    reasons = {"a": "always", "b": COVERING, "c": COVERING, "d": COVERING, "e": BREADTH}
     seconds = dict.fromkeys(reasons, 0.6 * schedule.ROUND_SECONDS)
-    assert schedule.rounds(reasons, seconds) == {"a": 0, "b": 1, "c": 1, "d": 2}
+    assert schedule.rounds(reasons, seconds) == {"a": 0, "b": 1, "c": 1, "d": 2, "e": 3}
 
 
 def test_a_test_that_has_moved_keeps_its_record():

@@ -21,15 +21,15 @@ SLOWDOWN = 2.0
 
 
 def rounds(reasons: Mapping[str, str], seconds: Mapping[str, float]) -> dict[str, int]:
-    """Return the round of each test of `selection.choose`; all required tests are in round 0."""
+    """Return the round of each test of `selection.choose`: 0 if it is required. No later round mixes two reasons."""
     numbers = {}
-    total = 0.0
+    number, room, reason_of_round = 0, 0.0, ""
     for test, reason in reasons.items():
-        if reason in REQUIRED:
-            numbers[test] = 0
-        else:
-            numbers[test] = 1 + int(total / ROUND_SECONDS)
-            total += seconds[test]
+        is_round_over = room <= 0 or reason != reason_of_round
+        if reason not in REQUIRED and is_round_over:
+            number, room, reason_of_round = number + 1, ROUND_SECONDS, reason
+        numbers[test] = number
+        room -= seconds[test]
     return numbers
 
 
