@@ -12,7 +12,7 @@ import typer
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error
 from psgdsim.cli import output
-from psgdsim.compat.folders import is_killed_without_status
+from psgdsim.runs.migrate.folders import is_killed_without_status
 
 
 def ray_job_hosts() -> Path | None:

@@ -132,7 +132,7 @@ class _MessageCount(NamedTuple):
 
 
 def _shared_places(sent: GatherValues, places: DrawIndices, seed: int) -> Codec:
-    """Return a codec whose state is a `_MessageCount`, or the bare number from a checkpoint of psgdsim 0.5."""
+    """Return a codec whose indices follow from the number of the message, so that all ranks draw the same."""
 
     def now(count: _MessageCount, size: int) -> Any:
         return places(jax.random.fold_in(jax.random.key(seed), *jax.tree.leaves(count)), size)

@@ -23,8 +23,8 @@ from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.io.row_series import LINK_KEY, RowSeries
 from psgdsim.base.io.stored_arrays import StoredArray, to_stored_array
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.state.containers import with_types_of
 from psgdsim.base.state.serialiser import from_outline, to_outline
-from psgdsim.compat.checkpoints import FORMER_FORMAT, with_present_keys
 
 FOLDER: Final = "checkpoints"
 
@@ -186,11 +186,10 @@ def loads(name: object, data: bytes) -> Any:
 
 
 def _unpack_tree(name: object, arrays: Mapping[str, Any], metadata: Mapping[str, str]) -> Any:
-    if metadata.get("run format") not in [str(number) for number in range(FORMER_FORMAT, FORMAT + 1)]:
+    if metadata.get("run format") not in [str(number) for number in range(1, FORMAT + 1)]:
         version = metadata.get("run format", "no run at all")
         raise CheckpointError(
-            f"{name}: expected a run in format {FORMER_FORMAT} to {FORMAT}; got {version}: use the psgdsim that wrote "
-            "it"
+            f"{name}: expected a run in format 1 to {FORMAT}; got {version}: use the psgdsim that wrote it"
         )
     try:
         structure, names = msgspec.json.decode(metadata["run"])
@@ -210,7 +209,7 @@ def load_arrays(tree: Any) -> Any:
 def to_program_state(saved: Any, like: Any) -> Any:
     """Convert a loaded state back to the program's types, using the initial state `like` as the template."""
     structure, arrays = to_outline(saved)
-    return with_present_keys(from_outline(structure, list(map(_to_program_array, arrays))), like)
+    return with_types_of(from_outline(structure, list(map(_to_program_array, arrays))), like)
 
 
 def _to_program_array(array: Any) -> Any:

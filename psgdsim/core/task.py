@@ -63,7 +63,7 @@ class TrainState(NamedTuple):
 
 T = TypeVar("T")
 
-_NON_KERNEL_FIELDS: Final = frozenset({"schedule", "first_step", "has_former_views", "postprocessors", "origin"})
+_NON_KERNEL_FIELDS: Final = frozenset({"schedule", "first_step", "postprocessors", "origin"})
 """The fields in which tasks may differ and still share kernels."""
 
 
@@ -95,7 +95,6 @@ class Task:
         schedule: decides when to evaluate and when to stop.
         on_nonfinite: how to handle updates that contain NaN or infinity, as in the scenario.
         first_step: the step at which programs start; greater than 1 in a resumed run.
-        has_former_views: whether elastic workers make the calls of psgdsim 0.5, to replay a record of that version.
         evaluated_rows: if given, evaluation uses at most this many training samples and this many test samples.
         measures: the values that an evaluation reports besides loss and accuracy.
         postprocessors: applied in this order to each update that `encode` is given.
@@ -114,7 +113,6 @@ class Task:
     schedule: Schedule
     on_nonfinite: OnNonfinite = None
     first_step: int = 1
-    has_former_views: bool = field(default=False, kw_only=True)
     evaluated_rows: int | None = None
     measures: MetricSet = field(default_factory=MetricSet)
     postprocessors: tuple[Postprocessor, ...] = ()

@@ -440,7 +440,7 @@ class RankLog:
         self.has_postprocessed = snapshot.get("has_postprocessed", False)
         self._seconds, self._at_step_start = snapshot["seconds"][:], snapshot["seconds"][:]
         for name in _SAVED_COUNTERS:
-            setattr(self, name, snapshot.get(name, 0))  # checkpoints of release bba5c55 have no samples
+            setattr(self, name, snapshot[name])
         self._samples_in_rows = self.samples
         self.nbytes_before = self.sent_nbytes
         # The clock will jump to the checkpoint's time or beyond, and only the part beyond it is a wait.

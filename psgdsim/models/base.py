@@ -18,11 +18,10 @@ from psgdsim.base.parts.settings import DataPath
 from psgdsim.base.types import Params, TorchSampleReader
 from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.base.xla.jit import HeldArrays
-from psgdsim.compat.keys import LegacyFlag
 from psgdsim.models.host import HostExecutor
 from psgdsim.models.other_names import NAMES
 from psgdsim.models.tuning import Lora, Patterns, Tuning
-from psgdsim.models.weights import ZEROS, Translate, defining_files, weight_files
+from psgdsim.models.weights import ZEROS, Translate, defining_files
 
 StateMode = Literal["auto", "recomputed", "shared", "separate"]
 
@@ -377,7 +376,6 @@ class Setup:
         prepared: the result of applying `tuning` or `prepare`.
         notes: the training flags that psgdsim has guessed, one line each.
         warnings: the signs that psgdsim has missed a training flag, one line each.
-        is_outputs_last: the scenario's `outputs_last`.
         as_classifier: `(num_tokens) -> model`, replaces a language model for texts with one class each.
         has_masks: as in `Dataset`.
     """
@@ -390,7 +388,6 @@ class Setup:
     prepared: PreparedModelInfo | None = None
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
-    is_outputs_last: bool = False
     as_classifier: Callable[[int], Model] | None = None
     has_masks: bool = False
 
@@ -455,7 +452,7 @@ class Model:
     @property
     def layout(self) -> Layout:
         """The layout that codecs, optimizers and adapters use."""
-        return Layout() if self.setup.is_outputs_last else self.facts.layout
+        return self.facts.layout
 
     @property
     def held(self) -> HeldArrays | None:
@@ -608,9 +605,6 @@ def with_tuning(
     weights: DataPath | None = None,
     trainable: Patterns | None = None,
     lora: Lora | None = None,
-    *,
-    outputs_last: LegacyFlag = False,
-    legacy_loading: LegacyFlag = False,
 ) -> Model:
     """Record the keys common to all models, to be applied when the model is built for the data.
 
@@ -621,21 +615,13 @@ def with_tuning(
         trainable: patterns of the parameters to train, such as `[layers.2, "*.bias"]`; all others are frozen.
         lora: low-rank adapters to train, such as `{rank: 8, alpha: 16, targets: [attention]}`; all parameters that
             `trainable` does not name are then frozen.
-        outputs_last: whether to ignore the model's layout, and take the last axis of each array for its outputs. Runs
-            of psgdsim 0.3 and earlier did, and so they resume with it.
-        legacy_loading: whether to load the model as psgdsim 0.4 and earlier did, whose runs resume with it: without the
-            frozen parameters of a run or the settings of an adapter in `weights`, with a new head in the type of the
-            checkpoint, and with an encoder that sees later tokens.
     """
-    if outputs_last:
-        model = replace(model, setup=replace(model.setup, is_outputs_last=True))
-    tuning = Tuning(weights, trainable, lora, legacy_loading)
+    tuning = Tuning(weights, trainable, lora)
     if tuning == Tuning():
         return model
     if weights is not None and not model.facts.has_values:
         raise ValueError("weights: expected none for a model without values")
-    find = weight_files if legacy_loading else defining_files
-    sources = {} if weights in (None, ZEROS) else {str(weights): lambda: find(str(weights))}
+    sources = {} if weights in (None, ZEROS) else {str(weights): lambda: defining_files(str(weights))}
     least_values = 0 if tuning.freezes else model.facts.least_values
     return replace(
         model,

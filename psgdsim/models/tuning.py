@@ -74,7 +74,7 @@ class Lora(Settings):
 
 @dataclass(frozen=True)
 class Tuning:
-    """The values of a model's keys `weights`, `trainable`, `lora` and `legacy_loading`.
+    """The values of a model's keys `weights`, `trainable` and `lora`.
 
     If `weights` names a run, `inherited` has the arrays that this run did not save, and `origin` is the `weights` that
     the first run of the chain began with.
@@ -83,7 +83,6 @@ class Tuning:
     weights: str | None = None
     trainable: tuple[str, ...] | None = None
     lora: Lora | None = None
-    legacy_loading: bool = False
     inherited: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False)
     origin: str | None = None
 

@@ -36,7 +36,7 @@ _REQUIRED_KEYS: Final = ("shard", "privacy", "local_parameters")
 _PRIORITY_KEYS: Final = (*_REQUIRED_KEYS, "on_peer_loss", "min_workers", "quorum", "timeout", "selection")
 _OPTIONAL_KEYS: Final = (
     *("accumulation", "bucket_size", "replicas", "round_time", "extra_bytes", "aggregation", "client_fraction"),
-    *("local_epochs", "local_steps", "full_batch", "stragglers", "drop_stragglers", "drop_last", "local_state"),
+    *("local_epochs", "local_steps", "full_batch", "stragglers", "drop_stragglers", "drop_last"),
 )
 
 

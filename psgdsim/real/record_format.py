@@ -43,8 +43,7 @@ class RecordEntry(msgspec.Struct, array_like=True, gc=False):
         time: when the call returned [s].
         answer: the data that cannot be recomputed: sender, group and checksum of a message, the decision at the end of
             a step, an answer about the members, a restored state; hashes of a kernel's result or of the final models;
-            the format, the first step, True (which records without fused steps lack) and True (which records of psgdsim
-            0.5 and earlier lack).
+            the format, the first step and the version of psgdsim.
         error: the name and the arguments of the exception that the call raised, if any.
     """
 

@@ -10,7 +10,6 @@ from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.base.lazy import np
 from psgdsim.base.output.log import logger, warn
-from psgdsim.compat.summaries import former_worker_seconds, is_of_early_release
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.privacy import EPSILON_COLUMN
 from psgdsim.report.large_models import metric_label_suffix
@@ -32,9 +31,7 @@ def worker_seconds(result: StoredRun) -> dict[str, float]:
     summary = result.summary
     if is_protected(summary):
         return dict.fromkeys(ACTIVITIES, math.nan)
-    if "num_servers" not in summary:
-        return dict(summary["seconds"])
-    return summary.get("worker_seconds") or former_worker_seconds(summary, result.steps)
+    return dict(summary.get("worker_seconds") or summary["seconds"])
 
 
 def rows_per_second(result: StoredRun, *, all_models: bool = True) -> float:
@@ -264,9 +261,7 @@ def _samples_until(result: StoredRun, steps: np.ndarray, times: np.ndarray) -> n
     if total is None:
         raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to plot over them")
     share: np.ndarray = steps / max(1, result.summary["steps"])
-    # In early releases only a strategy wrote such a column.
-    has_counts = "samples" in rows and not is_of_early_release(result.summary)
-    if has_counts and len(rows["step"]) and _traced_rank_mask(rows) is None:
+    if "samples" in rows and len(rows["step"]) and _traced_rank_mask(rows) is None:
         counts = np.bincount(progress.model_steps(result, steps, times), np.nan_to_num(rows["samples"]), len(steps) + 1)
         share = share[-1] * counts[:-1].cumsum() / counts[:-1].sum() if counts[:-1].any() else share
     return np.asarray(total / progress.num_models(result) * share)

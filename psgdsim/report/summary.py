@@ -292,7 +292,7 @@ def _format_absent_ranks(summary: Mapping[str, Any]) -> str | None:
         return None
     everyone = set(range(summary["world_size"]))
     always = everyone.intersection(*(view["members"] for view in views if view["members"]))
-    out = (everyone - always).union(*(view.get("lost", ()) for view in views))  # releases before 0.11 lack the key
+    out = (everyone - always).union(*(view["lost"] for view in views))
     if not out:
         return None
     at_end = everyone.difference(views[-1]["members"])

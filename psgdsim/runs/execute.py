@@ -25,12 +25,11 @@ from psgdsim.runs.folder import (
     record_device,
     write_results,
 )
+from psgdsim.runs.migrate.summaries import without_partial_counts
 from psgdsim.runs.preflight import make_workload, refuse_if_ended
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import RunIdentity, compute_identity
 from psgdsim.runs.results.private import backdate_files
-from psgdsim.runs.results.provenance import is_older_version
-from psgdsim.runs.results.traffic import COUNTS_LINKS_SINCE
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import noise_depends_on_rounds
@@ -167,9 +166,9 @@ def _build_summary(prepared: PreparedRun, run: ActiveRun, outcome: Outcome) -> d
     wall = start.totals.wall + time.perf_counter() - prepared.started
     summary = prepared.workload.finalize(run, outcome, wall)
     summary |= _reuse_entries(start, outcome)
-    if start.move_warning or is_older_version(prepared.identity.version, COUNTS_LINKS_SINCE):
+    if start.move_warning:
         summary["bytes"].pop("link_total", None)
-    return summary
+    return without_partial_counts(summary, prepared.identity.version)
 
 
 def extend_shorter_run(resolved: Scenario, folder: Path, start: RunStart) -> StoredRun | None:

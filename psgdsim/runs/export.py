@@ -152,7 +152,7 @@ def _require_new(path: Path) -> None:
 def _personal_params(run: StoredRun, task: Task, client: str) -> Params:
     """Return the parameters of a client, given by name or rank, and log which client was chosen."""
     world_size = run.summary["world_size"]
-    named = run.clients or task_metadata(task, world_size).ranks  # runs of 0.13 and earlier have kept no names
+    named = run.clients or task_metadata(task, world_size).ranks
     ranks = {str(rank): rank for rank in range(world_size)}
     known = named if named.keys() & ranks.keys() else named | ranks
     if client not in known and named:

@@ -167,7 +167,10 @@ def _is_rounding(experiment: Experiment, mode: Mode, outcome: Outcome) -> bool:
         return True
     if mode != "sim" or experiment.scenario.execution == "exact":
         return False
-    may_round = outcome.engine == "vectorized" or any(not device.startswith("cpu") for device in outcome.devices)
+    has_accelerator = any(not device.startswith("cpu") for device in outcome.devices)
+    # Only some ranks had ended the checkpoint's step, perhaps on another machine or with another release of jax.
+    is_resumed = experiment.resumed is not None
+    may_round = outcome.engine == "vectorized" or has_accelerator or is_resumed
     return may_round and not outcome.drift > MAX_DRIFT  # NaN: the run has diverged, and says so
 
 

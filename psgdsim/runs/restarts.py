@@ -24,11 +24,13 @@ from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import Outcome, RestartRecord
 from psgdsim.core.views.downtimes import DowntimeLog
 from psgdsim.core.views.history import ViewHistory
+from psgdsim.runs.migrate.checkpoints import upgrade_ranks
 from psgdsim.runs.results import worker_totals, write_text
 from psgdsim.runs.results.live import LiveResultsWriter
 from psgdsim.runs.results.private import drop_measurements, privacy_entries, public_entries, without_times
 from psgdsim.runs.results.totals import STATUS_KEY, RunTotals
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.stored import scenario_data
 
 if TYPE_CHECKING:
     from psgdsim.real.coordinator.restarts import RestartTracker
@@ -243,10 +245,15 @@ def last_checkpoint(folder: Path, before: float = math.inf) -> RunState | None:
     """Return the latest intact checkpoint before a step, without loading the arrays."""
     for step in reversed([step for step in run_checkpoints.saved_steps(folder) if step < before]):
         try:
-            return run_checkpoints.load_lazily(folder, step)
+            return upgrade_checkpoint(folder, run_checkpoints.load_lazily(folder, step))
         except CheckpointError as error:
             logger.info(f"{error}; the one before is used")
     return None
+
+
+def upgrade_checkpoint(folder: Path, state: RunState) -> RunState:
+    """Return a checkpoint of the run in a folder in today's form."""
+    return state._replace(ranks=upgrade_ranks(state.ranks, folder, scenario_data))
 
 
 def is_final_checkpoint(state: RunState, schedule: Schedule, *, is_real: bool) -> bool:

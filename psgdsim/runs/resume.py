@@ -13,17 +13,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim import scenario
-from psgdsim._version import LAST_CORRECTION
-from psgdsim.base.errors import PsgdsimError, ResumeMismatchError, ScenarioError
-from psgdsim.base.io.row_series import LINK_KEY
+from psgdsim._version import LAST_CORRECTION, __version__
+from psgdsim.base.errors import PsgdsimError, ResumeMismatchError, ScenarioError, format_list
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system.streams import occupy_standard_streams
-from psgdsim.compat.checkpoints import former_processes
-from psgdsim.compat.folders import input_warnings
-from psgdsim.compat.settings import overridden_sections, resume_warnings
-from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
@@ -36,12 +31,16 @@ from psgdsim.runs.console import ConsoleCallbacks, console
 from psgdsim.runs.execute import PreparedRun, execute, prepare
 from psgdsim.runs.folder import RunStart
 from psgdsim.runs.importing import require_importable
+from psgdsim.runs.migrate.checkpoints import conversion_note, lacking_processes, may_lack_processes
+from psgdsim.runs.migrate.identities import unchecked_input_warnings
+from psgdsim.runs.migrate.releases import first_release
 from psgdsim.runs.preflight import read_hosts, refuse_if_ended
 from psgdsim.runs.restarts import (
     describe_interruption,
     is_final_checkpoint,
     last_checkpoint,
     read_interruptions,
+    upgrade_checkpoint,
     write_interruptions,
 )
 from psgdsim.runs.results import StoredRun, backup, recovery
@@ -68,7 +67,7 @@ from psgdsim.scenario.reading.objects import Data, SourceWithObjects, UserObject
 from psgdsim.scenario.reading.overrides import Overrides, to_assignments
 from psgdsim.scenario.schema import CHANGEABLE_ON_RESUME, STOP_RULES
 from psgdsim.scenario.site_keys import with_implied_sites
-from psgdsim.scenario.stored import AS_WRITTEN, legacy_override_notes, resume_obstacle, scenario_data, stored_text
+from psgdsim.scenario.stored import AS_WRITTEN, resume_obstacle, scenario_data, stored_text
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, write
 
@@ -167,7 +166,7 @@ def _resume(
         if machines is None and (move := _move_warning(before, resolved)):
             start = start._replace(move_warning=Diagnostic("changed-machines", move))
             logger.info(start.move_warning)
-        _index_former_workers(before, state)
+        _index_lacking_processes(before, state)
 
     def attempt(first: RunState | None) -> StoredRun:
         begin = start._replace(state=first, protected_steps=spared)
@@ -227,6 +226,8 @@ def _execute_with_backup(
     result = replace(result, folder=backup.commit_or_restore(path))
     if result.error is not None and result.folder != path:
         result.error.add_note(f"{path} keeps its earlier results; the same command continues from its last checkpoint")
+    if isinstance(result.error, PsgdsimError) and start.state and (note := conversion_note(start.state.ranks)):
+        result.error.add_note(note)
     return result
 
 
@@ -238,6 +239,7 @@ def _last_state(run: StoredRun) -> tuple[RunState | None, int, frozenset[int]]:
         from psgdsim.real import last_steps
 
         state, reached = last_steps.merge_into_checkpoint(run.folder, state)
+        state = state and upgrade_checkpoint(run.folder, state)
     if state is None and damaged:
         raise PsgdsimError(f"{run.folder}: no checkpoint to resume from; remove the damaged ones to start over")
     if state is None and run.summary["status"] == "completed":
@@ -334,17 +336,15 @@ def _earlier_totals(run: StoredRun, step: int) -> RunTotals:
     return totals if run.summary["mode"] == "real" else RunTotals(totals.wall, totals.compiling)
 
 
-def _index_former_workers(run: StoredRun, state: RunState | None) -> None:
-    """Index the rows of an elastic run's former workers from `steps.csv`, if an old release wrote no index."""
+def _index_lacking_processes(run: StoredRun, state: RunState | None) -> None:
+    """Index the rows of an elastic run's workers that neither its checkpoint nor an index has."""
     from psgdsim.real.row_index import create_index
 
-    if state is None or (run.folder / run_checkpoints.ROW_INDEX).exists():
-        return
-    if any(LINK_KEY in rank["log"] for rank in state.ranks.values()):
+    if state is None or (run.folder / run_checkpoints.ROW_INDEX).exists() or not may_lack_processes(state.ranks):
         return
     with contextlib.suppress(PsgdsimError):  # a run that was killed early has no tables
         if "members" in run.steps:
-            create_index(run.folder, former_processes(run.steps, state.ranks))
+            create_index(run.folder, lacking_processes(run.steps, state.ranks))
 
 
 def _plan_resume(
@@ -359,8 +359,8 @@ def _plan_resume(
     if original is not None:
         original.require_parts()
     source = SourceWithObjects(run.folder / "scenario.yaml", _with_stored_kinds(run.folder, objects))
-    old = legacy_override_notes(run.folder)
-    before, now = (scenario.read(source, [*old, *changes]) for changes in ((), overrides))
+    before = scenario.read(source)
+    now = scenario.read(source, overrides)
     for key in type(now).model_fields:
         if key not in CHANGEABLE_ON_RESUME and getattr(now, key) != getattr(before, key):
             raise ScenarioError(
@@ -375,17 +375,13 @@ def _plan_resume(
     agreement = read_agreement(run.folder)
     effective = now if agreement is None else with_implied_sites(now)
     identity = compute_identity(now, run.summary["mode"], effective)
-    warnings = [
-        *with_code("changed-schedule", _schedule_warnings(before, now)),
-        *with_code("outdated-run", resume_warnings(old)),
-    ]
+    warnings = with_code("changed-schedule", _schedule_warnings(before, now))
     if original is None:
-        warnings += with_code("changed-input", input_warnings(run.folder, input_files(now)))
-        identity = replace(identity, version=FIRST_VERSION)
+        warnings += with_code("changed-input", unchecked_input_warnings(run.folder, input_files(now)))
+        identity = replace(identity, version=first_release(run.folder))
     else:
-        sections = overridden_sections({**original.settings, **original.derived}, old)
-        original = replace(original, derived={**original.derived, **sections})
         _refuse_edits(run.folder, original, before)
+        warnings += with_code("outdated-run", _default_warnings(original, before))
         warnings += with_code("changed-input", _check_changed_inputs(run.folder, original, identity))
         identity = _resumed_identity(original, identity)
     if agreement is not None:
@@ -406,11 +402,39 @@ def _with_stored_kinds(folder: Path, objects: UserObjects) -> UserObjects:
 
 def _refuse_edits(folder: Path, original: RunIdentity, stored: Scenario) -> None:
     """Refuse a `scenario.yaml` that was edited after the run began."""
-    old, new = {**original.settings, **original.derived}, non_default_settings(stored)
+    old = {**original.settings, **original.derived}
+    new = non_default_settings(stored)
+    if original.version != __version__:  # the fingerprint omits that version's defaults, which are unknown here
+        new = _only_keys_of(old, stored.model_dump(mode="json"))
     for key in sorted({*old, *new} - CHANGEABLE_ON_RESUME):
         if old.get(key) != new.get(key):
             was, got = (as_yaml(settings[key]) if key in settings else "its default" for settings in (old, new))
             raise ScenarioError(f"{folder / 'scenario.yaml'}: {key}: expected {was}, as the run began; got {got}")
+
+
+def _default_warnings(original: RunIdentity, stored: Scenario) -> Iterator[str]:
+    """Name the sections in which a run of another version keeps a value that is no longer the default."""
+    old = {**original.settings, **original.derived}
+    new = non_default_settings(stored)
+    keys = sorted(
+        key
+        for key in new.keys() - CHANGEABLE_ON_RESUME
+        if key not in old or new[key] != _only_keys_of(old[key], new[key])
+    )
+    if keys:
+        yield (
+            f"{format_list(keys)}: the run continues with the values in its scenario.yaml; since psgdsim "
+            f"{original.version}, that file or a default has changed"
+        )
+
+
+def _only_keys_of(template: Any, data: Any) -> Any:
+    """Return plain data without the keys that a template lacks, at any depth."""
+    if isinstance(template, dict) and isinstance(data, dict):
+        return {key: _only_keys_of(template[key], value) for key, value in data.items() if key in template}
+    if isinstance(template, list) and isinstance(data, list) and len(template) == len(data):
+        return list(map(_only_keys_of, template, data))
+    return data
 
 
 def _check_changed_inputs(folder: Path, original: RunIdentity, now: RunIdentity) -> Iterator[str]:
@@ -421,7 +445,7 @@ def _check_changed_inputs(folder: Path, original: RunIdentity, now: RunIdentity)
         if not name.startswith(CODE_PREFIXES):
             how = "has changed since the run began" if Path(name).exists() else f"is not found from {Path.cwd()}"
             raise ScenarioError(f"{folder}: the input {name} {how}; a run continues only with the same data")
-        yield f"{name} has changed since the run began; the results mix both versions"
+        yield f"{original.describe_change(name)}; the results mix both versions"
 
 
 def _resumed_identity(original: RunIdentity, now: RunIdentity) -> RunIdentity:

@@ -12,7 +12,6 @@ from psgdsim.base.grouping import group_pairs
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.file_list import check_folder
 from psgdsim.base.lazy import jax
-from psgdsim.compat.summaries import engine_from_way
 from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.metrics.base import WORKERS_KEY, BestEvaluation
 from psgdsim.core.stop_rules import TargetScore
@@ -59,7 +58,7 @@ def retime(
         check_folder(source)
         run = load_run(source)
         evals = _read_evals(run)
-        is_vectorized = engine_from_way(run.summary) != "event-driven" and experiment.num_ranks > FEW_RANKS
+        is_vectorized = run.summary["engine"] != "event-driven" and experiment.num_ranks > FEW_RANKS
         if is_vectorized or "skipped_updates" in run.summary:  # with many ranks, that engine beats the clock alone
             return None
         times = {0: 0.0}
@@ -93,7 +92,7 @@ def _fill_in_values(outcome: Outcome, experiment: Experiment, run: StoredRun, jo
     outcome.models = jax.tree.unflatten(
         jax.tree.structure(shapes), [run.params[name] for name, _ in named_params(shapes)]
     )
-    outcome.engine, outcome.devices = engine_from_way(run.summary), run.summary["devices"]
+    outcome.engine, outcome.devices = run.summary["engine"], run.summary["devices"]
     outcome.values_from = run.folder.name
     if (run.folder / personal.FILE).exists():
         outcome.personal = personal.read(run.folder / personal.FILE)

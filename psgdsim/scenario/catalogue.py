@@ -10,7 +10,6 @@ from typing import Any, Final
 from psgdsim.base.errors import ScenarioError, correct_typo, format_list
 from psgdsim.base.parts.aliases import RejectedAlias
 from psgdsim.base.parts.registry import RegisteredPart
-from psgdsim.compat.keys import is_legacy_property
 from psgdsim.scenario.examples import examples, read_question
 from psgdsim.scenario.json_schema import keys_schema, parameters_schema
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
@@ -164,11 +163,10 @@ def _schema_rows(schema: dict[str, Any], prefix: str = "") -> Iterator[Parameter
     """Yield the keys of a mapping's schema, and of nested mappings."""
     required = schema.get("required", [])
     for name, field in schema.get("properties", {}).items():
-        if not is_legacy_property(field):
-            help_text = field.get("description", "")
-            yield ParameterRow(f"{prefix}{name}", type_text(field), name in required, field.get("default"), help_text)
-            for inner in (field, *field.get("anyOf", ()), field.get("items", {})):
-                yield from _schema_rows(inner, f"{prefix}{name}.")
+        help_text = field.get("description", "")
+        yield ParameterRow(f"{prefix}{name}", type_text(field), name in required, field.get("default"), help_text)
+        for inner in (field, *field.get("anyOf", ()), field.get("items", {})):
+            yield from _schema_rows(inner, f"{prefix}{name}.")
 
 
 def type_text(schema: dict[str, Any]) -> str:

@@ -18,6 +18,7 @@ from pydantic_core import ValidationError
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_value, name_hint
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system.files import read_error_reason
+from psgdsim.runs.migrate.scenarios import upgrade_scenario
 from psgdsim.scenario.checks import field_conflicts
 from psgdsim.scenario.examples import bundled_file, examples, use_bundled_files
 from psgdsim.scenario.parts.families import import_installed_plugins, import_plugin, plugin_module
@@ -231,6 +232,7 @@ def _load_document(
         changes.remove(change)
         apply_overrides(document, [change])
         _expand_includes(document, Path())
+    document.data.update(upgrade_scenario(document.data, Path(document.source)))
     # Overrides of `plugins` come first, because the other overrides may name the plugins' parts.
     plugin_changes = [change for change in changes if top_level_key(change) == "plugins"]
     apply_overrides(document, plugin_changes)

@@ -27,8 +27,7 @@ TIME_KEYS_OF_SCRIPT: Final = {"backend", "chunk"}
 
 def execution_settings(data: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings in a scenario's data that the script's record depends on, other than the rules to stop."""
-    script = {"device": None, **data["script"]}  # older run folders lack the key
-    settings = {f"script.{key}": value for key, value in script.items() if key not in TIME_KEYS_OF_SCRIPT}
+    settings = {f"script.{key}": value for key, value in data["script"].items() if key not in TIME_KEYS_OF_SCRIPT}
     return {"world_size": data["world_size"], "seed": data["seed"], **settings}
 
 

@@ -10,9 +10,7 @@ from typing import Any, Final, NoReturn
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, first_line
 from psgdsim.base.io.file_list import DamagedFile
-from psgdsim.compat.settings import former_settings, segment_overrides
-from psgdsim.models.base import models
-from psgdsim.models.weights import run_folder_of
+from psgdsim.runs.migrate.scenarios import upgrade_stored_scenario
 from psgdsim.scenario.yaml.reader import parse
 
 AS_WRITTEN: Final = "as_written.yaml"
@@ -20,7 +18,7 @@ AS_WRITTEN: Final = "as_written.yaml"
 
 
 class _StoredScenario(dict[str, Any]):
-    """The keys of a `scenario.yaml`. One that is cut off may still parse, and old runs have no checksums."""
+    """The keys of a `scenario.yaml`. One that is cut off may still parse, and the folder may have no checksums."""
 
     def __init__(self, file: Path, data: Mapping[str, Any]) -> None:
         super().__init__(data)
@@ -34,7 +32,7 @@ def scenario_data(folder: Path) -> Mapping[str, Any]:
     """Return the `scenario.yaml` of a run as plain data, which needs neither plugins nor input files."""
     file = folder / "scenario.yaml"
     try:
-        return _StoredScenario(file, _parse_cached(stored_text(file)))
+        return _StoredScenario(file, upgrade_stored_scenario(_parse_cached(stored_text(file)), file))
     except ScenarioError as error:
         raise DamagedFile(file, f"damaged: {first_line(str(error))}") from None
 
@@ -64,29 +62,6 @@ def has_personal_models(folder: Path) -> bool:
         strategy = scenario_data(folder).get("strategy")
         return isinstance(strategy, Mapping) and bool(strategy.get("local_parameters"))
     return False
-
-
-def legacy_overrides(folder: Path) -> list[str]:
-    """Return the overrides that keep the original behaviour of a run from an earlier release."""
-    return list(legacy_override_notes(folder))
-
-
-def legacy_override_notes(folder: Path) -> dict[str, str]:
-    """Return each of `legacy_overrides` with its explanation."""
-    data = scenario_data(folder)
-    if not all(isinstance(data.get(key), Mapping) for key in ("model", "strategy")):  # reading it reports this
-        return {}
-    kind = str(data["model"].get("kind"))
-    is_foreign = kind not in models or models[kind].module.rpartition(".")[0] != "psgdsim.models"
-    has_run_weights = run_folder_of(data["model"].get("weights")) is not None
-    overrides = former_settings(data, folder, is_foreign=is_foreign, has_run_weights=has_run_weights)
-    return overrides | segment_overrides(data, _written_data(folder) or data)
-
-
-def _written_data(folder: Path) -> Mapping[str, Any] | None:
-    with suppress(OSError, PsgdsimError):
-        return _parse_cached(stored_text(folder / AS_WRITTEN))
-    return None
 
 
 @lru_cache(maxsize=10_000)

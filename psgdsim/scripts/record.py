@@ -17,12 +17,10 @@ from msgspec import Meta, Struct
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.io.file_list import checked
+from psgdsim.runs.migrate.records import upgrade_script_record
 
 FILE: Final = "record.json"
 FORMAT: Final = 2
-
-UNTYPED_FORMAT: Final = 1
-"""The format whose products have no number types."""
 
 MAIN_STREAM: Final = 0
 """The stream on which a script computes by default."""
@@ -101,7 +99,7 @@ class Compute(_Entry, frozen=True):
         product_nbytes: the memory that these operations read and write [byte].
         other_nbytes: the same for all other operations [byte].
         launches: the number of kernels that a GPU would be given.
-        products: the parts of `flops` and `product_nbytes`; empty in format 1.
+        products: the parts of `flops` and `product_nbytes`.
         irregular_nbytes: the part of `other_nbytes` in kernels that cannot simply stream through memory [byte].
         irregular_elements: the elements that those kernels read and write.
         host: the work that is not the device's.
@@ -316,6 +314,7 @@ class ScriptRecord(Struct, kw_only=True):
             record.
         gpu: the name of the GPU that the script was shown, if any.
         mistakes: warnings about the script's likely mistakes.
+        has_number_types: whether the entries say in which types their products were computed.
     """
 
     format: int = FORMAT
@@ -326,6 +325,7 @@ class ScriptRecord(Struct, kw_only=True):
     copies: list[NonNegativeInt]
     gpu: str = ""
     mistakes: list[str] = []
+    has_number_types: bool = True
 
     @property
     def num_steps(self) -> int:
@@ -384,10 +384,10 @@ def read(path: Path) -> ScriptRecord:
     try:
         text = checked(file).read_bytes().removeprefix(b"\xef\xbb\xbf")
         version = msgspec.json.decode(text, type=_RecordHeader).format
-        if version not in (UNTYPED_FORMAT, FORMAT):
-            expected = f"expected a record of format {UNTYPED_FORMAT} or {FORMAT}"
+        if not 1 <= version <= FORMAT:
+            expected = f"expected a record of format 1 to {FORMAT}"
             raise ScenarioError(f"{file}: {expected}; got {version}; a later psgdsim reads it")
-        record = msgspec.json.decode(text, type=ScriptRecord)
+        record: ScriptRecord = upgrade_script_record(msgspec.json.decode(text, type=ScriptRecord))
         _check_indices(record)
     except OSError as error:
         raise ScenarioError(f"{file}: {error.strerror}; expected the folder of a script's run, or its {FILE}") from None

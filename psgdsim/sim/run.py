@@ -13,7 +13,6 @@ from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import (
     Interrupted,
     ProgramError,
-    ResumeMismatchError,
     ScenarioError,
     Standstill,
     format_error,
@@ -23,7 +22,6 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
 from psgdsim.base.xla.heap import keep_freed_memory
-from psgdsim.compat.checkpoints import TIMELINE_BUDGET_KEY, has_former_calls, has_former_collectives
 from psgdsim.core.evaluation import MetricSet
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
@@ -36,6 +34,7 @@ from psgdsim.sim.composition import run_vectorized
 from psgdsim.sim.forecast import EVERY_PROGRAM, least_time_notice, slow_run_notice
 from psgdsim.sim.group_clock.run import GroupClockRun
 from psgdsim.sim.recovery.resuming import (
+    has_different_calls,
     has_different_timing,
     is_vectorized_checkpoint,
     no_replay_reason,
@@ -195,13 +194,9 @@ def _run_event_driven(
     experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None, obstacle: str = ""
 ) -> Outcome:
     """Run the program of every rank, event by event; the key `obstacle` has ruled out the group clock."""
-    experiment = _with_saved_timeline(experiment, journal)
     if journal is not None and (line := slow_run_notice(experiment, obstacle) or _slow_faults_notice(experiment)):
         logger.info(line)
-    if experiment.resumed is not None and has_former_collectives(experiment.resumed.ranks[0]):
-        outcome = _resume_former_collectives(experiment, progress, journal)
-    else:
-        outcome = Simulation(experiment, progress, journal).run()
+    outcome = Simulation(experiment, progress, journal).run()
     return _label_engine("event-driven" if experiment.task.model.facts.has_values else "time only", outcome)
 
 
@@ -215,40 +210,18 @@ def _slow_faults_notice(experiment: Experiment) -> str | None:
     return notice if _faster_engine_of_new_run(undisturbed) else None
 
 
-def _with_saved_timeline(experiment: Experiment, journal: RunJournal | None) -> Experiment:
-    """Give a resumed run the timeline that it began with, because the messages on a timeline are calls to replay."""
-    saved = experiment.resumed
-    if saved is None or experiment.scenario.trace is not None or saved.ranks[0].get(TIMELINE_BUDGET_KEY):
-        return experiment
-    if not experiment.task.model.facts.has_values:
-        return _drop_checkpoint(experiment, journal, "the run has no values to restore")
-    return replace(experiment, scenario=experiment.scenario.model_copy(update={"trace": experiment.trace}))
-
-
-def _resume_former_collectives(
-    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
-) -> Outcome:
-    """Resume with and then without shortcuts, because a resumed run must make the saved run's calls."""
-    for has_shortcuts in (True, False):
-        try:
-            return Simulation(experiment, progress, journal, has_shortcuts=has_shortcuts).run()
-        except ResumeMismatchError:
-            if journal is not None:
-                journal.discard_results()
-    experiment = _drop_checkpoint(experiment, journal, "an older psgdsim has timed this run's collectives")
-    return Simulation(experiment, progress, journal).run()
-
-
 def _prepare_resume(experiment: Experiment, journal: RunJournal | None) -> Experiment:
     """Return the experiment to resume; drop the checkpoint if the saved steps cannot be replayed exactly."""
     if (saved := experiment.resumed) is None:
         return experiment
-    if has_former_calls(saved.ranks[0]):
-        return _drop_checkpoint(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
+    if has_different_calls(saved):
+        return _drop_checkpoint(
+            experiment, journal, "the checkpoint is of a release that simulated the run differently"
+        )
     if obstacle := no_replay_reason(saved):
         return _drop_checkpoint(experiment, journal, f"{obstacle}; the run cannot be replayed")
     if has_different_timing(saved, experiment):
-        reason = "with these keys of checkpoint and real, or in this release, the earlier steps take another course"
+        reason = "with these keys of checkpoint and real, the earlier steps take another course"
         return _drop_checkpoint(experiment, journal, reason)
     if not experiment.strategy.models.is_personal:
         return experiment

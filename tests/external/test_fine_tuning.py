@@ -10,7 +10,6 @@ from pathlib import Path
 import jax
 import numpy as np
 import pytest
-from builders.finished_run import accept_edits
 from builders.scenarios import small_scenario, star
 from safetensors.numpy import load_file, save_file
 
@@ -334,21 +333,9 @@ def test_a_warning_of_transformers_is_one_of_the_run(transformers, here, monkeyp
     assert [line for line in warnings if "temperature" not in line] == ["transformers: mind the gap"]
 
 
-def test_a_new_head_is_float32_except_in_a_run_of_an_earlier_release(here):
+def test_a_new_head_is_float32(here):
     given = scenario("bert", TABLE, dtype="bfloat16", lora={"rank": 2})
     assert task_of(given).backward.shapes["classifier.weight"].dtype == np.float32
-    given["model"]["legacy_loading"] = True
-    folder = psgdsim.run(given | {"checkpoint": {"every": "2 steps"}}, out="run").folder
-    for file, key in (
-        ("scenario.yaml", r"\n *legacy_loading: true|, legacy_loading: true"),
-        ("fingerprint.json", r'"legacy_loading": true,'),
-    ):
-        text, num = re.subn(key, "", (folder / file).read_text(encoding="utf-8"))
-        assert num == 1
-        (folder / file).write_text(text, encoding="utf-8")
-    accept_edits(folder)
-    psgdsim.save_model("run", "out", "peft")
-    assert psgdsim.resume(folder, overrides=["max_steps=3"]).params["classifier.weight"].dtype.name == "bfloat16"
 
 
 @pytest.fixture

@@ -2,11 +2,6 @@
 
 from __future__ import annotations
 
-import functools
-import json
-import shutil
-from pathlib import Path
-
 import jax
 import numpy as np
 import pytest
@@ -164,36 +159,3 @@ def test_equinox_has_its_outputs_first_also_in_adapters(tiny):
     factors = [[shapes[f"{layer}/weight/lora_{side}"] for side in "ab"] for layer in (1, 3)]
     assert factors == [[(6, 2), (2, 9)], [(10, 2), (2, 216)]]
     assert {task.model.layout.axis(name) for name in [*task.backward.shapes, "params/layers/1/weight"]} == {0}
-
-
-@pytest.fixture
-def old(tmp_path):
-    """Runs of 0.3.0 with `muon` and `power_sgd` after two steps, and the results of extending them to four."""
-    archive = Path(__file__).parents[1] / "support" / "earlier_releases" / "pytorch_runs_of_0_3_0.tar.xz"
-    shutil.unpack_archive(archive, tmp_path, filter="data")
-    return tmp_path
-
-
-@pytest.mark.parametrize("mode", ["sim", pytest.param("real", marks=pytest.mark.real)])
-def test_a_run_from_before_layouts_resumes_as_it_began(mode, old):
-    resume = functools.partial(psgdsim.resume, old / mode)
-    found, expected = resume(overrides="max_steps=4"), psgdsim.load_run(old / f"{mode} extended")
-    assert found.summary["bytes"]["payload_total"] == expected.summary["bytes"]["payload_total"]
-    for name, array in expected.params.items():
-        if name != "0.bias":  # before a normalisation, its gradient is rounding noise, which Adam magnifies
-            np.testing.assert_allclose(found.params[name], array, atol=1e-3)
-    assert any(line.startswith("model.outputs_last: the run continues") for line in found.summary["remarks"])
-    if mode == "sim":
-        assert resume(overrides="max_steps=5").summary["steps"] == 5
-
-
-@pytest.mark.parametrize(
-    ("model", "written", "expected"),
-    [("net", {}, ["strategy.local_state=false"]), ("net", {"local_state": True}, []), ("resnet", {}, [])],
-)
-def test_only_an_earlier_run_of_a_library_module_keeps_averaging_its_local_state(model, written, expected, tmp_path):
-    from psgdsim.scenario.stored import legacy_overrides
-
-    strategy = {"kind": "fedavg", "local_parameters": ["norm.*"]} | written
-    (tmp_path / "scenario.yaml").write_text(json.dumps({"model": {"kind": model}, "strategy": strategy}), "utf-8")
-    assert legacy_overrides(tmp_path) == expected

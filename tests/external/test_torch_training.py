@@ -226,7 +226,7 @@ def test_a_state_comes_back_with_its_types():
 
 
 def test_a_state_has_the_bytes_of_earlier_releases():
-    saved = np.fromfile(Path(__file__).parents[1] / "integration/compat/saved_state/worker_state.bin", np.uint8)
+    saved = np.fromfile(Path(__file__).parents[1] / "integration/migrate/saved_state/worker_state.bin", np.uint8)
     state = {"layer": nn.BatchNorm1d(2).bfloat16().state_dict(), 1: (np.arange(3.0), np.float32(2), [None, np.inf])}
     np.testing.assert_array_equal(pack_state(state), saved)
     np.testing.assert_array_equal(pack_state(unpack_state(saved)), saved)

@@ -99,7 +99,7 @@ def test_power_sgd_warns_if_it_compresses_next_to_nothing(changes, path, tiny):
     def said(**keys):
         return list(warnings.warnings_before(build(from_dict(with_twin(tiny, axis=0, **keys) | changes))))
 
-    [line] = said(outputs_last=True)
+    [line] = said(declared=dict.fromkeys(SHAPES, -1))
     assert line.startswith(path)
     assert "power_sgd sends 100 % of the model's bytes" in line
     assert said() == []

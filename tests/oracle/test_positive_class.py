@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import json
-import re
-
 import numpy as np
 import pytest
-from builders.finished_run import accept_edits
 from scipy.special import softmax
 from sklearn import metrics as sklearn
 
@@ -73,12 +69,5 @@ def test_a_run_names_its_class_and_an_old_one_keeps_it(tiny, tmp_path):
     assert any(line.startswith("f1: the positive class is 'fraud', the rarer one") for line in said)
     assert run.summary["final"]["f1_mean"] != run.summary["final"]["other_mean"]
 
-    file = run.folder / "scenario.yaml"
-    file.write_text(re.sub(r",?\s*guess_positive: true", "", file.read_text()))
-    accept_edits(run.folder)
-    for steps in (5, 6):
-        final = psgdsim.resume(run.folder, overrides=f"max_steps={steps}").summary["final"]
-        assert (final["f1"], final["f1_mean"]) == (final["other"], final["other_mean"])
-    assert json.loads((run.folder / "summary.json").read_text())["positive_classes"]["f1"] == "normal"
     with pytest.raises(ScenarioError, match=r"positive: expected one of the classes fraud, normal; got 'Fraud'"):
         psgdsim.run(tiny, overrides=["evaluate.metrics.1.positive=Fraud"], out=tmp_path / "wrong")

@@ -31,7 +31,7 @@ def test_a_billion_parameters_take_the_time_of_the_ring(tmp_path: Path) -> None:
     ring = 2 * (NUM - 1) * (LATENCY + 8 * 2 * SIZE / NUM / BANDWIDTH)
     assert summary["time_s"] == pytest.approx(4 * COMPUTE + 2 * ring, rel=1e-5)
     assert summary["bytes"]["payload_total"] == 2 * 2 * (NUM - 1) * 2 * SIZE
-    assert (summary["engine"], summary["way"]) == ("time only", "without values")
+    assert summary["engine"] == "time only"
     assert (summary["params_sha256"], summary["final"]["train_loss"]) == (None, None)
 
 

@@ -553,7 +553,6 @@ def test_one_worker_keeps_every_law(tmp_path, monkeypatch, capsys):
         ({"kind": "demo", "chunk": 2}, "strategy.decay"),
         ({"kind": "sparse_loco", "density": 1.0, "bits": None}, "strategy.decay"),
         ({"kind": "fedavg"}, "strategy.drop_stragglers"),
-        ({"kind": "fedavg"}, "strategy.local_state"),
         ({"kind": "fedbuff", "full_batch": True}, "strategy.drop_last"),
         *(({"kind": "all_reduce"}, key) for key in OF_SCENARIO),
     ],

@@ -1,7 +1,7 @@
 """The list of the files that psgdsim has written into a folder, with their sizes and checksums.
 
-Readers use the list to find damage, and writers to tell their own files from the user's. A file that is not listed,
-as in the folders of earlier releases, passes every check.
+Readers use the list to find damage, and writers to tell their own files from the user's. A file that is not listed
+passes every check.
 """
 
 from __future__ import annotations

@@ -101,7 +101,7 @@ NOTE_CODES: Final = {
     "plan-detail": ("", "How a plan has worked; only plan.txt has it."),
     "script-timing": ("script", "How a script is timed."),
     "spelling": ("", "How another spelling was read."),
-    "stored-remark": ("", "A remark of a run from before 0.21, which has no code."),
+    "stored-remark": ("", "A stored remark that has no code."),
     "sweep-not-run": ("sweep", "The scenario runs without its sweep."),
 }
 

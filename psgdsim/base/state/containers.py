@@ -59,7 +59,7 @@ def map_children(function: Callable[[Any, Any], Any], container: Any, template: 
 
 
 def with_types_of(tree: Any, template: Any) -> Any:
-    """Return a tree with the named tuples and default factories that `template` has at the same paths.
+    """Return a tree with the named tuples, counters and default factories that `template` has at the same paths.
 
     Example:
         >>> from collections import namedtuple
@@ -72,6 +72,8 @@ def with_types_of(tree: Any, template: Any) -> Any:
     tree = map_children(with_types_of, tree, template)
     if isinstance(tree, tuple):
         return type(template)(*tree) if hasattr(template, "_fields") else tuple(tree)
+    if type(tree) is dict and type(template) in (Counter, defaultdict):
+        tree = Counter(tree) if type(template) is Counter else defaultdict(None, tree)
     if isinstance(tree, defaultdict) and isinstance(template, defaultdict):
         tree.default_factory = template.default_factory
     return tree

@@ -258,6 +258,6 @@ def _restore_generator(kind: str, state: Any) -> Any:
     if kind == "Generator":
         bits.state = state
         return np.random.Generator(bits)
-    legacy = np.random.RandomState(bits)
-    legacy.set_state(state)
-    return legacy
+    generator = np.random.RandomState(bits)
+    generator.set_state(state)
+    return generator

@@ -24,7 +24,7 @@ class PositiveClass(NamedTuple):
     reason: str = ""
 
 
-def positive_class(dataset: Dataset, label: ClassName | None, *, may_guess: bool = True) -> PositiveClass | None:
+def positive_class(dataset: Dataset, label: ClassName | None) -> PositiveClass | None:
     """Return the positive class; None if none is given and the data has more than two.
 
     Raises:
@@ -36,8 +36,6 @@ def positive_class(dataset: Dataset, label: ClassName | None, *, may_guess: bool
         return PositiveClass(number, names[number])
     if len(names) != 2:
         return None
-    if not may_guess:
-        return PositiveClass(1, names[1])
     for number in (1, 0):
         if normalize_label(names[number].lower()) in _AFFIRMATIVE:
             return PositiveClass(number, names[number], "by its name")

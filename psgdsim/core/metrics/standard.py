@@ -10,7 +10,6 @@ from typing import Literal
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Count
-from psgdsim.compat.keys import LegacyFlag
 from psgdsim.core.metrics.base import Metric, ModelView, register_metric
 from psgdsim.core.metrics.positive import ClassName, positive_class
 from psgdsim.data.base import Dataset
@@ -25,13 +24,11 @@ def _per_class_logits(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
     return np.stack([np.zeros_like(scores), scores], axis=-1)
 
 
-def _with_positive_class(
-    make: Callable[[int | None], Metric], label: ClassName | None, *, may_guess: bool = True
-) -> Metric:
+def _with_positive_class(make: Callable[[int | None], Metric], label: ClassName | None) -> Metric:
     """Return a metric that becomes `make(number of the positive class)` once the data is known."""
 
     def for_data(dataset: Dataset) -> Metric:
-        positive = positive_class(dataset, label, may_guess=may_guess)
+        positive = positive_class(dataset, label)
         return replace(make(None if positive is None else positive.number), positive=positive)
 
     return replace(make(None), for_data=for_data)
@@ -39,12 +36,7 @@ def _with_positive_class(
 
 @register_metric("f1")
 @also_called("f1_score")
-def f1(
-    average: Literal["auto", "macro", "weighted"] = "auto",
-    positive: ClassName | None = None,
-    *,
-    guess_positive: LegacyFlag = True,
-) -> Metric:
+def f1(average: Literal["auto", "macro", "weighted"] = "auto", positive: ClassName | None = None) -> Metric:
     """Report the F1 score on the test samples: the harmonic mean of precision and recall.
 
     The score equals scikit-learn's `f1_score`, but is undefined instead of 0 if the positive class neither occurs nor
@@ -57,10 +49,9 @@ def f1(
             of each class; `auto`, the score of the positive class if there is one, and otherwise `macro`.
         positive: the class to score against the rest, by its name in the data, or by its number if there are no names.
             Null, with two classes: the one called 1, true, yes or positive, or else the rarer one.
-        guess_positive: `false` makes a null `positive` the second of two classes.
     """
     if average == "auto":
-        return _with_positive_class(lambda number: _f1_metric(average, number), positive, may_guess=guess_positive)
+        return _with_positive_class(lambda number: _f1_metric(average, number), positive)
     if positive is not None:
         raise ValueError(f"positive: expected none with average: {average}, which scores all classes; got {positive!r}")
     return _f1_metric(average, None)

@@ -113,7 +113,7 @@ def _normalize_message(raw: ChatMessage) -> ChatMessage:
     role = str(raw.pop("role", None) or raw.pop("from", None)).strip()
     if role.lower() not in _ROLES:
         raise ValueError(f"unknown role {format_value(role)}; {name_hint(role, sorted({*_ROLES.values()}))}")
-    calls = raw.pop("tool_calls", None) or _pop_legacy_calls(raw, role)
+    calls = raw.pop("tool_calls", None) or _pop_calls_of_other_forms(raw, role)
     key = next((key for key in _CONTENT_KEYS if key in raw), "")
     if not key and not calls and raw:
         raise ValueError(f"expected a message with content; got the keys {', '.join(raw)}")
@@ -124,7 +124,7 @@ def _normalize_message(raw: ChatMessage) -> ChatMessage:
     return {"role": _ROLES[role.lower()], "content": content, **raw, **({"tool_calls": calls} if calls else {})}
 
 
-def _pop_legacy_calls(raw: ChatMessage, role: str) -> list[Any]:
+def _pop_calls_of_other_forms(raw: ChatMessage, role: str) -> list[Any]:
     """Remove and return the tool calls in OpenAI's older `function_call`, or in ShareGPT's turn of that name."""
     if "function_call" in raw:
         return [{"function": raw.pop("function_call")}]

@@ -109,7 +109,7 @@ def _read_tokenizer(name: str) -> Any:
     path = Path(name)
     if path.is_dir():
         json_file = path / TOKENIZER_FILE
-        return _read_tokenizer_json(json_file) if json_file.exists() else _convert_legacy_files(name)
+        return _read_tokenizer_json(json_file) if json_file.exists() else _convert_vocabulary_files(name)
     if path.exists() or not _HUB_NAME.fullmatch(name):
         return _read_tokenizer_json(path)
     try:
@@ -119,10 +119,10 @@ def _read_tokenizer(name: str) -> Any:
         folders = {str(Path(file).parent) for file in cached if isinstance(file, str)}
         for location in (*folders, name):  # a mirror may answer so for a file that the model lacks
             with contextlib.suppress(OSError, ValueError):
-                return _convert_legacy_files(location)
+                return _convert_vocabulary_files(location)
         raise
     except errors.EntryNotFoundError:
-        return _convert_legacy_files(name)
+        return _convert_vocabulary_files(name)
 
 
 def _read_tokenizer_json(path: Path) -> Any:
@@ -132,7 +132,7 @@ def _read_tokenizer_json(path: Path) -> Any:
     return Tokenizer.from_str(decode(path.read_bytes()))
 
 
-def _convert_legacy_files(name: str) -> Any:
+def _convert_vocabulary_files(name: str) -> Any:
     """Return the tokenizer of a model that has only older files, such as `vocab.txt`."""
     try:
         from transformers import AutoTokenizer

@@ -9,7 +9,6 @@ from pydantic import Field
 
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import ColumnName, DataPath, Label, Scale
-from psgdsim.compat.keys import LegacyFlag
 from psgdsim.data.base import DataDemand, DatasetPart, register_dataset
 from psgdsim.data.labels import check_distinct
 from psgdsim.data.memory import within_memory
@@ -43,7 +42,6 @@ def table(
     classes: tuple[Label, ...] = (),
     categories: dict[ColumnName, tuple[Label, ...]] | None = None,
     scales: dict[ColumnName, Scale] | None = None,
-    send_rare_values: LegacyFlag = False,
 ) -> DatasetPart:
     """Read a table: CSV as spreadsheets write it, Excel, JSON, LIBSVM, LEAF, Parquet, Arrow, or numpy's `.npz`.
 
@@ -82,7 +80,6 @@ def table(
         categories: the texts that a column may have, such as `{sex: [f, m]}`; other columns have those that occur.
         scales: the mean and the standard deviation to scale a column with, such as `{age: [50, 20]}`; other columns
             have those of their training rows.
-        send_rare_values: ignored, because only a site decides what leaves it.
     """
     _check_text(text, tokenizer, window, (target, group, *leave_out))
     if header is None and text is not None and not text.isdigit():  # the name of a column can only come from a header
@@ -90,7 +87,6 @@ def table(
     is_series = in_order or window is not None
     has_classes = predict == "class" or bool(classes)
     request = Request(path, test_path, header, target, group, leave_out, as_text, has_classes, is_series, text, quoting)
-    del send_rare_values  # stored scenarios have the key
     request = request.with_written(classes, categories or {}, scales or {})
     _check_written(request, predict)
 

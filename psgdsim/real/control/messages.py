@@ -49,7 +49,7 @@ class Ticket(ControlMessage):
     rank: int | None = None
 
 
-class Hello(ControlMessage, omit_defaults=True):  # so that a coordinator of an earlier release can read the version
+class Hello(ControlMessage, omit_defaults=True):  # so that a coordinator of any release can read the version
     """A process asks to join; the first message of a worker and of the relay.
 
     Attributes:

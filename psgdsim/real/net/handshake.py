@@ -31,7 +31,7 @@ from psgdsim.base.errors import ProtocolError
 from psgdsim.real.net.tls import CertificateError
 from psgdsim.real.net.token import WRONG_TOKEN_ADVICE
 
-PROTOCOL_VERSION: Final = 7
+PROTOCOL_VERSION: Final = 8
 """The version of real mode's protocol, excluding payloads."""
 
 _MAGIC = b"PSGDSIM?"

@@ -24,6 +24,7 @@ from psgdsim.real.last_steps import LARGE_NBYTES, MAX_STEPS, RecentStates, savin
 from psgdsim.real.row_index import save_tail
 from psgdsim.real.worker.barriers import EvalRows
 from psgdsim.real.worker.rows import send_rows
+from psgdsim.runs.migrate.states import program_state
 from psgdsim.scenario.experiment import Experiment
 
 
@@ -75,7 +76,7 @@ class CheckpointSender:
         """Return the saved state when resuming, and otherwise the given initial state."""
         if self._saved is None:
             return state
-        return run_checkpoints.to_program_state(self._saved["state"], state)
+        return run_checkpoints.to_program_state(program_state(self._saved, state), state)
 
     def saving_on_exit(
         self, welcome: messages.Welcome, log: RankLog, on_notice: Callable[[], None]

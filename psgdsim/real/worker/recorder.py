@@ -7,6 +7,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
+from psgdsim._version import __version__
 from psgdsim.base.errors import PeerLost, RecvTimeout
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import run_checkpoints, wire
@@ -62,8 +63,7 @@ class RecordingNode(WrappedNode):
         """Run the rank's program."""
         task = self._experiment.task
         program = self._experiment.strategy.program(self.rank, self.world_size)
-        # Each flag marks one change of the programs' calls that older records lack; see `RecordEntry.answer`.
-        self._add_entry("begin", 0, (record_format.FORMAT, task.first_step, True, True))
+        self._add_entry("begin", 0, (record_format.FORMAT, task.first_step, __version__))
         self._flush()  # the process may die before its first message
         try:
             await self._node.jobs.run(self._recording_start(program(self, task)))

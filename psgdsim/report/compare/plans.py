@@ -67,7 +67,7 @@ class HasListing(Protocol):
 
 
 def read_listing(folder: str | os.PathLike[str]) -> PlanListing | None:
-    """Return a folder's listing; None unless the folder holds a finished plan of version 0.8 or later."""
+    """Return a folder's listing; None unless the folder holds a finished plan that has one."""
     if isinstance(folder, HasListing):
         return folder.listing
     try:

@@ -66,7 +66,7 @@ class _StepSizeSetting(NamedTuple):
 
 
 def updates_per_step(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> float | None:
-    """Return a run's `Steps.num_full_updates`. A summary lacks the number if it is 1, and in earlier releases."""
+    """Return a run's `Steps.num_full_updates`. A summary lacks the number if it is 1."""
     if "updates_per_step" in summary:
         stored: float | None = summary["updates_per_step"]
         return stored

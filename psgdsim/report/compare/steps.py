@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
 
-from psgdsim.compat.summaries import former_step
 from psgdsim.report.compare.statistics import model_throughput
 from psgdsim.runs.results import StoredRun
 from psgdsim.scenario.stored import scenario_data
@@ -25,7 +24,7 @@ NOTABLE_SHORTFALL: Final = 0.1
 _UNSTEADY_REASONS: Final = {
     "disturbed": "with faults, changes or timed checkpoints; a longer run meets others",
     "short": "shorter than a round; raise max_steps",
-    None: "unfinished or of an older psgdsim; a short one counts its last exchange in full",
+    None: "not timed step by step, as after a stop; a short one counts its last exchange in full",
 }
 
 
@@ -41,7 +40,14 @@ def is_untrained(run: StoredRun) -> bool:
 def _step_statistic(run: StoredRun, key: str) -> float:
     if not (is_untrained(run) and run.summary["steps"]):
         return math.nan
-    return float(run.summary[key] if key in run.summary else former_step(run.summary)[key])
+    return float(run.summary[key] if key in run.summary else _means_of_whole_run(run.summary)[key])
+
+
+def _means_of_whole_run(summary: Mapping[str, Any]) -> dict[str, float]:
+    """Return `step_s` and `utilisation` of a run that lacks them, as an unfinished one does."""
+    num_ranks = summary["world_size"] + summary.get("num_servers", 0)
+    computing = summary["seconds"].get("compute", math.nan) * num_ranks / summary["world_size"]
+    return {"step_s": summary["time_s"] / summary["steps"], "utilisation": min(computing / summary["time_s"], 1.0)}
 
 
 def _steady_speedup(run: StoredRun) -> float:

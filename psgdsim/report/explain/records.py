@@ -13,7 +13,6 @@ from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import cli_or_python, setting_advice
-from psgdsim.compat.summaries import engine_from_way
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import Outcome
 from psgdsim.report.explain.attribution import NetworkAttribution
@@ -36,7 +35,7 @@ from psgdsim.scenario.reading.objects import SourceWithObjects, UserObjects
 from psgdsim.scenario.reading.overrides import top_level_key
 from psgdsim.scenario.schema import BATCH_TIME_KEYS, NULL_IN_REAL_MODE
 from psgdsim.scenario.spec import read_spec
-from psgdsim.scenario.stored import AS_WRITTEN, legacy_overrides, scenario_data
+from psgdsim.scenario.stored import AS_WRITTEN, scenario_data
 from psgdsim.scenario.warnings.changed_batch import unscaled_batch_warning
 from psgdsim.scenario.warnings.rules import timing_warnings
 from psgdsim.scenario.yaml.reader import parse
@@ -53,7 +52,7 @@ class SimulatedTiming(NamedTuple):
         record: the trace's events; None if the scenario records none.
         world_size: the number of workers.
         membership: as in `summary.json`; None unless the run is elastic.
-        samples: the training samples; None for a script, and for an old run that has not counted them.
+        samples: the training samples; None for a script, and for a run that has not counted them.
     """
 
     seconds: float
@@ -111,7 +110,7 @@ def read_run_trace(run: StoredRun) -> RunTrace:
 
 def _has_full_trace(run: StoredRun) -> bool:
     """Whether a simulated run has recorded all steps, up to the limit on the number of events."""
-    has_values = engine_from_way(run.summary) != "time only" or run.summary.get("script", {}).get("has_values")
+    has_values = run.summary["engine"] != "time only" or run.summary.get("script", {}).get("has_values")
     return has_values or scenario_data(run.folder).get("trace") == "full"
 
 
@@ -199,7 +198,7 @@ def _samples(experiment: Experiment, outcome: Outcome, num_steps: int) -> int | 
 def changed_scenario(run: StoredRun, objects: UserObjects, changes: Sequence[str] = ()) -> scenario.Scenario:
     """Return a run's scenario with changes, or raise `ScenarioError`; the run's plugins are not imported."""
     source = SourceWithObjects(_scenario_as_written(run, changes), objects, is_stored=True)
-    return scenario.read(source, [*legacy_overrides(run.folder), *changes])
+    return scenario.read(source, changes)
 
 
 def _scenario_as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, Any]:

@@ -13,13 +13,14 @@ from numbers import Integral
 from typing import Any
 
 from psgdsim import scenario
+from psgdsim._version import __version__
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_value
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.base.xla.jit import use_cache_on_disk
-from psgdsim.compat.records import task_for_record
 from psgdsim.core.node import Message
 from psgdsim.real import record_format
+from psgdsim.runs.migrate.records import recording_release
 from psgdsim.runs.replay.divergence import Divergence
 from psgdsim.runs.replay.message_store import MessageStore
 from psgdsim.runs.replay.node import ReplayNode
@@ -28,7 +29,6 @@ from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.summary import software_versions
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.scenario.stored import legacy_overrides
 
 QueueItem = tuple[float, int, ReplayNode]
 """The time of a rank's next entry, the rank, and the rank's process."""
@@ -85,8 +85,18 @@ def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Repla
         PsgdsimError: the record is missing, is damaged or has no such step, or the replay differs from the record.
     """
     run = load_run(folder)
-    experiment, store = _recorded_experiment(run), MessageStore()
+    experiment, release = _recorded_experiment(run)
     _check_step(until, experiment.task.first_step, run)
+    try:
+        return _replay_record(run, experiment, until)
+    except PsgdsimError as error:
+        if release != __version__:
+            error.add_note(f"psgdsim {release} wrote this record, and {__version__} cannot replay it: use that release")
+        raise
+
+
+def _replay_record(run: StoredRun, experiment: Experiment, until: int | None) -> Replay:
+    store = MessageStore()
     with _open_nodes(run, experiment, store) as nodes:
         counting = nodes
         if experiment.strategy.recovery.elasticity is None:
@@ -118,8 +128,8 @@ def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Repla
         )
 
 
-def _recorded_experiment(run: StoredRun) -> Experiment:
-    """Return the recorded experiment, starting at the first step of the record."""
+def _recorded_experiment(run: StoredRun) -> tuple[Experiment, str]:
+    """Return the recorded experiment, starting at the first step of the record, and the release that recorded it."""
     files = record_format.record_files(run.folder)
     if not files:
         how = cli_or_python(
@@ -129,7 +139,7 @@ def _recorded_experiment(run: StoredRun) -> Experiment:
     use_cache_on_disk()
     if (identity := read_identity(run.folder)) is not None:
         identity.import_plugins()
-    experiment = build(scenario.read(run.folder / "scenario.yaml", legacy_overrides(run.folder)), is_timed=False)
+    experiment = build(scenario.read(run.folder / "scenario.yaml"), is_timed=False)
     is_elastic = experiment.strategy.recovery.elasticity is not None  # such a run may lack any rank
     first, incarnation = min(files) if is_elastic else (experiment.counting_ranks[0], 1)
     path = files.get((first, incarnation))
@@ -138,7 +148,8 @@ def _recorded_experiment(run: StoredRun) -> Experiment:
         raise PsgdsimError(f"{run.folder / record_format.FOLDER}: nothing of rank {first}, which leads the run")
     if begin.call != "begin" or begin.answer[0] != record_format.FORMAT:
         raise PsgdsimError(f"{path}: expected format {record_format.FORMAT}: use the psgdsim that wrote it")
-    return replace(experiment, task=task_for_record(replace(experiment.task, first_step=begin.answer[1]), begin.answer))
+    task = replace(experiment.task, first_step=begin.answer[1])
+    return replace(experiment, task=task), recording_release(run.folder, begin.answer)
 
 
 def _check_step(until: object, first: int, run: StoredRun) -> None:

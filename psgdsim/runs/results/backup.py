@@ -16,8 +16,10 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import file_list
 from psgdsim.base.io.files import read_json_object
 from psgdsim.base.system import files
+from psgdsim.runs.migrate.folders import is_unmarked_backup
+from psgdsim.runs.migrate.summaries import upgrade_summary
 from psgdsim.runs.results import identity
-from psgdsim.scenario.stored import AS_WRITTEN
+from psgdsim.scenario.stored import AS_WRITTEN, scenario_data
 
 BACKUP_FOLDER: Final = "before"
 """The earlier results, while the run is being resumed."""
@@ -96,7 +98,7 @@ def recover(folder: Path) -> None:
 
 
 def _is_backup(backup: Path) -> bool:
-    return (backup / _BACKUP_MARKER).exists() or (backup / SCENARIO).exists()  # release bba5c55 wrote no marker
+    return (backup / _BACKUP_MARKER).exists() or is_unmarked_backup(backup)
 
 
 def commit_or_restore(folder: Path) -> Path:
@@ -133,7 +135,7 @@ def _loses_progress(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
 
 def read_summary(folder: Path) -> dict[str, Any]:
     """Return the summary in a folder; empty if the file is missing or damaged."""
-    return read_json_object(folder / SUMMARY)
+    return upgrade_summary(read_json_object(folder / SUMMARY), folder, scenario_data)
 
 
 def _restore(folder: Path) -> None:

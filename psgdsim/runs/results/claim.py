@@ -19,7 +19,7 @@ from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system import files
 from psgdsim.base.system.locks import try_lock
 from psgdsim.base.system.pid import describe_process
-from psgdsim.compat.folders import unlisted_files
+from psgdsim.runs.migrate.folders import unlisted_files
 from psgdsim.runs.results import liveness
 
 LOCK_FILE: Final = ".psgdsim-lock"

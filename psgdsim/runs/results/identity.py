@@ -20,8 +20,8 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.output.log import warn
 from psgdsim.base.parts.registry import RegisteredPart
-from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.real.launchers.torchrun import job_from_env
+from psgdsim.runs.migrate.identities import has_other_object_hashes, upgrade_identity
 from psgdsim.runs.results import known_plugins
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import has_noise
@@ -116,10 +116,16 @@ class RunIdentity:
     def changed_parts(self) -> list[str]:
         """Return a line for each local part that now has other code than at the end of the run."""
         return [
-            f"{name} has changed since the run began"
+            self.describe_change(name)
             for name, part in self._local_parts().items()
             if part is not None and is_local(part) and has_changed(self.inputs, name, code_digest(part))
         ]
+
+    def describe_change(self, name: str) -> str:
+        """Return the line for an input that is code, and whose hash is not the stored one."""
+        if name.startswith((OBJECT_PREFIX, LOCAL_PART_PREFIX)) and has_other_object_hashes(self.version):
+            return f"{name} cannot be compared with the run's, because psgdsim {self.version} hashed it differently"
+        return f"{name} has changed since the run began"
 
     def _missing_parts(self) -> list[str]:
         return [
@@ -170,9 +176,9 @@ def compute_identity(scenario: Scenario, mode: str, effective: Scenario | None =
 
 
 def read_identity(folder: Path) -> RunIdentity | None:
-    """Return the identity stored in a run folder, or None if absent (releases before 7c463f5)."""
+    """Return the identity stored in a run folder, or None if absent."""
     try:
-        stored = {"version": FIRST_VERSION, "job": {}, "probe": None, **json.loads((folder / FILE).read_bytes())}
+        stored = upgrade_identity(json.loads((folder / FILE).read_bytes()))
         return RunIdentity(**{spec.name: stored[spec.name] for spec in fields(RunIdentity)})
     except (OSError, ValueError, LookupError, TypeError):
         return None

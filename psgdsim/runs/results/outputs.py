@@ -10,8 +10,8 @@ from typing import Final
 
 from psgdsim.base.errors import PsgdsimError, explain_os_error
 from psgdsim.base.io import file_list
-from psgdsim.compat.folders import unlisted_files
 from psgdsim.core import run_checkpoints
+from psgdsim.runs.migrate.folders import unlisted_files
 from psgdsim.runs.results import backup, write_text
 from psgdsim.runs.results.recovery import holds_run
 

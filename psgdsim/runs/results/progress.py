@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.lazy import np
-from psgdsim.compat.summaries import former_is_lock_step, former_num_models, former_samples
 from psgdsim.core.columns import NON_METRIC_COLUMNS
 from psgdsim.scenario.stored import scenario_data
 
@@ -33,9 +31,6 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: 
     each rank is read, so the result is the same at every level of `trace`.
     """
     counted = _reported_samples(outcome)
-    saved = experiment.resumed
-    if saved is not None and not outcome.engine and not _has_sample_counts(saved.ranks, outcome, experiment.world_size):
-        counted = round(counted * steps / max(1, steps - saved.step))  # extrapolate to the earlier steps
     if _has_unused_gradients(experiment, outcome):
         return min(counted, steps * experiment.task.global_rows * models)
     if any(report.rows and report.rows[-1].get("dropped") for report in outcome.reports):
@@ -98,13 +93,6 @@ def _samples_until(report: RankReport, time: float) -> float:
     return report.samples * time / end if end > time else report.samples
 
 
-def _has_sample_counts(ranks: Mapping[int, Any], outcome: Outcome, world_size: int) -> bool:
-    """Whether a real run's checkpoint has the workers' sample counts, which the first releases lacked."""
-    if outcome.membership is not None:
-        return True
-    return all("samples" in ranks[rank].get("log", {}) for rank in range(world_size) if rank in ranks)
-
-
 def is_emulated(run: StoredRun) -> bool:
     """Whether real mode is set to emulate the links and compute times of a run's scenario."""
     return bool(scenario_data(run.folder).get("real", {}).get("emulate", "none") != "none")
@@ -117,21 +105,20 @@ def is_calibrated(run: StoredRun) -> bool:
 
 def num_models(run: StoredRun) -> int:
     """Return the number of models that a run trains at once."""
-    return int(run.summary.get("num_models", former_num_models(run.summary)))
+    return int(run.summary.get("num_models", 1))
 
 
 def trained_samples(run: StoredRun) -> float | None:
-    """Return a run's training samples, summed over all models; None if an old run folder lacks the count."""
-    summary = run.summary
-    if "samples" in summary:
-        return float(summary["samples"])
-    scenario = scenario_data(run.folder)
-    return former_samples(summary, scenario, is_lock_step=is_lock_step(run), models=num_models(run))
+    """Return a run's training samples, summed over all models; None if the summary lacks the count."""
+    samples = run.summary.get("samples")
+    return None if samples is None else float(samples)
 
 
 def is_lock_step(run: StoredRun) -> bool:
     """Whether all ranks of a run count the same steps."""
-    return bool(run.summary.get("is_lock_step", former_is_lock_step(run.summary)))
+    if "is_lock_step" in run.summary:  # the status of an unfinished run
+        return bool(run.summary["is_lock_step"])
+    return "histogram" not in run.summary.get("staleness", {})  # only ranks that run freely have one
 
 
 def step_times(run: StoredRun) -> tuple[np.ndarray, np.ndarray]:

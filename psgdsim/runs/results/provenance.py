@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Collection, Iterable
 
-from psgdsim._version import LAST_CORRECTION
+from psgdsim._version import LAST_CORRECTION, is_older_version
 from psgdsim.base.errors import format_count, format_list
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
-from psgdsim.compat.summaries import EARLY_RELEASE, is_of_early_release
+from psgdsim.runs.migrate.releases import release_name
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.read import StoredRun
 from psgdsim.runs.results.remarks import read_remarks
@@ -48,31 +47,20 @@ def is_outdated(run: StoredRun) -> bool:
     return any(is_older_version(version, LAST_CORRECTION) for version in psgdsim_versions(run))
 
 
-def is_older_version(version: str, other: str) -> bool:
-    """Whether a version of psgdsim is earlier than another."""
-    return _version_numbers(version) < _version_numbers(other)
-
-
-def _version_numbers(version: str) -> list[int]:
-    return [int(number) for number in re.findall(r"\d+", version)]
-
-
-def _version_label(run: StoredRun) -> str:
-    if is_of_early_release(run.summary):
-        return EARLY_RELEASE
-    return " resumed with ".join(psgdsim_versions(run))
+def _release_names(run: StoredRun) -> list[str]:
+    return [release_name(run.folder, version) for version in psgdsim_versions(run)]
 
 
 def count_versions(runs: Iterable[StoredRun]) -> str:
     """Return the number of runs of each version, such as `0.1.0 (2 runs), 0.2.0 (1 run)`."""
-    counts = Counter(filter(None, map(_version_label, runs)))
+    counts = Counter(" resumed with ".join(names) for names in map(_release_names, runs) if names)
     return ", ".join(f"{label} ({format_count(num, 'run')})" for label, num in sorted(counts.items()))
 
 
 def mixed_versions_warning(runs: Iterable[StoredRun]) -> str | None:
     """Return a warning if the runs come from several psgdsim versions, otherwise None."""
-    known = [(run, versions) for run in runs if (versions := psgdsim_versions(run))]
-    if len({(version, is_of_early_release(run.summary)) for run, versions in known for version in versions}) < 2:
+    known = [(run, versions) for run in runs if (versions := _release_names(run))]
+    if len({version for _, versions in known for version in versions}) < 2:
         return None
     mix = f"the runs mix versions of psgdsim: {count_versions(run for run, _ in known)}"
     if not any(is_outdated(run) for run, _ in known):

@@ -23,11 +23,12 @@ from psgdsim.base.lazy import np
 from psgdsim.base.output.log import warn
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.types import WORKER_STATE, PersonalParams
+from psgdsim.runs.migrate.summaries import upgrade_summary
+from psgdsim.runs.migrate.tables import upgrade_table
 from psgdsim.runs.results import backup, best, personal
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.liveness import is_alive
-from psgdsim.runs.results.table_checks import check_table
-from psgdsim.scenario.stored import has_personal_models
+from psgdsim.scenario.stored import has_personal_models, scenario_data
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -220,7 +221,7 @@ class StoredRun:
         try:
             return self._personal_params
         except FileNotFoundError:
-            expected = f"a completed run of psgdsim 0.5.0 or later with {needed}"
+            expected = f"a completed run with {needed}"
             raise MissingFile(f"{self.folder / personal.FILE}: no such file; expected {expected}") from None
 
     @cached_property
@@ -291,9 +292,7 @@ class StoredRun:
     def _read_final_table(self, name: str) -> dict[str, np.ndarray]:
         with reading(checked(self.folder / name)) as path:
             table = read_table(path)
-        if name not in read_list(self.folder):
-            check_table(path, table, backup.read_summary(self.folder))
-        return table
+        return upgrade_table(path, table)
 
     def _warn_if_resumed(self, name: str) -> None:
         """Warn that a file is newer than `summary`, which is never reloaded."""
@@ -352,7 +351,7 @@ def load_run(folder: str | os.PathLike[str]) -> StoredRun:
     check_files(path, filter(_is_read_at_once, listed), listed)
     for name in ("summary.json", "live/status.json") * 3:  # the run may end meanwhile, or be writing its status
         try:
-            summary = _read_summary(path / name)
+            summary = upgrade_summary(_read_summary(path / name), path, scenario_data)
         except (FileNotFoundError, NotADirectoryError):
             continue
         except DamagedFile as error:

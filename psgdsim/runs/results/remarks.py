@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from psgdsim.base.output.diagnostics import Diagnostic, from_label
-from psgdsim.compat.summaries import former_remark_code
 
 
 def remark_entries(diagnostics: Iterable[Diagnostic]) -> dict[str, list[str]]:
@@ -19,6 +18,4 @@ def read_remarks(summary: Mapping[str, Any], code: str | None = None) -> list[Di
     """Return the warnings and notes of a summary, optionally filtered by `code`."""
     texts = summary.get("remarks", ())
     labels = summary.get("remark_codes", ())
-    if len(labels) != len(texts):
-        labels = map(former_remark_code, texts)
     return [remark for remark in map(from_label, labels, texts) if code in (None, remark.code)]

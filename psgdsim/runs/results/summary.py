@@ -13,7 +13,6 @@ from typing import Any, Final, Literal
 from psgdsim._version import __version__
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import Interrupted, RunError, error_notes
-from psgdsim.compat.summaries import FORMER_ENGINES
 from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, metric_values
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe_dataset
@@ -189,7 +188,7 @@ def _engine_entries(outcome: Outcome) -> dict[str, Any]:
     """Return the entries that describe how a run was simulated; empty for a real run."""
     if outcome.engine is None:
         return {}
-    return {"way": FORMER_ENGINES[outcome.engine], "engine": outcome.engine, "ways": outcome.ways}
+    return {"engine": outcome.engine, "ways": outcome.ways}
 
 
 def _error_entry(error: RunError) -> dict[str, Any]:

@@ -8,9 +8,6 @@ from typing import Any, Final, Literal
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 
-COUNTS_LINKS_SINCE: Final = "0.19.0"
-"""A real run begun with an earlier version has no `link_total`, because older checkpoints lack the count."""
-
 NOTABLE_CONTROL_SHARE: Final = 0.1
 """The share of extra bytes on the links at which checkpoints slow a run."""
 

@@ -14,7 +14,9 @@ from psgdsim.base.output.log import warn
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.models import weights
-from psgdsim.models.base import split_state
+from psgdsim.runs.migrate.releases import release_advice
+from psgdsim.runs.migrate.scenarios import rebuild_obstacle
+from psgdsim.runs.migrate.states import upgrade_params
 from psgdsim.runs.results.identity import OBJECT_PREFIX, RunIdentity, read_identity
 from psgdsim.scenario.building.initial_metadata import run_metadata
 from psgdsim.scenario.building.model import model_files
@@ -25,7 +27,7 @@ from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, input_files
 from psgdsim.scenario.reading.objects import SourceWithObjects, UserObjects, scenario_objects
 from psgdsim.scenario.reading.overrides import to_assignments
-from psgdsim.scenario.stored import legacy_overrides
+from psgdsim.scenario.stored import scenario_data
 
 
 def stored_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:
@@ -34,7 +36,7 @@ def stored_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:
         identity.import_known_plugins()
         identity.require_local_parts()
     source = SourceWithObjects(folder / "scenario.yaml", objects, is_stored=True)
-    return scenario.read(source, legacy_overrides(folder))
+    return scenario.read(source)
 
 
 def requested_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:
@@ -51,6 +53,8 @@ def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False
     With `needs_data`, the data's tokenizer and class names must also match the run's.
     """
     identity, resolved = read_identity(folder), stored_scenario(folder, objects)
+    if obstacle := rebuild_obstacle(folder, scenario_data(folder).get("model", {}).get("weights")):
+        raise ScenarioError(f"{folder}: {obstacle}")
     if identity is not None:
         for line in identity.changed_parts():
             warn("changed-input", f"{folder}: {line}")
@@ -58,13 +62,13 @@ def rebuild_task(folder: Path, objects: UserObjects, *, needs_data: bool = False
         hashes = {f"{OBJECT_PREFIX}{key}": obj.digest for key, obj in scenario_objects(resolved).items()}
         for name, digest in hashes.items():
             if has_changed(identity.inputs, name, digest):
-                warn("changed-input", f"{folder}: {name} has changed since the run began")
+                warn("changed-input", f"{folder}: {identity.describe_change(name)}")
     trained = stored_metadata(folder) or run_metadata(folder)
     return build(resolved, is_timed=False, trained=trained, access=stored_access(folder)).task
 
 
 def stored_metadata(folder: Path) -> ModelMetadata | None:
-    """Return a run's stored model metadata; None for trivial metadata, or for psgdsim 0.13 or earlier."""
+    """Return a run's stored model metadata; None if the run has stored none."""
     with value_errors_as(PsgdsimError):
         return model_metadata.read_metadata(folder)
 
@@ -84,12 +88,10 @@ def _check_inputs(folder: Path, identity: RunIdentity, resolved: scenario.Scenar
 
 def with_running_stats(folder: Path, task: Task, params: Params) -> Params:
     """Return a run's final parameters with the running means used in evaluation."""
-    shapes = task.backward.shapes
-    if task.model.state == "separate" and not split_state(params)[1]:
-        warn("personal-models", f"{folder}: before psgdsim 0.23, such a run kept no running means; they are recomputed")
-        shapes = split_state(shapes)[0]
+    params, shapes = upgrade_params(folder, params, task.backward.shapes)
     if trees.shapes(params) != trees.shapes(shapes):
-        raise ScenarioError(f"{folder}: expected the arrays of one model of its scenario in {weights.RUN_PARAMS_FILE}")
+        expected = f"expected the arrays of one model of its scenario in {weights.RUN_PARAMS_FILE}"
+        raise ScenarioError("; ".join(filter(None, [f"{folder}: {expected}", release_advice(folder)])))
     return task.evaluator.with_state(params)
 
 

@@ -16,7 +16,7 @@ from psgdsim.scenario.fields import Evaluation
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.script import named_gpu, script_backend, script_section
 from psgdsim.scenario.spec import read_spec
-from psgdsim.scripts.record import UNTYPED_FORMAT, ScriptRecord, SourceLine
+from psgdsim.scripts.record import ScriptRecord, SourceLine
 from psgdsim.scripts.timing.speeds import DeviceSpeeds
 
 FLOPS_PER_BYTE_OF_CPU: Final = 5
@@ -121,7 +121,7 @@ def device_speeds(scenario: Scenario, record: ScriptRecord) -> DeviceSpeeds | No
             raise ScenarioError("compute: expected flops or a given time, as only a CPU's times are measured")
         return None
     sheet = named_gpu(scenario)
-    if sheet is not None and compute.device is not None and record.format != UNTYPED_FORMAT:
+    if sheet is not None and compute.device is not None and record.has_number_types:
         return DeviceSpeeds.of_gpu(compute.device, sheet, scenario.compute.parameters)
     ratio = FLOPS_PER_BYTE_OF_CPU if script_backend(scenario) == "gloo" else FLOPS_PER_BYTE
     unnamed = Accelerator.model_construct(rate=ratio, memory_bandwidth=1, memory=None, launch_time=0)

@@ -9,7 +9,7 @@ from typing import Final
 from psgdsim.runs.script_runs.clock import TimedRecord, device_speeds
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.script import named_gpu, script_backend, visible_gpu
-from psgdsim.scripts.record import UNTYPED_FORMAT, BatchLoad, Compute, RankRecord, ScriptRecord, entries_of_type
+from psgdsim.scripts.record import BatchLoad, Compute, RankRecord, ScriptRecord, entries_of_type
 from psgdsim.scripts.timing.speeds import DeviceSpeeds
 
 REAL_CLOCKS_NOTE: Final = "the script's own clocks and timers show this machine's time, not the simulated one"
@@ -66,8 +66,8 @@ def _rates_text(scenario: Scenario, record: ScriptRecord, speeds: DeviceSpeeds) 
         f": products at {speeds.rate / 1e12:.3g} TFLOP/s whatever their type, "
         f"memory at {speeds.memory_bandwidth / 1e9:.4g} GB/s, {speeds.launch_time * 1e6:g} us per kernel"
     )
-    is_outdated = record.format == UNTYPED_FORMAT and named_gpu(scenario)
-    return f"{text}; this older record has no number types, so run the script again" if is_outdated else text
+    lacks_types = not record.has_number_types and named_gpu(scenario)
+    return f"{text}; the record has no number types, so run the script again" if lacks_types else text
 
 
 def _host_notes(worker: RankRecord, speeds: DeviceSpeeds, step_seconds: float) -> Iterator[str]:

@@ -13,9 +13,10 @@ from psgdsim.base.output.wording import cli_or_python
 from psgdsim.models import weights
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning
+from psgdsim.runs.migrate.scenarios import rebuild_obstacle
 from psgdsim.scenario.file_digests import content_hash, has_changed, name_input_files
 from psgdsim.scenario.spec import PartSpec, parameters_model
-from psgdsim.scenario.yaml.reader import parse
+from psgdsim.scenario.stored import scenario_data
 
 ModelBuilder = Callable[[PartSpec, int, Path], Model]
 """`(spec, seed, folder) -> model`, builds the model of the run in a folder for the present data."""
@@ -33,16 +34,18 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: ModelBuilder) -> Tun
     Raises:
         ValueError: that run's frozen parameters cannot be restored, or the run's adapters have another scale.
     """
-    folder = None if tuning.legacy_loading else weights.run_folder_of(tuning.weights)
+    folder = weights.run_folder_of(tuning.weights)
     if folder is None:
         return tuning
     counts, has_frozen = read_json_object(folder / "summary.json").get("parameters", {}), True
     try:
-        data = parse((folder / weights.SCENARIO_FILE).read_text(encoding="utf-8"), weights.SCENARIO_FILE).data
-        keys = {"legacy_loading": True, **data["model"]}  # only runs of 0.4 and earlier lack the key
+        data = scenario_data(folder)
+        keys = data["model"]
         has_frozen = bool(counts.get("frozen") or keys.get("lora") or keys.get("trainable"))
         if not has_frozen and spec.build().setup.prepare is None:  # no buffers of its own
             return tuning
+        if obstacle := rebuild_obstacle(folder, keys.get("weights")):
+            raise ValueError(obstacle)
         hashes = read_json_object(folder / "fingerprint.json").get("inputs", {})
         stored = _stored_model_spec(keys, spec, hashes)
         if not has_frozen and keys.get("weights") is None and is_pretrained(stored):  # its buffers are the checkpoint's
@@ -69,7 +72,7 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: ModelBuilder) -> Tun
     return replace(
         tuning,
         inherited={} if prepared is None else prepared.frozen(),
-        origin=None if previous.legacy_loading else previous.origin or previous.weights,
+        origin=previous.origin or previous.weights,
     )
 
 

@@ -17,11 +17,11 @@ from psgdsim.scenario.reading.keys import (
     MappingSchema,
     family_at,
     find_part,
+    key_names_at,
     key_schema_at,
     keys_of_part,
     part_at,
     schema_at_path,
-    suggested_names_at,
     value_at,
 )
 from psgdsim.scenario.yaml.document import KeyPath, path_text
@@ -68,7 +68,7 @@ def short_yaml(value: Any) -> str:
 def unknown_key_advice(path: KeyPath, data: Any) -> str:
     """Return advice on an unknown key: the proper place, or the nearest and all valid keys."""
     name, value = path[-1], short_yaml(value_at(path, data))
-    valid = f"valid: {', '.join(sorted(suggested_names_at(path[:-1], data)))}"
+    valid = f"valid: {', '.join(sorted(key_names_at(path[:-1], data)))}"
     if normalize_name(name) in _WRAPPER_KEYS and isinstance(value_at(path, data), Mapping) and part_at(path[:-1], data):
         return "write its keys directly beside `kind`"
     if homes := [home for home in dict.fromkeys(_valid_locations(path, data)) if path_text(home) != path_text(path)]:
@@ -113,7 +113,7 @@ def _is_family_key(path: KeyPath, data: Any) -> bool:
 
 def _misspelt_key(name: object, path: KeyPath, data: Any) -> str | None:
     """Return the standard key of which `name` is a typo, directly or through an alias."""
-    keys, valid = schema_at_path(path, data), suggested_names_at(path, data)
+    keys, valid = schema_at_path(path, data), key_names_at(path, data)
     aliases = {other: key for other, meaning in keys.meanings.items() if isinstance(key := meaning, str)}
     match = correct_typo(name, valid) or aliases.get(correct_typo(name, aliases) or "")
     return match if match is not None and match.partition(".")[0] in valid else None

@@ -12,7 +12,7 @@ from pydantic_core import ErrorDetails
 from psgdsim.base.errors import ScenarioError, correct_typo, format_value
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.scenario.reading import advice
-from psgdsim.scenario.reading.keys import ABSENT, child_at, key_schema_at, suggested_names_at
+from psgdsim.scenario.reading.keys import ABSENT, child_at, key_names_at, key_schema_at
 from psgdsim.scenario.yaml.document import KeyPath, YamlDocument, path_text, quote_line
 
 MAX_SHOWN: Final = 50
@@ -148,7 +148,7 @@ def _value_message(path: KeyPath, group: list[tuple[ErrorDetails, Any]], data: A
     if kind not in _EXPECTED and kind != "expected":
         return detail["msg"]
     expected = " or ".join(dict.fromkeys(_expected_text(error) for error, _ in group))
-    if expected == _EXPECTED["model_type"] and (names := suggested_names_at(path, data)):
+    if expected == _EXPECTED["model_type"] and (names := key_names_at(path, data)):
         expected += f" of {', '.join(names)}"
     is_grid = kind in {"int_type", "float_type"} and isinstance(value, list) and key_schema_at(path, data) is not None
     grid = (

@@ -17,7 +17,6 @@ from psgdsim.base.errors import normalize_name
 from psgdsim.base.parts.aliases import AliasTarget, FamilyAliases, PartPreset, aliased_key, aliases_of, iter_aliases
 from psgdsim.base.parts.registry import PartRegistry, RegisteredPart
 from psgdsim.base.parts.settings import Settings
-from psgdsim.compat.keys import is_legacy_field
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec, SpecOf, parameters_model, shorthand_kind
 from psgdsim.scenario.yaml.document import KeyPath
@@ -236,9 +235,3 @@ def key_names_at(path: KeyPath, data: Any) -> list[str]:
     """Return the standard keys of the mapping at a path."""
     names = list(schema_at_path(path, data).slots)
     return names if family_at(path, data) is None else [KIND, *names]
-
-
-def suggested_names_at(path: KeyPath, data: Any) -> list[str]:
-    """Return the keys that a message may suggest at a path, which excludes deprecated keys."""
-    old = {name for name, slot in schema_at_path(path, data).slots.items() if is_legacy_field(slot.field)}
-    return [name for name in key_names_at(path, data) if name not in old]

@@ -39,7 +39,7 @@ MAX_INTERPRETATIONS: Final = 8
 
 _FAMILIES: Final = {"model": models, "data": datasets}
 _TYPES: Final[dict[str, tuple[type, ...]]] = {"model": (Model,), "data": (DatasetPart, Dataset)}
-_COMMON_KEYS: Final = {"model": [*(field.name for field in fields(Tuning)), "outputs_last"], "data": [PARTITION, SITES]}
+_COMMON_KEYS: Final = {"model": [field.name for field in fields(Tuning)], "data": [PARTITION, SITES]}
 _MAIN_GUARDS: Final = ("__name__ == '__main__'", "'__main__' == __name__")
 
 Data = DatasetPart | Dataset

@@ -12,7 +12,7 @@ from psgdsim.topologies.roles import RELAY
 
 
 def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
-    """Yield a warning for each key without effect; not an error, because older scenarios have such keys."""
+    """Yield a warning for each key without effect; not an error, because a sweep or an override may leave such keys."""
     strategy, hosts, has_servers = scenario.strategy, scenario.hosts, scenario.num_servers > 0
     yield from changed_key_warnings(strategy, strategy.build().needs.idle_keys)
     yield from _ring_key_warnings(scenario)

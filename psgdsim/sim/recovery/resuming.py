@@ -14,11 +14,8 @@ from time import monotonic
 from typing import Any, Final
 
 from psgdsim.base.errors import ResumeMismatchError, ScenarioError
-from psgdsim.base.lazy import jax
-from psgdsim.compat.checkpoints import CURRENT_CALLS_KEY, CURRENT_COLLECTIVES_KEY, TIMELINE_BUDGET_KEY, has_former_calls
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog, RunJournal
-from psgdsim.scenario.disturbances.changes import PacketLoss
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.recovery.rank_values import ResumableBackend, VectorizedResumableBackend
 from psgdsim.sim.recovery.row_archive import RowArchive
@@ -26,7 +23,12 @@ from psgdsim.sim.values import ValueBackend
 from psgdsim.sim.values.parallel import ParallelBackend
 from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.sim.values.vectorized import VectorizedBackend
-from psgdsim.strategies.common.master_copies import FLOAT32_BYTES
+
+CALLS_VERSION: Final = 1
+"""The version of the calls that simulated programs make; raise it with any change of their number or order."""
+
+_CALLS_KEY: Final = "calls"
+"""The key of `CALLS_VERSION` in a checkpoint."""
 
 _TIMING_KEY: Final = "timing"
 """The key of `_timing_signature` in a checkpoint."""
@@ -40,8 +42,13 @@ def no_replay_reason(saved: RunState) -> str:
     return str(saved.ranks[0].get(_NO_REPLAY_KEY, ""))
 
 
+def has_different_calls(saved: RunState) -> bool:
+    """Return whether a checkpoint names its tensors by calls that programs no longer make."""
+    return bool(saved.ranks[0].get(_CALLS_KEY) != CALLS_VERSION)
+
+
 def has_different_timing(saved: RunState, experiment: Experiment) -> bool:
-    """Return whether a checkpoint's run was timed differently, due to its settings or an earlier release."""
+    """Return whether a checkpoint's run was timed differently, due to settings that a resume may change."""
     return bool(saved.ranks[0].get(_TIMING_KEY, "") != _timing_signature(experiment))
 
 
@@ -57,36 +64,15 @@ def _timing_signature(experiment: Experiment) -> str:
         parts.append(real.coordinator_latency)
     if real.startup_time or sum(fault.may_lose_ranks for fault in faults) > 1:  # these may overlap
         parts.append(real.startup_time)
-    is_by_layers = experiment.strategy.updates.is_in_pieces or experiment.strategy.models.shard is not None
-    if faults and experiment.large is not None and is_by_layers:
-        parts.append("by layers")  # releases before 0.10 number the small model's calls otherwise in a failed step
     schedule = experiment.task.schedule
     if schedule.evaluate_seconds is not None and schedule.has_target and experiment.strategy.is_lock_step:
         parts.append("verdicts")  # ranks wait for them, which moves the later evaluations to other steps
-    if faults and _copies_masters(experiment):
-        parts.append("master copies")  # releases before 0.11 send none to a worker that joins
-    tcp = experiment.network.tcp_model
-    has_loss = any(isinstance(change, PacketLoss) for change in experiment.changes)
-    if has_loss and tcp is not None and (tcp.streams > 1 or tcp.goodput < 1):
-        parts.append(
-            "lossy streams"
-        )  # releases before 0.22 give them the rate of one connection on Ethernet, less headers
-    if experiment.network != experiment.scenario.network:
-        parts.append("plain sends")  # releases before 0.22 give them the pauses of Gloo's collectives
     return " ".join(map(str, parts))
-
-
-def _copies_masters(experiment: Experiment) -> bool:
-    """Return whether the state that a joining worker receives has a float32 copy of 16-bit parameters."""
-    task = experiment.clock_task
-    if experiment.strategy.recovery.elasticity is None or task.model.facts.has_values:
-        return False
-    return any(leaf.dtype.itemsize < FLOAT32_BYTES for leaf in jax.tree.leaves(task.backward.shapes))
 
 
 def empty_checkpoint(step: int) -> RunState:
     """Return a checkpoint that makes a resumed run simulate from the start."""
-    return RunState(step, {0: {CURRENT_CALLS_KEY: True, _TIMING_KEY: None, "ends": []}}, [])
+    return RunState(step, {0: {_CALLS_KEY: CALLS_VERSION, _TIMING_KEY: None, "ends": []}}, [])
 
 
 def previous_end_steps(saved: RunState) -> list[int]:
@@ -96,7 +82,7 @@ def previous_end_steps(saved: RunState) -> list[int]:
 
 def continues_from_limit(saved: RunState, experiment: Experiment) -> bool:
     """Return whether a simulation keeps the values of a checkpoint at which a limit had ended the run."""
-    if no_replay_reason(saved) or has_former_calls(saved.ranks[0]) or has_different_timing(saved, experiment):
+    if no_replay_reason(saved) or has_different_calls(saved) or has_different_timing(saved, experiment):
         return False
     return saved.step in previous_end_steps(saved)
 
@@ -126,7 +112,6 @@ class ResumeManager:
         self._is_empty = isinstance(values, ShapeBackend) and experiment.times_checkpoints
         self._saved_at = monotonic()
         self._timing = _timing_signature(experiment)
-        self._has_timeline_budget = experiment.scenario.trace is None
         self._has_file = self._saved is not None
         self._last_step = 0 if self._saved is None else self._saved.step
         self._min_end_step = self._last_step  # the run must not end before this step
@@ -241,6 +226,5 @@ class ResumeManager:
         if step >= self._schedule.last_step:
             ends.add(step)
         ranks[0]["ends"] = sorted(ends)
-        ranks[0] |= {CURRENT_CALLS_KEY: True, CURRENT_COLLECTIVES_KEY: True, _TIMING_KEY: self._timing}
-        ranks[0][TIMELINE_BUDGET_KEY] = self._has_timeline_budget
+        ranks[0] |= {_CALLS_KEY: CALLS_VERSION, _TIMING_KEY: self._timing}
         self._journal.save(RunState(step, ranks, evals))

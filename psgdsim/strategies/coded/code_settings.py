@@ -61,7 +61,7 @@ class CodeSettings:
     def idle_keys(self) -> dict[str, str]:
         """The parameters without an effect, as in `Needs`."""
         reasons = {}
-        if self.code_seed and not self.part.is_random:  # runs up to 0.17 store a seed of 0 for every code
+        if self.code_seed and not self.part.is_random:
             reasons["code_seed"] = f"with code {self.part.name}, which is not random"
         if not self._is_user_code:
             reasons["approximate"] = f"with code {self.part.name}, which has its own decoder"

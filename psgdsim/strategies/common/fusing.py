@@ -10,7 +10,7 @@ from psgdsim.core.task import Task
 
 FUSABLE_FIELDS: Final = frozenset({
     "model", "dataset", "partition", "optimizer", "codec", "seed", "global_rows", "schedule", "first_step",
-    "has_former_views", "evaluated_rows", "measures", "postprocessors", "origin", "accumulation",
+    "evaluated_rows", "measures", "postprocessors", "origin", "accumulation",
 })  # fmt: skip
 """The fields of `Task` that every fused step supports. `on_nonfinite` checks each gradient in a separate kernel."""
 

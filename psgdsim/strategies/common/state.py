@@ -9,7 +9,7 @@ from psgdsim.base.arrays import trees
 
 
 def saved_as(**attributes: str) -> Mapping[str, str]:
-    """Map checkpoint keys to attribute names. Renaming a key, unlike an attribute, needs `compat.checkpoints`."""
+    """Map checkpoint keys to attribute names. Renaming a key, unlike an attribute, needs a migration."""
     return attributes
 
 

@@ -13,7 +13,6 @@ from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Count, NonNegative, Share
 from psgdsim.base.units import Duration
 from psgdsim.codecs.base import Codec
-from psgdsim.compat.keys import LegacyFlag
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
@@ -67,7 +66,6 @@ def fedavg(
     selection: ClientSelection | None = None,
     local_parameters: tuple[str, ...] = (),
     drop_last: bool = False,
-    local_state: LegacyFlag = True,
     privacy: Privacy | None = None,
     client_weights: Literal["samples", "equal"] = "samples",
     rounding: Literal["nearest", "down"] = "nearest",
@@ -141,7 +139,6 @@ def fedavg(
         local_parameters: patterns of the names of parameters that stay on the clients, such as `layers/2/*`.
         drop_last: whether each epoch leaves out a last batch that is not full, as in PyTorch's `DataLoader`. A client
             with fewer samples than one batch is then never drawn.
-        local_state: whether the pattern of a layer, such as `norm.*`, also takes its running means, as in FedBN.
         privacy: client-level differential privacy, such as `{clip: 1.0, noise: 1.0, delta: 1e-6}`; null for none.
             `epsilon` may replace `noise`, and `clip` may adapt: `{quantile: 0.5, start: 0.1, rate: 0.2}`.
         client_weights: whether a client counts in the mean by its number of samples, or all count the same.
@@ -159,7 +156,7 @@ def fedavg(
         )
     if control_variates and local_parameters:
         raise ValueError("local_parameters: expected none with control_variates, which correct the whole gradient")
-    sharing = ParameterSharing(local_parameters, local_state)
+    sharing = ParameterSharing(local_parameters)
     sends_loss = selection is not None and selection.needs_losses
     clients = ClientSettings(
         client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", timeout is not None
@@ -300,7 +297,6 @@ def _ineffective_keys(
         "rounding": is_drawn_alone,
         "min_clients": is_drawn_alone,
         "drop_stragglers": None if clients.stragglers else "without stragglers",
-        "local_state": None if clients.sharing.local else "without local_parameters",
         "quorum": privacy and "with privacy: a round adds its noise to whatever has arrived in time",
     }
     return {key: reason for key, reason in reasons.items() if isinstance(reason, str)}

@@ -55,12 +55,6 @@ class ServerModel:
             state = await self._node.compute(self._task.start, self._sharing.shared_params(state.params))
         self.snapshot = state.params if self._is_plain else state
 
-    def restore(self, saved: Any) -> None:
-        """Continue from a `snapshot`; one of psgdsim 0.22 lacks the state that travels beside the updates."""
-        if self._task.model.state == "separate":
-            saved = self.params | saved if self._is_plain else saved._replace(params=self.params | saved.params)
-        self.snapshot = saved
-
     async def move_to(self, params: Params) -> None:
         """Take the parameters that a rule has computed; an optimizer gets the way there as the update."""
         if self._is_plain:

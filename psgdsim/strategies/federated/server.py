@@ -97,7 +97,7 @@ class FederatedServer(ABC):
         if self._streams is not None:
             saved, positions = saved
             self._positions = list(positions)
-        self._model.restore(saved)
+        self._model.snapshot = saved
 
     @abstractmethod
     async def _run_round(self, number: int) -> int:

@@ -18,19 +18,17 @@ class ParameterSharing:
     """Separates a model's shared and local parameters, only by rearranging values.
 
     Args:
-        local: patterns of the names of the parameters that stay on the clients.
-        has_state: whether the pattern of a layer also matches the layer's state.
+        local: patterns of the names of the parameters that stay on the clients; that of a layer also matches its state.
     """
 
     local: tuple[str, ...] = ()
-    has_state: bool = True
 
     def shared_params(self, params: Params) -> Any:
         """Return the shared parameters by name, or the model itself if none is local."""
         if not self.local:
             return params
         named = dict(trees.named_leaves(params))
-        spellings = {name: name for name in named} | _state_name_aliases(named if self.has_state else ())
+        spellings = {name: name for name in named} | _state_name_aliases(named)
         local = {spellings[spelling] for spelling in match_patterns("strategy.local_parameters", self.local, spellings)}
         return {name: leaf for name, leaf in named.items() if name not in local}
 

@@ -6,7 +6,6 @@ import functools
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
@@ -264,9 +263,7 @@ def sgp(
         engines=Engines(vectorized=True),
         recovery=Recovery(invariant=functools.partial(_weight_mismatch, cycle)),
     )
-    wrap = functools.partial(elastic, strategy, on_peer_loss, min_workers, keeps_feedback=True)
-    present, former = wrap(shared=_with_unit_weight), wrap(shared=lambda state: (*state[:3], RESET))
-    return replace(present, worker=lambda node, task: (former if task.has_former_views else present).worker(node, task))
+    return elastic(strategy, on_peer_loss, min_workers, keeps_feedback=True, shared=_with_unit_weight)
 
 
 def _with_unit_weight(saved: Any) -> Any:

@@ -13,7 +13,6 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.compat.checkpoints import with_wire_keys
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.models.base import split_state
@@ -123,7 +122,7 @@ class LocalRounds:
             return step > self.post_local and not self.ends_round(step, task.schedule.last_step)
 
         def shared(state: Any) -> Any:
-            return with_wire_keys(state | dict.fromkeys(("fresh_opt_state", "average", "average_gradients"), RESET))
+            return state | dict.fromkeys(("fresh_opt_state", "average", "average_gradients"), RESET)
 
         def invariant(states: Sequence[Any]) -> str | None:
             return describe_mismatch(

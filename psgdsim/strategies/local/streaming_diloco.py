@@ -16,7 +16,6 @@ from psgdsim.base.parts.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
-from psgdsim.compat.checkpoints import with_wire_keys
 from psgdsim.core.codec_kernels import UPLINK
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
@@ -143,9 +142,8 @@ def _first_exchange_step(fragment: int, num: int, period: int) -> int:
 def _reset_codec_states(saved: Any) -> Any:
     """Return a worker's state for a new view, in which the exchanges in flight begin again."""
     state, model = saved
-    [fragments] = model.values()  # under either key, because this function also gets its own result
-    without = [part | {"channel": with_wire_keys(part["channel"] | {"coder": RESET})} for part in fragments]
-    return state, with_wire_keys({"fragments": without})
+    fragments = [part | {"channel": part["channel"] | {"coder": RESET}} for part in model["fragments"]]
+    return state, {"fragments": fragments}
 
 
 def _find_state_mismatch(states: Sequence[Any]) -> str | None:

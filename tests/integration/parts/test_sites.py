@@ -191,12 +191,11 @@ def agreed(**keys):
     return build(from_dict(scenario(data=DATA | keys))).task.dataset.agreement.summary
 
 
-@pytest.mark.parametrize("keys", [{}, {"send_rare_values": True}], ids=["default", "the former switch"])
-def test_a_rare_category_stays_at_its_site_and_counts_as_missing(command, keys):
+def test_a_rare_category_stays_at_its_site_and_counts_as_missing(command):
     give_cells("dream", "sex", [""] * 9)
     expected = bits()
     give_cells("dream", "sex", [MARKER] * 9)
-    code, said = command("check", "s.yaml", "--site", "dream", data=DATA | keys)
+    code, said = command("check", "s.yaml", "--site", "dream")
     assert (code, [line.split(",")[0] for line in said.splitlines() if MARKER in line]) == (0, ["stays at the site"])
     run = psgdsim.run("s.yaml", out="run")
     assert run.summary["params_sha256"] == expected
@@ -359,7 +358,7 @@ def test_a_scenario_cannot_make_a_sample_the_titles_by_naming_one_of_its_cells(t
 
 
 def test_format_1_of_the_agreement_is_read_and_holds_the_same_hashes():
-    agreement = read_agreement(Path(__file__).parents[1] / "compat" / "sites_of_0_24_0")
+    agreement = read_agreement(Path(__file__).parents[1] / "migrate" / "sites_of_0_24_0")
     assert [(site.name, site.num_train) for site in agreement.sites] == [*zip(SITES, (134, 99, 41), strict=True)]
     today = read_agreement(psgdsim.run(scenario(max_steps=0)).folder)
     assert (today.sites, today.summary.classes) == (agreement.sites, agreement.summary.classes)

@@ -7,6 +7,7 @@ import copy
 from pathlib import Path
 
 import pytest
+from builders.finished_run import write_run
 from builders.scenarios import star
 from typer.testing import CliRunner
 
@@ -87,8 +88,9 @@ def test_an_unknown_code_is_refused_with_the_nearest_one(tiny, tmp_path, monkeyp
     assert "such as long-links" in str(CliRunner().invoke(app, ["list", "codecs"]).exception)
 
 
-def test_remarks_without_stored_codes_keep_their_meaning():
-    summary = {"remarks": ["the training loss rose from 2 to 90", "anything else"]}
+def test_remarks_without_stored_codes_keep_their_meaning(tmp_path):
+    folder = write_run(tmp_path / "run", remarks=["the training loss rose from 2 to 90", "anything else"])
+    summary = psgdsim.load_run(folder).summary
     assert [remark.code for remark in read_remarks(summary)] == ["diverged", "stored-remark"]
 
 

@@ -209,9 +209,7 @@ def test_an_old_run_is_resumed_and_compared(old):
     os.utime("table.csv")
     again = psgdsim.resume("sim", overrides="max_steps=4")
     assert again.summary["params_sha256"] == whole.summary["params_sha256"]
-    quotes, newer, *_ = again.summary["remarks"]
-    assert quotes.startswith("data.quoting: the run continues as it began")  # it has not recorded its separator
-    assert newer.startswith("the input table.csv is newer than the run")
+    assert again.summary["remarks"][0].startswith("the input table.csv is newer than the run")
     assert psgdsim_versions(again) == ["0.1.0", psgdsim.__version__]
     rates = [row.measures["rows/s"] for row in psgdsim.compare("new", "sweep", "real", "fedavg").rows]
     assert sorted(rate.num for rate in rates) == [0, 1, 1, 1, 1]  # the old folder of FedAvg does not tell
@@ -220,6 +218,5 @@ def test_an_old_run_is_resumed_and_compared(old):
 @pytest.mark.real
 @pytest.mark.default_flags
 @pytest.mark.usefixtures("old")
-def test_an_old_real_run_is_replayed_and_resumed():
-    assert psgdsim.replay("real").params_sha256 == psgdsim.load_run("real").summary["params_sha256"]
+def test_an_old_real_run_is_resumed_with_its_samples():
     assert psgdsim.resume("real", overrides="max_steps=4").summary["samples"] == 4 * 2 * 2

@@ -152,7 +152,7 @@ def test_a_record_of_format_1_is_timed(tmp_path):
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        ('"format":1', '"format":3', "expected a record of format 1 or 2; got 3"),
+        ('"format":1', '"format":3', "expected a record of format 1 to 2; got 3"),
         ('"copies":[0,0]', '"copies":[0,1]', "copies: expected an index"),
         ('"all_reduce",0,2000000', '"all_reduce",1,2000000', "rank 0: a call of all_reduce names a group"),
         ('"pattern":0', '"pattern":1', "rank 0: step 1 does not fit its pattern"),

@@ -18,6 +18,7 @@ from psgdsim.core.task import Task
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.node.sim_node import SimNode
+from psgdsim.sim.recovery.resuming import CALLS_VERSION
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values import chains
 from psgdsim.sim.values.eager import EagerBackend
@@ -182,18 +183,20 @@ def test_a_new_field_of_the_task_turns_fusing_off_once_it_is_set(strategy, monke
 
 
 @FUSING
-@pytest.mark.parametrize("marks", [{"fuses_steps": True}, {"fuses_steps": False}, {}], ids=str)
-def test_a_checkpoint_without_fused_steps_is_computed_from_the_start(strategy, marks, tmp_path):
+@pytest.mark.parametrize("marks", [{"calls": CALLS_VERSION}, {"calls": CALLS_VERSION + 1}, {}], ids=str)
+def test_a_checkpoint_of_other_calls_is_computed_from_the_start(strategy, marks, tmp_path):
     scenario, folder = SCENARIO | {"strategy": strategy, "checkpoint": {"every": "1 steps"}}, tmp_path / "cut"
     whole = psgdsim.run(scenario, out=tmp_path / "whole")
     psgdsim.run(scenario | {"max_steps": 1}, out=folder)
     state = run_checkpoints.load(folder, 1)
-    assert state.ranks[0].pop("fuses_steps") is True
+    assert state.ranks[0].pop("calls") == CALLS_VERSION
     state.ranks[0] |= marks
     run_checkpoints.save(folder, state, 1)
     for step in (2, 3):
         said = []
         run = psgdsim.resume(folder, overrides=f"max_steps={step}", announce=said.append)
-        assert any("computed from the start" in line for line in said) is (step == 2 and not any(marks.values()))
+        assert any("computed from the start" in line for line in said) is (
+            step == 2 and marks.get("calls") != CALLS_VERSION
+        )
     assert run.summary["params_sha256"] == whole.summary["params_sha256"]
     assert (folder / "steps.csv").read_bytes() == (whole.folder / "steps.csv").read_bytes()

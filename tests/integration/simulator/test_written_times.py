@@ -43,7 +43,6 @@ def test_max_time_is_a_multiple_of_a_step(engine, tmp_path):
     scenario = {**BASE, **ENGINES[engine], "topology": STILL, "max_steps": None, "max_time": "1 s"}
     summary = psgdsim.run(scenario, out=tmp_path / "run").summary
     assert (summary["engine"], summary["steps"]) == (engine, 10)
-    assert summary["way"] == {"event-driven": "rank by rank", "vectorized": "as one"}.get(engine, "as they come")
 
 
 @pytest.mark.parametrize("engine", ENGINES)

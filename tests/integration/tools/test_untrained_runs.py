@@ -73,7 +73,7 @@ def test_an_older_folder_has_the_mean_of_its_steps_and_a_note(runs: list[StoredR
     accept_edits(folder)
     found = psgdsim.compare(runs[0], folder)
     assert [found.rows[1].measures[name].mean for name in (found.by, "utilisation")] == pytest.approx([0.4, 0.25], 1e-3)
-    assert "in 1 of 2 runs: those unfinished or of an older psgdsim" in str(found)
+    assert "in 1 of 2 runs: those not timed step by step" in str(found)
 
 
 @pytest.mark.parametrize(

@@ -77,7 +77,6 @@ THRESHOLDS = {"strategy.history", "strategy.max_lead", "strategy.max_staleness",
 """Keys that decide only near a limit, which these short runs need not reach; their strategies' tests reach it."""
 
 OUT_OF_REACH = {
-    "strategy.local_state": "local_parameters",  # it then acts on running means
     "strategy.quorum": "client_fraction",  # it then needs the loss of one of several drawn clients
 }
 """Keys that, beside another one, act on something that these runs need not have."""

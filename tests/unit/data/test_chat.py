@@ -12,7 +12,6 @@ from psgdsim.cli.scenarios import check
 from psgdsim.data import chat, report, text
 from psgdsim.data.language.messages import parse_messages
 from psgdsim.errors import PsgdsimError
-from psgdsim.scenario.stored import legacy_overrides
 
 HI, HELLO = {"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}
 CALL = {"role": "assistant", "content": None, "tool_calls": [{"function": {"name": "f", "arguments": '{"a": 1}'}}]}
@@ -174,9 +173,6 @@ def test_data_text_reads_the_texts_in_lists(cell, tmp_path):
     assert read(raw.train_inputs[0]) == str(cell)[:9]
 
 
-def test_data_text_refuses_objects_but_stored_runs_keep_them(tmp_path):
+def test_data_text_refuses_objects(tmp_path):
     with pytest.raises(PsgdsimError, match="raw_cells: true reads it with its syntax"):
         text(written(tmp_path / "a.jsonl", [{"c": {"a": 1}}]), column="c").load(0)
-    stored = {"model": {"kind": "transformer"}, "strategy": {}, "data": {"kind": "text", "column": "c"}}
-    (tmp_path / "scenario.yaml").write_text(json.dumps(stored), encoding="utf-8")
-    assert legacy_overrides(tmp_path) == ["data.raw_cells=true", "data.quoting=true"]

@@ -49,9 +49,7 @@ def _result(folder: Path, world_size: int, time: float, *, rows: int = 60, model
     """
     (folder / "scenario.yaml").write_text(text, encoding="utf-8")
     summary: dict[str, Any] = {"world_size": world_size, "steps": 10, "time_s": time}
-    if models > 1:
-        summary["models"] = [{"model": i} for i in range(models)]
-    return RunResult(folder, summary)
+    return RunResult(folder, summary | {"samples": 10 * rows * models, "num_models": models})
 
 
 def _texts(axes: Any) -> dict[str, Any]:

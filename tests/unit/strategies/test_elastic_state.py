@@ -58,7 +58,7 @@ def test_a_worker_restores_only_its_own_residual_and_only_if_the_strategy_asks(m
         return None
 
     node = SimpleNamespace(rank=1, restore=restore, consult=consult)
-    task = SimpleNamespace(first_step=5, has_former_views=False)
+    task = SimpleNamespace(first_step=5)
     worker = ElasticWorker(node, task, ElasticOptions(all_reduce(), lambda *_: False, lambda _: RESET, keeps_feedback))
     asyncio.run(worker.run())
     worker.state = RESET

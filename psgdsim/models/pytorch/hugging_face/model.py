@@ -69,9 +69,7 @@ def hugging_face(
         model = replace(
             model, loss=loss, is_correct=is_correct, facts=replace(model.facts, is_language=task.is_generative)
         )
-        checkpoint = PretrainedCheckpoint(
-            name, revision, task, dtype, config or {}, "as_is" if model.setup.tuning.legacy_loading else head
-        )
+        checkpoint = PretrainedCheckpoint(name, revision, task, dtype, config or {}, head)
         create = functools.partial(
             PretrainedNetwork, checkpoint, model.setup.tuning, preprocess=preprocess, device=device
         )

@@ -63,7 +63,7 @@ class PretrainedNetwork(TorchNetwork):
         self._class_order: list[int] | None = None
         self._auxiliary_loss: Any = None
         source, warnings = tuning.origin or tuning.weights, list[str]()
-        file = None if tuning.legacy_loading else weights.adapter_config_path(source)
+        file = weights.adapter_config_path(source)
         self._adapter = None if file is None else SavedAdapter(str(source), file)
         with collect_warnings(warnings):
             module, new = self._load_module(problem, warnings)
@@ -89,8 +89,6 @@ class PretrainedNetwork(TorchNetwork):
         """Load the checkpoint in the form used for training."""
         checkpoint = self.checkpoint
         module, new = checkpoint.load(problem)
-        if self._tuning.legacy_loading:
-            return module, new
         if checkpoint.task.name == "CausalLM" and sees_later_tokens(module):
             if "is_decoder" in checkpoint.overrides or getattr(module.config, "is_decoder", True):
                 raise ValueError(f"expected a causal model for this data; {checkpoint.name} sees later tokens")

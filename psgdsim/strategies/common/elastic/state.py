@@ -12,7 +12,6 @@ from psgdsim.base.state.containers import container_base, map_children, with_typ
 from psgdsim.base.state.serialiser import from_outline, to_outline
 from psgdsim.base.types import Payload
 from psgdsim.codecs.base import Carried
-from psgdsim.compat.checkpoints import with_present_keys
 
 RESET: Final = "start anew"
 """In a state, the placeholder for a part that takes its initial value."""
@@ -31,7 +30,7 @@ def fill_resets(state: Any, initial: Any) -> Any:
         >>> fill_resets({"step": 7, "codec": RESET}, {"step": 0, "codec": [0.0]})
         {'step': 7, 'codec': [0.0]}
     """
-    return with_types_of(_replace_resets(with_present_keys(state, initial), initial), initial)
+    return with_types_of(_replace_resets(state, initial), initial)
 
 
 def _replace_resets(state: Any, initial: Any) -> Any:

@@ -166,8 +166,7 @@ class ElasticWorker:
 
     async def _begin_step(self) -> None:
         step = self.step + 1
-        is_last = self._task.has_former_views and await self._node.is_last(step)
-        self._is_last_step = is_last or step >= self._task.schedule.last_step
+        self._is_last_step = step >= self._task.schedule.last_step
         if self._is_last_step or not self._options.is_local(self._task, step):
             self._expect_vote()
 
@@ -177,8 +176,8 @@ class ElasticWorker:
 
     async def is_last(self, step: int) -> bool:
         """Return whether the current step is the run's last; even a local step then needs a vote."""
-        if self._is_last_step or self._task.has_former_views:
-            return self._is_last_step
+        if self._is_last_step:
+            return True
         is_last = await self._node.is_last(step)
         if is_last and not self._is_interruptible:
             self._expect_vote()
@@ -199,7 +198,7 @@ class ElasticWorker:
         """Return the state from which the program continues, given the initial state."""
         if self.state is None:
             return state
-        if self._options.keeps_feedback and not self._task.has_former_views:
+        if self._options.keeps_feedback:
             state = apply_carry_over(state, fill_resets(self._private_state, state), self.step)
         if self._options.private is not None and self._private_state is not None:
             state = self._options.private(state, fill_resets(self._private_state, state))

@@ -1,19 +1,11 @@
-"""The folders of earlier releases.
-
-The runs of the first two, `ca439c6` and `bba5c55`, have no fingerprint and no status. Up to 0.27, no folder lists its
-files.
-"""
+"""Folders that lack what marks them today: a list of files up to 0.27, a status or a marker in the first releases."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 from psgdsim.base.io import file_list
-
-Inputs = Mapping[str, Mapping[str, Path]]
-"""The files of each input that a scenario names."""
 
 _SWEEP_SIGNS: Final = ("*/sweep.json", "*/steps.csv")
 _PLAN_FILES: Final = ("plan.txt", "plan.csv", "plan.svg", "plan.pdf", "answer.json", "winner.yaml", "step_times.json")
@@ -36,22 +28,13 @@ def unlisted_files(folder: Path) -> list[str]:
     return [path.name for names in kinds for name in names for path in folder.glob(name)]
 
 
-def newer_inputs(folder: Path, inputs: Inputs, spared: Collection[Path] = ()) -> Iterator[str]:
-    """Yield the inputs with a file that was written after a run began, apart from the `spared` files."""
-    began = (folder / "scenario.yaml").stat().st_mtime
-    for name, files in inputs.items():
-        if any(file.stat().st_mtime > began for file in files.values() if file not in spared):
-            yield name
-
-
-def input_warnings(folder: Path, inputs: Inputs) -> Iterator[str]:
-    """Warn of the inputs that may have changed; without a fingerprint, only the file times can tell."""
-    for name in newer_inputs(folder, inputs):
-        yield f"the input {name} is newer than the run; if its data has changed, the results mix both versions"
-
-
 def is_killed_without_status(folder: Path) -> bool:
     """Whether a folder that does not open as a run has only files of a killed run of the first two releases."""
     names = {path.name for path in folder.glob("[!.]*")}
     is_ours = "scenario.yaml" in names and all(name.startswith(("scenario.", "live", "log.")) for name in names)
     return is_ours and not (folder / "live" / "status.json").exists()
+
+
+def is_unmarked_backup(backup: Path) -> bool:
+    """Whether a folder has the results that a resume of `bba5c55`, which wrote no marker, has moved aside."""
+    return (backup / "scenario.yaml").exists()

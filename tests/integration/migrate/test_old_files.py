@@ -6,19 +6,18 @@ models, and one that failed; and a checkpoint of format 1.
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 from typing import Any
 
 import ml_dtypes
 import numpy as np
 import pytest
+from builders import archives
 
 import psgdsim
 from psgdsim.base.arrays import trees
 from psgdsim.base.io import checkpoint
 
-ARCHIVE = Path(__file__).parents[2] / "support" / "earlier_releases" / "written_by_0_1_0.tar.xz"
 FIRST = (
     "rank",
     "step",
@@ -36,9 +35,7 @@ FIRST = (
 @pytest.fixture(scope="module")
 def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder with everything that was written."""
-    folder = tmp_path_factory.mktemp("old")
-    shutil.unpack_archive(ARCHIVE, folder, filter="data")
-    return folder
+    return archives.unpack("written_by_0_1_0", tmp_path_factory.mktemp("old"))
 
 
 @pytest.mark.parametrize(

@@ -3,24 +3,20 @@
 `real_checkpoints.tar.xz` holds, by release, a real run of each component that saves state: its scenario and its
 checkpoints after steps 4 and 8. `elastic/` has whole folders of 0.2.0, in which rank 0 is down at the checkpoint and
 returns right after it; those named `resumed` were extended to 10 steps by that release, and recorded.
-
-`elastic_record_of_0_5_0.tar.xz` is a recorded run of `sgp` with error feedback, in which rank 0 leaves and
-returns.
 """
 
 from __future__ import annotations
 
-import shutil
-from pathlib import Path
-
 import numpy as np
 import pytest
+from builders import archives
 from builders.churn import views
 
 import psgdsim
 from psgdsim import scenario
-from psgdsim.compat.checkpoints import FORMER_KEYS
 from psgdsim.core import run_checkpoints
+from psgdsim.runs.migrate import states as migration
+from psgdsim.runs.restarts import upgrade_checkpoint
 from psgdsim.scenario.experiment import build
 from psgdsim.testing.hand_over import _simulate_from
 
@@ -29,16 +25,11 @@ LOCK_STEP = [
     "ring", "broadcast", "rounds", "double_buffer", "buckets", "marina", "slow_mo", "streaming_diloco", "demo",
     "d_psgd", "sgp", "choco_sgd", "parameter_server",
 ]  # fmt: skip
-ELASTIC = ["diloco", "streaming_diloco"]
 
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("old")
-    shutil.unpack_archive(
-        Path(__file__).parents[2] / "support" / "earlier_releases" / "real_checkpoints.tar.xz", folder, filter="data"
-    )
-    return folder
+    return archives.unpack("real_checkpoints", tmp_path_factory.mktemp("old"))
 
 
 def saved(folder, step):
@@ -47,7 +38,8 @@ def saved(folder, step):
 
 def resumed(folder):
     """Return each rank's state after step 8, from the checkpoint of step 4."""
-    states = {rank: run_checkpoints.dumps(state) for rank, state in saved(folder, 4).items()}
+    ranks = upgrade_checkpoint(folder, run_checkpoints.load(folder, 4)).ranks
+    states = {rank: run_checkpoints.dumps(migration.program_state(kept, None)) for rank, kept in ranks.items()}
     nodes = _simulate_from(build(scenario.load(folder / "scenario.yaml", ["checkpoint=null"])), 5, states, [8])
     return {rank: run_checkpoints.loads("", node.states[8]) for rank, node in nodes.items()}
 
@@ -63,7 +55,7 @@ def by_path(state, path=()):
 def found_and_expected(folder):
     """Return the leaves of all states after step 8: those of the resumed run, and those of the release."""
     found, former = by_path(resumed(folder)), by_path(saved(folder, 8))
-    expected = {tuple(FORMER_KEYS.get(key, key) for key in path): former[path] for path in former}
+    expected = {tuple(migration._RENAMED_KEYS.get(key, key) for key in path): former[path] for path in former}
     assert found.keys() == expected.keys()
     assert not any(str(key).startswith("_") for path in found for key in path)
     return found, expected
@@ -88,19 +80,12 @@ def test_an_asynchronous_server_continues_to_count(release, name, counter, old):
     assert found[2, *counter] >= expected[2, *counter] > 0
 
 
-@pytest.mark.default_flags
-@pytest.mark.parametrize("name", ELASTIC)
-def test_the_copy_for_a_new_member_is_the_same_frame(name, old):
-    """A replay restores the old state, and finds each message by its checksum."""
-    folder = old / "elastic" / f"{name} resumed"
-    assert psgdsim.replay(folder).params_sha256 == psgdsim.load_run(folder).summary["params_sha256"]
-
-
-def test_a_replay_resets_error_feedback_and_loses_push_weight_as_the_release_did(tmp_path):
-    """Its factors are powers of two, so the compiler's flags do not change its bits."""
-    archive = Path(__file__).parents[2] / "support" / "earlier_releases" / "elastic_record_of_0_5_0.tar.xz"
-    shutil.unpack_archive(archive, tmp_path, filter="data")
-    assert psgdsim.replay(tmp_path).params_sha256 == psgdsim.load_run(tmp_path).summary["params_sha256"]
+@pytest.mark.real
+def test_random_k_continues_to_count_its_messages(tmp_path):
+    archives.unpack("real_states_of_0_3_0_to_0_22_0", tmp_path)
+    expected = psgdsim.load_run(tmp_path / "random_k_0_5_0 extended").summary["final"]
+    found = psgdsim.resume(tmp_path / "random_k_0_5_0", overrides="max_steps=4").summary["final"]
+    assert found == pytest.approx(expected, rel=1e-6)
 
 
 @pytest.mark.real

@@ -1,4 +1,4 @@
-"""Check the tables of a run that has no list of files, as far as its summary allows."""
+"""The tables of a run up to 0.27. No list has their checksums, so they are checked against the summary."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.io.file_list import DamagedFile
+from psgdsim.base.io.file_list import DamagedFile, read_list
+from psgdsim.base.io.files import read_json_object
 from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.base.lazy import np
+from psgdsim.runs.migrate.summaries import is_of_first_releases
 
 _NUMERIC_COLUMNS: Final = {
     "steps.csv": ("rank", "step", "time", "loss", "bytes"),
@@ -20,7 +22,19 @@ _NUMERIC_COLUMNS: Final = {
 """Columns that every release has written."""
 
 
-def check_table(path: Path, table: Mapping[str, np.ndarray], summary: Mapping[str, Any]) -> None:
+def upgrade_table(path: Path, table: dict[str, np.ndarray]) -> dict[str, np.ndarray]:
+    """Return a run's table in today's form; raise `DamagedFile` if it is not the one that was written."""
+    if path.name in read_list(path.parent):
+        return table
+    summary = read_json_object(path.with_name("summary.json"))
+    _check_table(path, table, summary)
+    if path.name == "steps.csv" and is_of_first_releases(summary):
+        # Only a strategy could record a column of that name then, and with a meaning of its own.
+        return {"recorded_samples" if name == "samples" else name: column for name, column in table.items()}
+    return table
+
+
+def _check_table(path: Path, table: Mapping[str, np.ndarray], summary: Mapping[str, Any]) -> None:
     """Raise `DamagedFile` if a table cannot be the one that was written with a summary."""
     for name in _NUMERIC_COLUMNS[path.name]:
         if name not in table or table[name].dtype.kind not in "if":
