@@ -25,6 +25,7 @@ from gate.combinations import seeds
 from gate.coverage import read_coverage
 from gate.durations import ROOT, Durations
 from gate.impact import Impact
+from gate.schedule import SLOWDOWN
 from gate.selection import START_SECONDS, in_fair_shares, is_named, quick_limit
 from gate.sources import read_definitions
 
@@ -34,13 +35,17 @@ FIRST_BATCH_SECONDS = 10.0
 COVERING_SECONDS = 600.0
 """The time after which no further batch starts [s]. One worker needs that for what the gate's do in a few minutes."""
 
+MIN_TIMEOUT = 60.0
+"""What a test gets beyond its recorded time [s]. Many bugs make a run hang, and the usual limit is five minutes."""
+
 _NEVER_QUICK = ("tests/external/", "tests/real/")
 
 
 class Copy:
     """A copy of the files that git knows or does not ignore, in which tests run."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, seconds: Mapping[str, float]) -> None:
+        self._seconds = seconds
         self._root, self._list, self._report = folder / "tree", folder / "tests.txt", folder / "report.json"
         command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
         for file in subprocess.check_output(command, cwd=ROOT, text=True).split("\0"):
@@ -66,9 +71,10 @@ class Copy:
         self._list.write_text("\n".join(tests), encoding="utf-8")
         self._report.unlink(missing_ok=True)
         options = ["-x", "-p", "no:cacheprovider", f"--gate-only={self._list}", f"--gate-report={self._report}"]
-        command = [sys.executable, "-m", "pytest", *options, *files]
+        timeout = MIN_TIMEOUT + SLOWDOWN * max(self._seconds[test] for test in tests)
+        command = [sys.executable, "-m", "pytest", f"--timeout={timeout}", *options, *files]
         # The copy comes before the installed package, also in the processes that tests start.
-        variables = os.environ | {"PYTHONPATH": str(self._root)}
+        variables = os.environ | {"PYTHONPATH": str(self._root), "PYTHONDONTWRITEBYTECODE": ""}
         with self._planted(bug) if bug else contextlib.nullcontext():
             subprocess.run(command, cwd=self._root, env=variables, input=b"", capture_output=True, check=False)
         if not self._report.exists():
@@ -124,7 +130,7 @@ def main() -> None:
     impact = Impact(definitions, read_coverage(), seconds)
     num_caught = 0
     with tempfile.TemporaryDirectory() as folder:
-        copy = Copy(Path(folder).resolve())
+        copy = Copy(Path(folder).resolve(), seconds)
         for seed in chosen:
             bug, start = draw_bug(ROOT, definitions, seed), time.monotonic()
             print(f"{seed}: {bug.definition.id}, line {bug.line}")
