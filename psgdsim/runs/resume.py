@@ -154,8 +154,7 @@ def _resume(
         require_importable(scenario_objects(resolved), [resolved], "real mode")
     prepared = stack.enter_context(prepare(resolved, mode, start, machines, callbacks.stage))
     state = _starting_state(before, state, prepared, has_new_rules=_has_new_stop_rules(stored, resolved))
-    how = "no checkpoint; the run starts from the beginning" if state is None else f"resumes after step {state.step}"
-    logger.info(f"{path}: {how}")
+    _log_starting_point(path, state, mode)
     spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
     extended_from = state if _has_new_stop_rules(stored, resolved) else None
     prepared, start = _mark_short_round(before, extended_from, prepared, start)
@@ -175,6 +174,18 @@ def _resume(
         )
 
     return _resume_or_start_over(attempt, state, before)
+
+
+def _log_starting_point(path: Path, state: RunState | None, mode: str) -> None:
+    if state is None:
+        logger.info(f"{path}: no checkpoint; the run starts from the beginning")
+        return
+    if mode == "sim":
+        from psgdsim.sim.recovery.resuming import has_different_calls
+
+        if has_different_calls(state):  # the simulator says that it starts over
+            return
+    logger.info(f"{path}: resumes after step {state.step}")
 
 
 def _move_warning(run: StoredRun, resolved: Scenario) -> str:

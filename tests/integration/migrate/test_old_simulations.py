@@ -35,6 +35,7 @@ def test_an_extended_run_equals_a_new_one_and_is_computed_again_once(old, name):
         said = []
         extended = psgdsim.resume(old / name, overrides={"max_steps": steps}, announce=said.append).summary
         assert sum("computed from the start" in line for line in said) == num_notices
+        assert sum("resumes after step" in line for line in said) == 1 - num_notices
     assert (extended["time_s"], extended["params_sha256"]) == (new["time_s"], new["params_sha256"])
 
 
