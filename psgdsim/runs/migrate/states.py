@@ -77,7 +77,8 @@ def _with_model_state_of(arrays: dict[Any, Any], like: dict[Any, Any]) -> dict[A
     """
     initial = {name: array for name, array in like.items() if _is_model_state(name)}
     kept = {name: array for name, array in arrays.items() if name in initial or not _is_model_state(name)}
-    return initial | kept
+    completed = initial | kept
+    return completed if completed.keys() == like.keys() else arrays  # otherwise these are not a model's arrays
 
 
 def _is_model_state(name: object) -> bool:
