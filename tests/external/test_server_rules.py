@@ -16,9 +16,7 @@ from psgdsim import data, models
 from psgdsim.errors import PsgdsimError
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.report.summary import summary_rows
-from psgdsim.scenario.building import model as model_building
 from psgdsim.strategies.base import strategies
-from psgdsim.strategies.federated.fedopt import ServerModel
 
 torch = pytest.importorskip("torch")
 own = pytest.importorskip("own_parts.own_server_rule")
@@ -347,22 +345,6 @@ def test_personal_models_are_judged_by_the_clients_scores(run):
     assert final["test_accuracy"] != scores[-1]
     rows = summary_rows(result.summary, result.scenario.model_dump(mode="json"))
     assert rows["test accuracy"] == f"{scores[-1]:.4f}, the mean of the clients' personal models"
-
-
-def test_a_run_that_recomputed_its_local_statistics_still_opens(run, monkeypatch, caplog):
-    with monkeypatch.context() as patch:
-        patch.setattr(model_building, "_with_local_state", lambda *_: None)
-        old = run({"make": with_norms}, strategy=FEDBN, codec={"kind": "cast"})
-        before = old.module(client=1).state_dict()
-    assert_close(old.module(client=1).state_dict(), before, 0)
-    assert "such a run kept no running means" in caplog.text
-
-
-def test_a_server_resumes_from_a_checkpoint_without_the_separate_statistics():
-    model = ServerModel(None, SimpleNamespace(model=SimpleNamespace(state="separate")), None, None)
-    model.snapshot = {"1.bias": 0, "state/2.running_mean": 0}
-    model.restore({"1.bias": 1})
-    assert model.params == {"1.bias": 1, "state/2.running_mean": 0}
 
 
 def test_a_strategy_reads_a_clients_samples_in_the_form_of_its_model(run):

@@ -58,10 +58,11 @@ def test_a_real_run_keeps_its_model_and_compresses_by_todays_layout(layouts):
 
 @pytest.mark.real
 @pytest.mark.parametrize("release", ["0_3_0", "0_22_0"])
-def test_a_server_continues_with_the_running_means_that_it_shares_today(norms, release):
+def test_a_server_continues_with_the_running_means_that_it_shares_today(norms, release, caplog):
     folder = norms / f"local_norm_{release}"
     before = psgdsim.load_run(folder)
     np.testing.assert_array_equal(before.module().head.weight.detach(), before.params["head.weight"])
+    assert ("kept no running means" in caplog.text) == (release == "0_22_0")
     loss = before.summary["final"]["test_loss"]
     run = psgdsim.resume(folder, overrides="max_steps=4")
     assert run.summary["resumed"][0]["after_step"] == 2

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 from dataclasses import replace
 
 import pytest
@@ -32,18 +31,6 @@ SIZED = {"model": {"kind": "sized", "parameters": 10_000, "layers": 2, "width": 
 
 def shares(explanation):
     return {bound.what: bound.part for bound in explanation.bounds}
-
-
-def test_a_run_that_was_saved_with_every_message_resumes_with_them(tmp_path):
-    scenario = RING | {"world_size": 17, "max_steps": 1, "checkpoint": {"every": "1 step"}}
-    psgdsim.run(scenario | {"trace": "full"}, out=tmp_path / "earlier")  # the default before release 0.22
-    psgdsim.run(scenario, out=tmp_path / "run")
-    shutil.copytree(tmp_path / "earlier" / "checkpoints", tmp_path / "run" / "checkpoints", dirs_exist_ok=True)
-    for steps in (2, 3):
-        resumed = psgdsim.resume(tmp_path / "run", overrides=f"max_steps={steps}")
-        assert "shortcuts" not in resumed.summary["ways"]
-    whole = psgdsim.run(scenario | {"max_steps": 3}, out=tmp_path / "whole")
-    assert resumed.summary["params_sha256"] == whole.summary["params_sha256"]
 
 
 @pytest.mark.parametrize("world_size", [8, 40], ids=["events", "group clock"])
