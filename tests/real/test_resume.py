@@ -56,7 +56,7 @@ def pausing(dies: bool = False) -> Strategy:
         node.checkpoint = slowly
         await inner.worker(node, task)
 
-    return Strategy(worker, inner.check, inner.num_blocks)
+    return Strategy(worker, inner.check, steps=inner.steps)
 """
 
 
