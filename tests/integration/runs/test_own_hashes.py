@@ -136,7 +136,7 @@ def test_a_change_of_kind_keys_or_code_changes_the_hash():
 def test_each_public_name_and_each_built_in_part_has_a_hash_of_its_own():
     modules = [importlib.import_module(f"psgdsim.{name}") for name in PUBLIC_MODULES]
     members = [getattr(module, name) for module in modules for name in module.__all__]
-    members += [part.factory for family in FAMILY_BY_NAME.values() for part in family]
+    members += [part.factory for family in FAMILY_BY_NAME.values() for part in family if part.is_built_in]
     distinct = {id(member): member for member in members if callable(member)}
     assert len(set(map(content_digest, distinct.values()))) == len(distinct)
 

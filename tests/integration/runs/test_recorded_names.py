@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+import json
 
 import numpy as np
 import pytest
-from builders.finished_run import accept_edits
 from builders.scenarios import PATIENT, small_scenario
 
 import psgdsim
@@ -87,9 +86,11 @@ def test_the_column_of_an_early_release_is_not_taken_for_a_count(tmp_path):
     result = run(tmp_path, name="samples")
     table = result.folder / "steps.csv"
     table.write_text(table.read_text().replace(",samples", ",other").replace("recorded_samples", "samples"))
-    accept_edits(result.folder)
     summary = {key: value for key, value in result.summary.items() if key != "samples"}
-    early = replace(result, summary=summary | {"versions": {"psgdsim": "0.1.0"}})
+    (result.folder / "summary.json").write_text(json.dumps(summary | {"versions": {"psgdsim": "0.1.0"}}))
+    (result.folder / "psgdsim-files.json").unlink()
+    early = psgdsim.load_run(result.folder)
+    assert early.steps["recorded_samples"].size == early.steps["step"].size
     assert metric_over(early, "train_loss", "samples")[0] == pytest.approx(BATCH * STEPS)
 
 
