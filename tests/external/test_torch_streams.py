@@ -387,3 +387,14 @@ def test_faulty_streams_are_refused(own, make, message):
 def test_another_batch_size_of_a_generator_gets_a_warning(own):
     [warning] = from_torch(own.endless).load(0, demand=DataDemand(1, 32, evaluated_rows=8)).source.warnings
     assert warning.startswith("the first batch seems to have 4 samples, but time and throughput count 32")
+
+
+def test_a_loader_whose_collate_function_draws_can_be_read_again(run, own, torch):
+    def with_noise(samples):
+        inputs, targets = torch.utils.data.default_collate(samples)
+        return inputs + torch.rand_like(inputs), targets
+
+    def loader(rank):
+        return own.DataLoader(own.SHARDS[rank], own.BATCH, collate_fn=with_noise)
+
+    assert run(from_torch(loader), world_size=2).summary["steps"] == 6

@@ -2,7 +2,7 @@
 
 `pytorch_runs_of_0_3_0.tar.xz` has `muon` with `power_sgd` after two steps, when the last axis of each array counted as
 its outputs. `real_states_of_0_3_0_to_0_22_0.tar.xz` has two rounds of `fedavg` with one of two normalisations local:
-0.3 shared the running means of both, and 0.22 of none.
+0.3 shared the running means of both, and 0.22 with a codec kept none.
 """
 
 from __future__ import annotations
@@ -63,10 +63,10 @@ def test_a_server_continues_with_the_running_means_that_it_shares_today(norms, r
     before = psgdsim.load_run(folder)
     np.testing.assert_array_equal(before.module().head.weight.detach(), before.params["head.weight"])
     assert ("kept no running means" in caplog.text) == (release == "0_22_0")
-    loss = before.summary["final"]["test_loss"]
+    new = psgdsim.run(folder / "scenario.yaml", overrides="max_steps=4", out=norms / "new")
     run = psgdsim.resume(folder, overrides="max_steps=4")
     assert run.summary["resumed"][0]["after_step"] == 2
-    assert run.summary["final"]["test_loss"] < loss
+    np.testing.assert_allclose(run.params["head.weight"], new.params["head.weight"], atol=0.01)
     assert run.params["state/second.running_mean"].any()
     assert not run.params["state/norm.running_mean"].any()
     assert run.client_params(0)["state/norm.running_mean"].any()
