@@ -20,7 +20,11 @@ from psgdsim.runs.migrate.scenarios import rebuild_obstacle
 from psgdsim.runs.migrate.states import upgrade_params
 
 pytestmark = pytest.mark.extra
-pytest.importorskip("torch")
+
+
+@pytest.fixture(autouse=True)
+def _torch():
+    pytest.importorskip("torch")
 
 
 @pytest.fixture
