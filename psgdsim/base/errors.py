@@ -222,7 +222,7 @@ class CtrlC(Interrupted, KeyboardInterrupt):
 
 
 class Terminated(Interrupted, SystemExit):
-    """The process is asked to end, so even a loop that skips a run at Ctrl-C must not go on."""
+    """The process is asked to end, so even a loop that skips a run at Ctrl-C must stop."""
 
     def __init__(self, signum: int) -> None:
         super().__init__(signum)

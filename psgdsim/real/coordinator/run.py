@@ -105,7 +105,7 @@ def run_real(
     )
     with route_interrupts(coordinator.interrupt):
         outcome = run_in_a_loop(lambda: coordinator.run(commands or default_commands()))
-    if coordinator.signum and outcome.error is None:  # too late to stop this run, but the caller must not go on
+    if coordinator.signum and outcome.error is None:  # too late to stop this run, but the caller must still stop
         pass_on(coordinator.signum)
     return outcome
 
