@@ -200,7 +200,7 @@ class Interrupted(BaseException):
 
     def __new__(cls, signum: int) -> Any:
         """Return an instance of the subclass for the signal."""
-        return super().__new__(CtrlC if signum == SIGINT else Terminated, signum)
+        return super().__new__(CtrlC if signum == SIGINT else TerminatedBySignal, signum)
 
     def __init__(self, signum: int) -> None:
         super().__init__(signum)
@@ -221,7 +221,7 @@ class CtrlC(Interrupted, KeyboardInterrupt):
     """The user has pressed Ctrl-C."""
 
 
-class Terminated(Interrupted, SystemExit):
+class TerminatedBySignal(Interrupted, SystemExit):
     """The process is asked to end, so even a loop that skips a run at Ctrl-C must stop."""
 
     def __init__(self, signum: int) -> None:

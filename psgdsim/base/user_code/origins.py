@@ -40,7 +40,7 @@ class FactoryCall:
 
 
 @dataclasses.dataclass(frozen=True, eq=False, repr=False)
-class Origin:
+class CallOrigin:
     """The place of an object in the product of a call.
 
     Attributes:
@@ -54,7 +54,7 @@ class Origin:
     piece: Any
     parent: Any
 
-    def __deepcopy__(self, _memo: object) -> Origin:
+    def __deepcopy__(self, _memo: object) -> CallOrigin:
         """Spare a copy of a model the copies of the user's data."""
         return self
 
@@ -67,7 +67,7 @@ def is_own(value: object) -> bool:
     return top_level_name(str(kind.__module__)) == "psgdsim"
 
 
-def origin_of(value: object) -> Origin | None:
+def origin_of(value: object) -> CallOrigin | None:
     """Return the origin of an object, if a user's call of a factory has made it."""
     origin = vars(value).get(_ATTRIBUTE) if _may_have_origin(value) else None
     return origin if origin is not None and origin.piece is value else None
@@ -101,7 +101,7 @@ def _set_origins(product: object, call: FactoryCall) -> None:
     given = {id(piece) for _, piece, _ in _pieces(list(call.keys.values()))}
     for path, piece, parent in _pieces(product):
         if id(piece) not in given and _may_have_origin(piece) and origin_of(piece) is None:
-            vars(piece)[_ATTRIBUTE] = Origin(call, path, piece, parent)
+            vars(piece)[_ATTRIBUTE] = CallOrigin(call, path, piece, parent)
 
 
 def _pieces(value: Any, path: FieldPath = (), parent: Any = None) -> Iterator[tuple[FieldPath, Any, Any]]:

@@ -16,7 +16,7 @@ from functools import cache
 from types import MethodType
 from typing import Any, Final, NamedTuple, TypeVar
 
-from psgdsim.base.user_code.origins import Origin, is_own, origin_of
+from psgdsim.base.user_code.origins import CallOrigin, is_own, origin_of
 
 Definition = TypeVar("Definition")
 
@@ -87,7 +87,7 @@ def own_parts(value: Any) -> list[Any]:
         return _origin_parts(origin)  # a public piece may be a constant that all calls share
     if not is_own(value.__self__ if type(value) is MethodType else value):
         return []
-    if isinstance(value, Origin):
+    if isinstance(value, CallOrigin):
         return _origin_parts(value)
     if (kind := declared_kind(value) or _public_name(value)) and not declared_kind(type(value)):
         return [kind]
@@ -96,7 +96,7 @@ def own_parts(value: Any) -> list[Any]:
     return []
 
 
-def _origin_parts(origin: Origin) -> list[Any]:
+def _origin_parts(origin: CallOrigin) -> list[Any]:
     return [origin.call.factory, origin.call.keys, origin.call.first_keys, origin.path]
 
 

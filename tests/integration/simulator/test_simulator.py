@@ -471,7 +471,7 @@ print(type(outcome.error).__name__, getattr(outcome.error, "exit_code", 0))
 """
 
 
-@pytest.mark.parametrize(("before", "said"), [("SIG_DFL", "Terminated 129"), ("SIG_IGN", "NoneType 0")])
+@pytest.mark.parametrize(("before", "said"), [("SIG_DFL", "TerminatedBySignal 129"), ("SIG_IGN", "NoneType 0")])
 def test_a_hang_up_ends_a_run_unless_it_is_ignored(before, said):
     command = [sys.executable, "-c", HANG_UP, json.dumps(QUADRATIC), before]
     assert subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip() == said
