@@ -248,6 +248,27 @@ psgdsim.run("s.yaml", out="run", overrides=sized | {"strategy": {"kind": "all_re
 }
 
 
+LATE_SIGNAL_TO_A_SCRIPT = """
+from psgdsim.scripts.processes import ScriptProcesses
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+before(ScriptProcesses, "__exit__", lambda: signal.raise_signal(signal.SIGINT))
+script = "import torch; w = torch.ones(1, requires_grad=True); w.sum().backward(); torch.optim.SGD([w]).step()"
+with open("train.py", "w") as file:
+    file.write(script)
+scenario = {"world_size": 1, "script": {"path": "train.py"}, "compute": {"kind": "constant", "time": "1 s"}}
+psgdsim.run(scenario | {"topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"}}, out="run")
+"""
+
+
+@pytest.mark.extra
+def test_a_signal_while_a_script_ends_is_not_lost(execute: Execute, tmp_path: Path) -> None:
+    pytest.importorskip("torch")
+    assert "CtrlC: interrupted by Ctrl-C" in execute(LATE_SIGNAL_TO_A_SCRIPT).stderr
+    summary = psgdsim.load_run(tmp_path / "run").summary
+    assert (summary["status"], summary["steps"]) == ("stopped", 1)
+
+
 @pytest.mark.parametrize("case", LATE_SIGNALS)
 def test_a_signal_after_the_last_step_is_not_lost(execute: Execute, tmp_path: Path, case: str) -> None:
     ended = execute("signal.signal(signal.SIGINT, signal.default_int_handler)" + LATE_SIGNALS[case])

@@ -20,6 +20,7 @@ from typing import Any
 import numpy as np
 import pytest
 from builders.divided_steps import IN_JAX, IN_PYTORCH, on_chat
+from builders.finished_run import backdate
 from builders.script_records import alike, call, run_record, work
 from draws.combinations import Draw, draw, is_accepted, plain_scenario
 from draws.drawn_jobs import by_group_clock, by_messages
@@ -41,6 +42,7 @@ from psgdsim.report.explain import what_if
 from psgdsim.report.explain.records import simulate_timing
 from psgdsim.report.explain.tcp_limits import TCP_WINDOW
 from psgdsim.runs.results import personal
+from psgdsim.runs.results.provenance import is_outdated
 from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.retiming import is_timing_independent
 from psgdsim.runs.sweeps import baseline
@@ -228,6 +230,24 @@ def _check_resume(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
             np.testing.assert_allclose(got[name], expected[name], rtol=1e-6, err_msg=name)
 
 
+def _check_upgrade(case: Case) -> None:
+    """A killed run of an earlier release continues; repeating its call then computes it again, and keeps it."""
+
+    def copy_as_killed(stage: str) -> None:
+        if stage == "saving":
+            shutil.copytree(case.folder / "newer", case.folder / "older")
+
+    scenario = case.scenario | {"execution": "exact", "checkpoint": case.saving}
+    case.run("newer", stage=copy_as_killed, checkpoint=case.saving)
+    backdate(case.folder / "older")
+    resumed = psgdsim.resume(case.folder / "older")
+    _assert_same(resumed, case.plain)
+    again = psgdsim.run(scenario, out=resumed.folder)
+    _assert_same(again, case.plain)
+    assert psgdsim.load_run(case.folder / "older-outdated").summary == resumed.summary
+    assert (is_outdated(psgdsim.load_run(case.folder / "older-outdated")), is_outdated(again)) == (True, False)
+
+
 def _check_what_if(case: Case) -> None:
     other = case.run("other", codec_rate="10 MB/s")
     if other.error is None:
@@ -406,6 +426,7 @@ def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     _check_script(case)
     _check_other_names(case)
     _check_resume(case, monkeypatch)
+    _check_upgrade(case)
     _check_what_if(case)
     _check_retiming(case)
     _check_hook(case)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 import json
+import subprocess
 import sys
 from pathlib import Path
 
@@ -31,11 +32,12 @@ def _archive(tmp_path, monkeypatch):
         sys.modules.pop(module, None)
 
 
-def assert_continues(name, **objects):
-    """Resume a run as its release did, compare the results, and return the messages."""
-    oracle = json.loads(Path(f"oracles/{name}.json").read_bytes())
-    said = []
-    run = psgdsim.resume(name, overrides=oracle["overrides"], announce=said.append, **objects)
+def read_oracle(name):
+    return json.loads(Path(f"oracles/{name}.json").read_bytes())
+
+
+def assert_equals_oracle(run, name):
+    oracle = read_oracle(name)
     assert (run.summary["status"], run.summary["steps"]) == ("completed", oracle["steps"])
     assert run.summary["final"] == pytest.approx(oracle["final"], rel=1e-4)
     with np.load(f"oracles/{name}.npz") as expected:
@@ -44,6 +46,13 @@ def assert_continues(name, **objects):
             np.testing.assert_allclose(run.params[key], array, rtol=1e-4, atol=1e-5)
     if "time_s" in oracle:
         assert (run.summary["time_s"], run.summary["bytes"]) == (oracle["time_s"], oracle["bytes"])
+
+
+def assert_continues(name, **objects):
+    """Resume a run as its release did, and compare the results."""
+    said = []
+    run = psgdsim.resume(name, overrides=read_oracle(name)["overrides"], announce=said.append, **objects)
+    assert_equals_oracle(run, name)
     assert not [line for line in said if "from the start" in line or "has changed" in line]
     assert sum("cannot be compared with the run's" in line for line in said) == len(objects)
 
@@ -55,6 +64,20 @@ def test_a_simulation_continues_from_its_checkpoint(name):
 
 def test_a_run_of_objects_continues():
     assert_continues("objects", model=importlib.import_module("objects").model)
+
+
+def test_a_run_continues_once_its_script_has_registered_its_part():
+    code = """
+import psgdsim
+from psgdsim.optimizers import LearningRateSchedule, register_schedule
+
+register_schedule("my_root")(lambda: LearningRateSchedule(lambda step: step**-0.5))
+psgdsim.resume("local_part", overrides="max_steps=12")
+"""
+    with pytest.raises(ScenarioError, match="schedule 'my_root' was defined in a notebook cell or a script"):
+        psgdsim.resume("local_part", overrides="max_steps=12")
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=100)
+    assert_equals_oracle(psgdsim.load_run("local_part"), "local_part")
 
 
 @TORCH

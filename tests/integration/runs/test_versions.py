@@ -9,7 +9,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from builders.finished_run import accept_edits
+from builders.finished_run import EARLIER_VERSION as OLD
+from builders.finished_run import accept_edits, backdate
 from builders.scenarios import small_scenario
 from instruments.in_process_sweeps import InProcess, sweep_in_process
 
@@ -29,7 +30,6 @@ SCENARIO = small_scenario(
     model={"kind": "quadratic", "dim": 2}, data={"kind": "none"}, compute={"kind": "constant", "time": "250 ms"},
 )  # fmt: skip
 RIGHT, WRONG = 1.0, 3.0
-OLD = "0.27.0"
 MIX = f"the runs mix versions of psgdsim: {OLD} (1 run), {__version__} (1 run)"
 
 
@@ -37,15 +37,6 @@ MIX = f"the runs mix versions of psgdsim: {OLD} (1 run), {__version__} (1 run)"
 def _in_process(monkeypatch, tmp_path):
     sweep_in_process(monkeypatch)
     monkeypatch.chdir(tmp_path)
-
-
-def backdate(run: Path, **changes: float) -> None:
-    """Make a run look like one of an earlier release."""
-    summary, identity = (json.loads((run / name).read_text()) for name in ("summary.json", "fingerprint.json"))
-    summary["versions"]["psgdsim"] = identity["version"] = OLD
-    (run / "summary.json").write_text(json.dumps(summary | changes))
-    (run / "fingerprint.json").write_text(json.dumps(identity))
-    accept_edits(run)
 
 
 def forget_key(run: Path) -> None:

@@ -11,6 +11,8 @@ from psgdsim.base.io.csv_files import rows_to_csv
 from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.runs.results.summary import EVAL_COLUMNS
 
+EARLIER_VERSION = "0.27.0"
+
 SCENARIO = """\
 name: by_hand
 world_size: 2
@@ -38,6 +40,17 @@ def accept_edits(folder: Path) -> None:
     """List the files of a run as they are now, so that a test's edits do not count as damage."""
     names = {*file_list.read_list(folder), *(path.name for path in folder.iterdir() if path.is_file())}
     file_list.list_files(folder, names - {file_list.FILE})
+
+
+def backdate(run: Path, **changes: float) -> None:
+    """Make a run look like one of an earlier release, with some other entries in its summary."""
+    identity = json.loads((run / "fingerprint.json").read_bytes())
+    (run / "fingerprint.json").write_text(json.dumps(identity | {"version": EARLIER_VERSION}))
+    if (run / "summary.json").exists():  # a killed run has none
+        summary = json.loads((run / "summary.json").read_bytes())
+        summary["versions"]["psgdsim"] = EARLIER_VERSION
+        (run / "summary.json").write_text(json.dumps(summary | changes))
+        accept_edits(run)
 
 
 def write_run(folder: Path, **summary: Any) -> Path:

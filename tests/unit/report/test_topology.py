@@ -73,6 +73,12 @@ def test_every_place_and_cable_is_drawn(network):
     assert lines + len(axes.patches) == len(drawn_cables(network))
 
 
+def test_the_network_fills_most_of_its_picture(network):
+    axes = plot_topology(network)
+    axes.figure.draw_without_rendering()
+    assert max(axes.dataLim.width / axes.viewLim.width, axes.dataLim.height / axes.viewLim.height) > 0.6
+
+
 def test_cables_are_the_links_in_pairs_unless_the_directions_differ():
     part, num_hosts = NETWORKS["wan"]
     found = drawn_cables(part.build(num_hosts))
