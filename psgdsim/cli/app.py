@@ -82,6 +82,16 @@ def main(arguments: Sequence[str] | None = None) -> None:
         else:
             output.print_error(PsgdsimError(f"{error.filename}: {error.strerror}"))
         sys.exit(EXIT_CANNOT_WRITE)
+    except SystemExit as ending:
+        if ending.code == 128 + signal.SIGINT and os.name == "posix" and os.isatty(0):
+            _end_the_shells_loop()
+        raise
+
+
+def _end_the_shells_loop() -> None:
+    """Let Python clean up, and then die of SIGINT. The shell shows 130 either way, but goes on after an exit code."""
+    sys.excepthook = lambda *_: None
+    raise KeyboardInterrupt
 
 
 def _print_version(is_wanted: bool) -> None:  # noqa: FBT001 - typer calls it so

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -226,6 +227,20 @@ main(["run", "s.yaml", "--out", "run", "--json"])
     assert ended.returncode == 128 + getattr(signal, name)
     assert json.loads(ended.stdout)["status"] == "stopped"
     assert ended.stderr.splitlines()[-2:] == [f"interrupted by {said}", "partial results are in run"]
+
+
+def test_a_command_in_a_terminal_dies_of_ctrl_c_so_that_a_shell_ends_its_loop(tmp_path: Path) -> None:
+    code = """
+from psgdsim.sim.simulation import Simulation
+os.dup2(os.openpty()[1], 0)
+before(Simulation, "_process_events", lambda: signal.raise_signal(signal.SIGINT))
+main(["run", "s.yaml", "--out", "run"])
+"""
+    (tmp_path / "s.yaml").write_text(json.dumps(small_scenario()))
+    command = [sys.executable, "-c", HELPERS + code]  # a forked command turns a signal into an exit code
+    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    assert ended.returncode == -signal.SIGINT
+    assert ended.stderr.splitlines()[-2:] == ["interrupted by Ctrl-C", "partial results are in run"]
 
 
 LATE_SIGNALS = {

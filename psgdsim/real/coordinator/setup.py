@@ -69,11 +69,17 @@ def plain_layout(scenario: Scenario, hosts: HostsFile | None, port: int | None =
     )
 
 
-def run_in_a_loop(run: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """Run a coroutine function to completion; use a thread if an event loop is already running, as in a notebook."""
+def _is_loop_running() -> bool:
     try:
         asyncio.get_running_loop()
     except RuntimeError:
+        return False
+    return True
+
+
+def run_in_a_loop(run: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    """Run a coroutine function to completion; use a thread if an event loop is already running, as in a notebook."""
+    if not _is_loop_running():
         return event_loop.run(run())
     with ThreadPoolExecutor(1) as executor:
         return executor.submit(contextvars.copy_context().run, lambda: event_loop.run(run())).result()
