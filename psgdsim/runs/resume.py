@@ -456,7 +456,8 @@ def _check_changed_inputs(folder: Path, original: RunIdentity, now: RunIdentity)
         if not name.startswith(CODE_PREFIXES):
             how = "has changed since the run began" if Path(name).exists() else f"is not found from {Path.cwd()}"
             raise ScenarioError(f"{folder}: the input {name} {how}; a run continues only with the same data")
-        yield f"{original.describe_change(name)}; the results mix both versions"
+        condition = "" if original.is_comparable(name) else "if it has changed, "
+        yield f"{original.describe_change(name)}; {condition}the results mix both versions"
 
 
 def _resumed_identity(original: RunIdentity, now: RunIdentity) -> RunIdentity:

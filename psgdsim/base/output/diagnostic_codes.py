@@ -9,7 +9,7 @@ WARNING_CODES: Final = {
     "ambiguous-client": ("", "A number is both a rank and a client's name."),
     "batch-of-one": ("batch_size", "Batch normalisation gets one sample."),
     "batch-size-mismatch": ("batch_size", "A stream's batches have another size than the scenario says."),
-    "changed-input": ("", "A file, plugin or object has changed since the run began."),
+    "changed-input": ("", "A file, plugin or object has changed since the run began, or cannot be compared."),
     "changed-machines": ("", "A run continues on other machines or devices."),
     "changed-schedule": ("optimizer.schedule", "An extended run outlasts its schedule, or has a short round."),
     "chat-template": ("data", "The chat template drops or adds text."),

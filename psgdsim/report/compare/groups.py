@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
-from psgdsim.base.errors import PsgdsimError, format_value
+from psgdsim.base.errors import PsgdsimError, format_list, format_value
 from psgdsim.base.grouping import group_pairs
 from psgdsim.base.io.file_list import DamagedFile
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
@@ -182,6 +182,9 @@ def read_runs(folders: Iterable[Source]) -> LoadedRuns:
             result = load_run(folder)
             loaded.setdefault(folder.resolve(), (result, _why_unfinished(result)))
             named.add(result.folder)
+    if not loaded:
+        names = format_list([str(path) for path in paths], 3)
+        raise PsgdsimError(f"{names}: expected at least one run that has ended; got none")
     plan = plans.single_plan_listing(sources)
     settings = _distinguishing_settings([result for result, _ in loaded.values()], paths, plan, swept)
     all_runs = [

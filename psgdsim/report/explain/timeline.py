@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -11,7 +12,7 @@ import msgspec
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import write_atomically
-from psgdsim.base.io.file_list import DamagedFile, checked, rewriting
+from psgdsim.base.io.file_list import DamagedFile, checked, read_list, rewriting
 from psgdsim.core.delay_causes import FREEZE
 from psgdsim.core.trace import Outcome, TraceEvent
 from psgdsim.runs.chrome_trace import EVENT_KINDS
@@ -122,5 +123,6 @@ def mark_critical_path(folder: Path, spans: Iterable[tuple[int, int, str]]) -> N
     ]
     text = (folder / TRACE_FILE).read_bytes().partition(_MARKS_PREFIX)[0].removesuffix(_END)
     marks = b"".join(f", {json.dumps(row)}".encode() for row in rows)
-    with rewriting(folder / TRACE_FILE) as path:
+    # A list of only this file would call it damaged after a resume that keeps no list.
+    with rewriting(folder / TRACE_FILE) if read_list(folder) else nullcontext(folder / TRACE_FILE) as path:
         write_atomically(path, lambda file: file.write(text + _MARKS_PREFIX + marks + _END))

@@ -23,7 +23,7 @@ from psgdsim.real.launchers.launch import ensure_fork_server
 from psgdsim.report.compare.statistics import cost_to_target, model_throughput
 from psgdsim.runs.preflight import require_unused
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.results.claim import claim_folder
+from psgdsim.runs.results.claim import OUTDATED_FOLDER, claim_folder
 from psgdsim.runs.results.recovery import holds_run
 from psgdsim.runs.run import run
 from psgdsim.runs.sweeps import outdated
@@ -150,8 +150,8 @@ def claim_for_pairs(folder: Path, repeat: int, own_files: Sequence[str] = ()) ->
             if folder / name not in earlier:
                 require_unused(folder / name)
         if earlier:
-            outdated.move_aside(earlier, folder / outdated.FOLDER)
-            logger.info(f"{folder}: measuring again; the earlier runs are in {folder / outdated.FOLDER}")
+            outdated.move_aside(earlier, folder / OUTDATED_FOLDER)
+            logger.info(f"{folder}: measuring again; the earlier runs are in {folder / OUTDATED_FOLDER}")
         yield
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
+import shutil
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +29,15 @@ def unlisted_files(folder: Path) -> list[str]:
         return []
     kinds = [names for signs, names in _UNLISTED_FILES.items() if all(any(folder.glob(sign)) for sign in signs)]
     return [path.name for names in kinds for name in names for path in folder.glob(name)]
+
+
+def keep_copies(files: Iterable[Path], archive: Path) -> None:
+    """Copy unlisted files before they are replaced: without checksums, a user's edits do not show."""
+    for file in files:
+        numbered = (file.with_stem(f"{file.stem}-{number}") for number in itertools.count(2))
+        copies = (archive / each.name for each in itertools.chain([file], numbered))
+        archive.mkdir(exist_ok=True)
+        shutil.copy2(file, next(copy for copy in copies if not copy.exists()))
 
 
 def is_killed_without_status(folder: Path) -> bool:

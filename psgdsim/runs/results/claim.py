@@ -19,11 +19,14 @@ from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system import files
 from psgdsim.base.system.locks import try_lock
 from psgdsim.base.system.pid import describe_process
-from psgdsim.runs.migrate.folders import unlisted_files
+from psgdsim.runs.migrate.folders import keep_copies, unlisted_files
 from psgdsim.runs.results import liveness
 
 LOCK_FILE: Final = ".psgdsim-lock"
 """The file that names the process that has claimed a folder."""
+
+OUTDATED_FOLDER: Final = "outdated"
+"""The subfolder that keeps what a command has computed again; readers of a sweep look only one level deep."""
 
 RELEASE_TIMEOUT: Final = 1.0
 """How long to wait for a command that may be about to end [s]."""
@@ -69,6 +72,7 @@ def _refuse_foreign_files(folder: Path, own_files: Iterable[str]) -> None:
         advice = f"rename it, or choose another {cli_or_python('--out', 'out=')}"
         raise PsgdsimError(f"{folder / foreign[0]}: psgdsim has not written this file, and would replace it; {advice}")
     if unlisted:
+        keep_copies([folder / name for name in unlisted - others], folder / OUTDATED_FOLDER)
         file_list.list_files(folder, unlisted)
 
 

@@ -121,9 +121,13 @@ class RunIdentity:
             if part is not None and is_local(part) and has_changed(self.inputs, name, code_digest(part))
         ]
 
+    def is_comparable(self, name: str) -> bool:
+        """Whether this release hashes an input as the one that began the run did."""
+        return not (name.startswith((OBJECT_PREFIX, LOCAL_PART_PREFIX)) and has_other_object_hashes(self.version))
+
     def describe_change(self, name: str) -> str:
         """Return the line for an input that is code, and whose hash is not the stored one."""
-        if name.startswith((OBJECT_PREFIX, LOCAL_PART_PREFIX)) and has_other_object_hashes(self.version):
+        if not self.is_comparable(name):
             return f"{name} cannot be compared with the run's, because psgdsim {self.version} hashed it differently"
         return f"{name} has changed since the run began"
 

@@ -368,6 +368,8 @@ def load_run(folder: str | os.PathLike[str]) -> StoredRun:
     one_run = cli_or_python("its runs", "its runs, such as psgdsim.load_sweep(folder).runs[0]")
     sweep_hint = f"; it is a sweep: name one of {one_run}, or repeat the sweep to continue it"
     hint = sweep_hint if any((path / subfolder / "sweep.csv").exists() for subfolder in ("", "real")) else ""
+    if not hint and any(path.glob("*/summary.json")):
+        hint = f"; name the runs in it, such as {path / '*'}"
     if any((place / backup.SCENARIO).exists() for place in (path, path / backup.BACKUP_FOLDER)):
         hint = (
             f"; if a run was killed as it started, {cli_or_python('`psgdsim resume`', 'psgdsim.resume')} continues it"

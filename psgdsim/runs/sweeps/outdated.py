@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Final
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import explain_os_error, format_count
@@ -14,9 +13,6 @@ from psgdsim.runs.results.provenance import count_versions, is_outdated
 from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.sweeps.plan import SweepJob, reserve_name
 from psgdsim.runs.sweeps.table import read_records
-
-FOLDER: Final = "outdated"
-"""The subfolder of a sweep that keeps the runs that were recomputed; readers of a sweep look only one level deep."""
 
 
 def outdated_runs(folders: Iterable[Path]) -> list[StoredRun]:
@@ -47,7 +43,7 @@ def reuse_warning(runs: Sequence[StoredRun]) -> str:
 def recomputation_line(num: int, archive: Path, *, is_corrected: bool) -> str:
     """Return the line that says how many runs are computed again, and where the old ones are."""
     runs = format_count(num, "finished run")
-    reason = f", because results were corrected up to psgdsim {LAST_CORRECTION}" if is_corrected else ""
+    reason = f", which psgdsim {LAST_CORRECTION} may have corrected (see the changelog)" if is_corrected else ""
     return f"recomputing {runs}{reason}; the old {'one is' if num == 1 else 'ones are'} in {archive}"
 
 

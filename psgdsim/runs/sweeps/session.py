@@ -12,6 +12,7 @@ from psgdsim.base.output.log import logger, warn
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.runs.importing import SET_VARIABLE_ADVICE, require_unchanged_modules
 from psgdsim.runs.probe import has_user_code, stored_probe
+from psgdsim.runs.results.claim import OUTDATED_FOLDER
 from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.sweeps import outdated
 from psgdsim.runs.sweeps.damaged import set_damaged_aside
@@ -122,8 +123,8 @@ class SweepSession:
         return {run.folder for run in (*matched, *outdated.replaced_runs(folder, mode, missing))}
 
     def _move_replaced_aside(self, folder: Path) -> None:
-        outdated.move_aside(sorted(self._replaced), folder / outdated.FOLDER)
-        self._unreported_moves[folder / outdated.FOLDER] += len(self._replaced)
+        outdated.move_aside(sorted(self._replaced), folder / OUTDATED_FOLDER)
+        self._unreported_moves[folder / OUTDATED_FOLDER] += len(self._replaced)
         self._replaced = set()
 
     def report_moves(self) -> None:

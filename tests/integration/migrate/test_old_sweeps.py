@@ -12,6 +12,7 @@ import pytest
 from instruments.in_process_sweeps import sweep_in_process
 
 import psgdsim
+from psgdsim.errors import PsgdsimError
 from psgdsim.runs.results.provenance import is_outdated
 
 ARCHIVES = Path(__file__).parents[2] / "support" / "earlier_releases"
@@ -76,6 +77,38 @@ def test_an_old_sweep_is_computed_again_under_its_names(archive, source, grid):
     assert f"{len(before)} finished runs" in line
     assert line.endswith(str(Path("sweep/outdated")))
     assert len(psgdsim.sweep(source, grid, out="sweep").reused) == len(before)
+
+
+def test_the_outdated_runs_of_a_sweep_can_be_compared():
+    unpack(LAST)
+    before = str(psgdsim.compare("sweep"))
+    psgdsim.sweep("sources/sweep.yaml", out="sweep")
+    assert str(psgdsim.compare("sweep/outdated")) == before
+
+
+@pytest.mark.parametrize("recompute_old", [True, False])
+def test_edits_of_an_old_table_are_kept(recompute_old):
+    unpack(LAST)
+    table = Path("sweep/sweep.csv")
+    for copy in ("sweep.csv", "sweep-2.csv"):
+        edited = table.read_bytes() + b"my notes\n"
+        table.write_bytes(edited)
+        psgdsim.sweep("sources/sweep.yaml", out="sweep", recompute_old=recompute_old)
+        assert Path("sweep/outdated", copy).read_bytes() == edited != table.read_bytes()
+        Path("sweep/psgdsim-files.json").unlink()
+
+
+def test_a_sweep_that_is_stopped_before_its_first_new_run_says_that_it_has_none(monkeypatch):
+    def interrupt(*_, **__):
+        raise KeyboardInterrupt
+
+    unpack(LAST)
+    monkeypatch.setattr("psgdsim.runs.sweeps.run.run_all", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        psgdsim.sweep("sources/sweep.yaml", out="sweep")
+    with pytest.raises(PsgdsimError, match="sweep: expected at least one run that has ended; got none"):
+        psgdsim.compare("sweep")
+    assert len(psgdsim.load_sweep("sweep/outdated").runs) == 4
 
 
 def test_an_old_sweep_is_reused_on_request():

@@ -16,7 +16,8 @@ import pytest
 from builders import archives
 
 import psgdsim
-from psgdsim.base.io import checkpoint
+from psgdsim.base.io import checkpoint, file_list
+from psgdsim.cli import main
 from psgdsim.errors import ScenarioError
 
 REAL = pytest.mark.real
@@ -53,7 +54,7 @@ def assert_continues(name, **objects):
     said = []
     run = psgdsim.resume(name, overrides=read_oracle(name)["overrides"], announce=said.append, **objects)
     assert_equals_oracle(run, name)
-    assert not [line for line in said if "from the start" in line or "has changed" in line]
+    assert not [line for line in said if "from the start" in line or "has changed since" in line]
     assert sum("cannot be compared with the run's" in line for line in said) == len(objects)
 
 
@@ -137,6 +138,14 @@ def test_a_value_that_is_not_the_default_of_today_is_kept_and_named():
 def test_the_record_of_a_script_is_timed_again():
     seconds = psgdsim.load_run("script").summary["time_s"]
     assert psgdsim.what_if("script", {}).seconds == pytest.approx(seconds)
+
+
+def test_marks_on_a_timeline_give_an_old_run_no_list_of_files():
+    before = Path("simulation/trace.json").read_bytes()
+    with pytest.raises(SystemExit, match="0"):
+        main(["explain", "simulation"])
+    assert Path("simulation/trace.json").read_bytes() != before
+    assert not Path("simulation", file_list.FILE).exists()
 
 
 def test_a_checkpoint_file_opens():

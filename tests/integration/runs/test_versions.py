@@ -111,7 +111,7 @@ def test_only_the_old_runs_that_a_call_asks_for_move_whatever_their_keys():
     assert done.table["time_s"].tolist() == [RIGHT, RIGHT]
     assert list(map(files, [*sorted(Path("runs/outdated").iterdir()), runs[2]])) == before
     assert said.startswith(
-        f"recomputing 2 finished runs, because results were corrected up to psgdsim {LAST_CORRECTION}; "
+        f"recomputing 2 finished runs, which psgdsim {LAST_CORRECTION} may have corrected (see the changelog); "
         f"the old ones are in {Path('runs/outdated')}\n"
     )
 
