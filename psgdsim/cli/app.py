@@ -13,7 +13,7 @@ import typer
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.output.diagnostics import check_silenced_codes
 from psgdsim.base.output.wording import cli_wording
-from psgdsim.base.system import shell
+from psgdsim.base.system import platforms, shell
 from psgdsim.cli import (
     calibrate,
     certs,
@@ -83,7 +83,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             output.print_error(PsgdsimError(f"{error.filename}: {error.strerror}"))
         sys.exit(EXIT_CANNOT_WRITE)
     except SystemExit as ending:
-        if ending.code == 128 + signal.SIGINT and os.name == "posix" and os.isatty(0):
+        if ending.code == 128 + signal.SIGINT and os.isatty(0) and not platforms.IS_WINDOWS:
             _end_the_shells_loop()
         raise
 
