@@ -89,7 +89,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 def _end_the_shells_loop() -> None:
-    """Let Python clean up, and then die of SIGINT. The shell shows 130 either way, but goes on after an exit code."""
+    """Let Python clean up and then die of SIGINT, because a shell continues its loop after a normal exit with 130."""
     sys.excepthook = lambda *_: None
     raise KeyboardInterrupt
 

@@ -387,6 +387,9 @@ def _read_summary(path: Path) -> dict[str, Any]:
         summary = json.loads(path.read_bytes())
         if not isinstance(summary, dict) or "status" not in summary:
             raise ValueError("expected the summary of a run")
+        for key in ("time_s", "wall_s", "steps", "samples", "world_size"):  # the folder may have no checksums
+            if not isinstance(summary.get(key), int | float | None):
+                raise ValueError(f"{key}: expected a number; got {summary[key]!r}")
     return summary
 
 

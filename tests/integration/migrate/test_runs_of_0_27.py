@@ -18,7 +18,7 @@ from builders import archives
 import psgdsim
 from psgdsim.base.io import checkpoint, file_list
 from psgdsim.cli import main
-from psgdsim.errors import ScenarioError
+from psgdsim.errors import PsgdsimError, ScenarioError
 
 REAL = pytest.mark.real
 TORCH = pytest.mark.extra
@@ -146,6 +146,13 @@ def test_marks_on_a_timeline_give_an_old_run_no_list_of_files():
         main(["explain", "simulation"])
     assert Path("simulation/trace.json").read_bytes() != before
     assert not Path("simulation", file_list.FILE).exists()
+
+
+def test_a_number_that_was_edited_into_text_is_named():
+    file = Path("table/summary.json")
+    file.write_text(json.dumps(json.loads(file.read_bytes()) | {"time_s": "n/a"}), encoding="utf-8")
+    with pytest.raises(PsgdsimError, match=r"summary\.json: .* time_s: expected a number; got 'n/a'"):
+        psgdsim.compare("table")
 
 
 def test_a_checkpoint_file_opens():
