@@ -13,7 +13,7 @@ from psgdsim.base.output.log import logger
 from psgdsim.base.units import time_text
 from psgdsim.core.metrics.base import ERROR_KEY
 from psgdsim.core.trace import Outcome
-from psgdsim.runs.results.summary import last_evaluation, scored_rank
+from psgdsim.runs.results.summary import last_evaluation
 from psgdsim.runs.workload import Mode
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.experiment import Experiment
@@ -74,8 +74,8 @@ def validate_outcome(experiment: Experiment, mode: Mode, outcome: Outcome) -> No
         outcome.error = _replica_mismatch(experiment, mode, outcome) or _early_end_error(experiment, outcome)
         outcome.error = outcome.error or _metric_error(outcome) or _honest_attackers_error(experiment, outcome)
         outcome.error = outcome.error or _ignored_attackers_error(experiment, outcome)
-        _log_scored_rank(experiment, outcome)
-        _warn_of_stragglers(experiment, outcome)
+        outcome.error = outcome.error or _skipped_workers_error(experiment, outcome)
+        _log_unscored_server(experiment)
     elif _is_rank_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
         kind, reason = experiment.scenario.strategy.kind, experiment.strategy.recovery.needs_all
         outcome.error.add_note(f"strategy {kind!r} cannot continue without a rank: {reason}")
@@ -185,32 +185,23 @@ def _mismatch_advice(experiment: Experiment, outcome: Outcome, rank: int) -> str
     return f"if each worker has a model of its own, write {UNREPLICATED_HINT}"
 
 
-def _log_scored_rank(experiment: Experiment, outcome: Outcome) -> None:
-    """Name the rank whose model is scored, if a user's strategy has several that differ."""
-    strategy = experiment.strategy
-    ranks = experiment.counting_ranks
-    is_obvious = strategy.models.is_replicated or len(ranks) == 1 or not outcome.evals
-    if is_obvious or experiment.scenario.strategy.part.is_built_in:
-        return
-    rank = scored_rank(experiment, outcome)
-    line = f"the ranks have models of their own, and evaluations score that of rank {rank}"
-    if strategy.num_servers and rank < experiment.world_size:
-        line += f", a worker; to score the server's model, {SERVER_ONLY_HINT}"
-    logger.info(line)
+def _log_unscored_server(experiment: Experiment) -> None:
+    """Say that the model of a user's server is not the result, if the workers have models of their own."""
+    if experiment.task.measures.scores_mean and experiment.strategy.num_servers:
+        logger.info(f"evaluations score the mean of the workers' models; to score the server's, {SERVER_ONLY_HINT}")
 
 
-def _warn_of_stragglers(experiment: Experiment, outcome: Outcome) -> None:
-    """Warn if a run's reported times come from workers that the servers did not wait for."""
-    if experiment.leading_server(outcome.reports) is None and _have_servers_run_ahead(experiment, outcome):
-        single = "" if experiment.strategy.num_servers == 1 else " keep the whole model on the first server,"
-        server_end = max(row["time"] for row in outcome.rows if row["rank"] >= experiment.world_size)
-        add_warning(
-            outcome,
-            "scored-worker",
-            "a server ended steps without some workers, but this run scores a worker's model, so it waits for "
-            f"them: the last server finished at {server_end:.3g} s, and the last worker at {outcome.time:.3g} s; "
-            f"to time the server's model,{single} {SERVER_ONLY_HINT}",
-        )
+def _skipped_workers_error(experiment: Experiment, outcome: Outcome) -> StrategyError | None:
+    """Return an error if a run's times would come from workers that the servers did not wait for."""
+    if experiment.leading_server(outcome.reports) is not None or not _have_servers_run_ahead(experiment, outcome):
+        return None
+    single = "" if experiment.strategy.num_servers == 1 else " keep the whole model on the first server,"
+    server_end = max(row["time"] for row in outcome.rows if row["rank"] >= experiment.world_size)
+    return StrategyError(
+        "a server ended steps without some workers, but the strategy declares that the workers hold the result: the "
+        f"last server finished at {server_end:.3g} s, and the last worker at {outcome.time:.3g} s; "
+        f"to score and time the server's model,{single} {SERVER_ONLY_HINT}"
+    )
 
 
 def _have_servers_run_ahead(experiment: Experiment, outcome: Outcome) -> bool:

@@ -159,10 +159,18 @@ def build_metric_set(scenario: ScenarioFields, model: Model, *, has_test_samples
         of_workers += [name for name in of_loss if name.startswith("test_")]
         of_workers += [name for name, metric in metrics.items() if metric.score is not None]
     have_own_models = not strategy.models.is_replicated and 0 in strategy.counting_ranks(scenario.world_size)
+    scores_mean = have_own_models and model.facts.has_values and not is_personal
     have_own_models |= is_personal
     is_wanted = (scores_own_models and bool(of_workers)) or any(metric.needs_replicas for metric in metrics.values())
     needs_replicas, is_private = have_own_models and is_wanted, strategy.updates.privacy is not None
-    measures = MetricSet(metrics, of_workers, needs_replicas=needs_replicas, of_loss=of_loss, is_private=is_private)
+    measures = MetricSet(
+        metrics,
+        of_workers,
+        needs_replicas=needs_replicas,
+        scores_mean=scores_mean,
+        of_loss=of_loss,
+        is_private=is_private,
+    )
     if scenario.data.sites:
         measures = replace(measures, unmerged=_unmerged_columns(measures, model))
     return replace(

@@ -145,6 +145,8 @@ class _TimingNode(SimNode):
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         if self.rank == 0:
+            if self._run.barrier.completion.is_open(step - 1):
+                self._training.keep_models()
             self._training.advance(step)
             self._records.by_node = [node.recorded for node in self._training.nodes]
         self._records = self._records.following

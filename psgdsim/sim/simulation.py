@@ -127,7 +127,9 @@ class Simulation:
         if experiment.strategy.recovery.elasticity is not None:
             self.members = ElasticMembership(self.cluster, self.faults, self.nodes, self.programs.fail)
         self.steps = StepEndHandler(self, progress, self._journal, verdict)
-        self.barrier = StepBarrier(self.env, experiment, self.members, self.steps.evaluate, self.programs.fail)
+        self.barrier = StepBarrier(
+            self.env, experiment, self.members, self.nodes, self.steps.evaluate, self.programs.fail
+        )
         if isinstance(self.members, ElasticMembership):
             self.members.on_leave = self.barrier.record_crash
         self.saving = SimCheckpointer(self)

@@ -165,7 +165,7 @@ class Models:
 
     Args:
         is_replicated: whether all counting ranks with the whole model end with the same parameters, bit for bit; the
-            run fails on a mismatch.
+            run fails on a mismatch. If not, and workers count the steps, the result is the mean of their models.
         has_own_copies: whether each worker steps a copy of its own, even with a period of 1 and `is_replicated`; the
             check of the memory then counts a model per worker.
         is_sharded: whether each server has a part of the model, and only workers have the whole model.

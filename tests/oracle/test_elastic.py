@@ -66,7 +66,7 @@ def d_psgd(loop):
             ring = {members[(i + offset) % num] for offset in (-1, 0, 1)}
             mixed = np.mean([x[other] for other in ring], axis=0)
             loop.x[rank] = mixed + loop.move(rank, step, loop.gradient(rank, step, x[rank]))
-    return loop.x[0]
+    return np.mean([loop.x[rank] for rank in loop.members], axis=0)
 
 
 def sgp(loop):
@@ -76,7 +76,7 @@ def sgp(loop):
         x = {r: loop.x[r] + loop.move(r, step, loop.gradient(r, step, loop.x[r] / w[r])) for r in members}
         for before, rank in zip(np.roll(members, 1), members, strict=True):
             loop.x[rank], loop.w[rank] = (x[rank] + x[before]) / 2, (w[rank] + w[before]) / 2
-    return loop.x[0] / loop.w[0]
+    return np.mean([loop.x[rank] / loop.w[rank] for rank in loop.members], axis=0)
 
 
 def rounds(outer):

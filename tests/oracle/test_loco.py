@@ -102,7 +102,11 @@ def test_sparta_matches_a_reference_loop(row, period):
             models[:] = theta = theta - 0.7 * (delta + 0.9 * momentum)
     assert len(seen) > 90
     got = trained("sparta", {"density": 0.25, "period": period, "algorithm": "tree"})
-    row(agreement(f"sparta{' within diloco' if period else ''} against a plain loop", got, models[0], "EXO Gym"))
+    row(
+        agreement(
+            f"sparta{' within diloco' if period else ''} against a plain loop", got, models.mean(axis=0), "EXO Gym"
+        )
+    )
 
 
 def test_des_loc_matches_a_reference_loop(row):
@@ -126,7 +130,11 @@ def test_no_loco_matches_a_reference_loop(row):
             seen.add(tuple(pair))
         slow += momenta
     assert len(seen) > 2
-    row(agreement("no_loco against a plain loop", trained("no_loco", {"period": 2}), slow[0], "arXiv 2506.10911"))
+    row(
+        agreement(
+            "no_loco against a plain loop", trained("no_loco", {"period": 2}), slow.mean(axis=0), "arXiv 2506.10911"
+        )
+    )
 
 
 H = {"period": 3}

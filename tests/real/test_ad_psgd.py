@@ -8,6 +8,9 @@ from builders.fault_cases import BASE
 from builders.scenarios import PATIENT, star
 
 import psgdsim
+from psgdsim.base.arrays import trees
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
 
 pytestmark = pytest.mark.real
 
@@ -63,3 +66,15 @@ def test_ranks_choose_the_same_partners_in_both_modes(tmp_path):
         assert set(partners[0]) == {1, 3}
     # In the first and last steps, and of what came after a passive rank's last one, some may differ; the bytes may not.
     assert real.summary["bytes"]["sent"] == sim.summary["bytes"]["sent"]
+
+
+@pytest.mark.parametrize("end", [{}, {"target": {"metric": "train_loss", "value": 1.2}}], ids=["steps", "target"])
+def test_the_saved_model_is_the_scored_mean_and_a_replay_agrees(end, tiny, tmp_path):
+    tiny |= {"strategy": {"kind": "ad_psgd"}, "world_size": 2, "max_steps": 40, "evaluate": {"every": "5 steps"}} | end
+    run = psgdsim.run(tiny, mode="real", out=tmp_path / "run", overrides="real.record=order")
+    task = build(from_dict(tiny)).task
+    scores = task.evaluate(trees.replace_leaves(task.init.function(0, None).params, run.params))
+    assert scores["train_loss"] == run.summary["final"]["train_loss"]
+    assert run.evals["replica_distance"][-1] > 0
+    assert len(set(run.evals["step"])) == len(run.evals["step"])
+    assert psgdsim.replay(tmp_path / "run").is_complete

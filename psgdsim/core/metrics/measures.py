@@ -13,6 +13,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.user_code.repeatable import RepeatableFunction
 from psgdsim.base.user_code.sources import is_built_in
 from psgdsim.core.metrics.base import STANDARD_GOALS, WORKERS_KEY, EvaluationRow, Goal, Metric
+from psgdsim.core.metrics.mean_model import DISTANCE_COLUMN
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES, worker_statistics
 from psgdsim.core.privacy import EPSILON_COLUMN, PrivacyAccountant
 from psgdsim.data.base import Dataset
@@ -62,6 +63,7 @@ class MetricSet:
             personal models.
         test_shards: the ids of each worker's test samples, for the columns in `of_workers`.
         needs_replicas: whether workers have different models, and an evaluation needs every worker's model.
+        scores_mean: whether workers have different models, whose mean is the run's result.
         of_loss: the goal of each further value of a model's `UserLoss`, by column name.
         is_private: whether the strategy declares a privacy budget.
         scores_own_models: whether clients with local parameters also score their models before the server averages.
@@ -74,6 +76,7 @@ class MetricSet:
     of_workers: Sequence[str] = ()
     test_shards: Sequence[np.ndarray] = ()
     needs_replicas: bool = False
+    scores_mean: bool = False
     of_loss: Mapping[str, Goal] = field(default_factory=dict)
     is_private: bool = False
     scores_own_models: bool = False
@@ -82,16 +85,28 @@ class MetricSet:
     public_columns: Sequence[str] | None = None
 
     @property
+    def reads_workers(self) -> bool:
+        """Whether an evaluation begins by collecting the workers' models."""
+        return self.needs_replicas or self.scores_mean
+
+    @property
     def goals(self) -> dict[str, Goal]:
         """The goal of each additional column of an evaluation."""
         goals = {**self.of_loss, **{name: metric.goal for name, metric in self.metrics.items()}}
+        if self.scores_mean:
+            goals[DISTANCE_COLUMN] = "min"
         if self.is_private:
             goals[EPSILON_COLUMN] = "min"
         all_goals = {**STANDARD_GOALS, **goals}
         return goals | {name + suffix: all_goals[name] for name in self.of_workers for suffix in STATISTIC_SUFFIXES}
 
-    def after(self, step: int, rows: Sequence[EvaluationRow]) -> list[EvaluationRow]:
-        """Return the rows of an evaluation with the columns that depend only on the step, and without secrets."""
+    def after(self, step: int, rows: Sequence[EvaluationRow], distances: Sequence[float] = ()) -> list[EvaluationRow]:
+        """Return the rows of an evaluation with the columns that need no samples, and without secrets.
+
+        `distances` has each `MeanModel.distance`, and is empty if all workers have the same models.
+        """
+        if self.scores_mean:
+            rows = [row | {DISTANCE_COLUMN: distances[i] if distances else 0.0} for i, row in enumerate(rows)]
         if (public := self.public_columns) is not None:
             rows = [dict.fromkeys(STANDARD_GOALS) | {name: row.get(name) for name in public} for row in rows]
         return [

@@ -7,13 +7,14 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Literal
 
-from psgdsim.base.lazy import jax, np
+from psgdsim.base.lazy import np
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Count
 from psgdsim.core.metrics.base import Metric, ModelView, register_metric
+from psgdsim.core.metrics.mean_model import mean_model
 from psgdsim.core.metrics.positive import ClassName, positive_class
 from psgdsim.data.base import Dataset
-from psgdsim.models.base import Model, split_state
+from psgdsim.models.base import Model
 
 
 def _per_class_logits(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
@@ -175,19 +176,14 @@ def gradient_norm() -> Metric:
 def replica_distance() -> Metric:
     """Report the consensus distance: the root mean square of the distances of the workers' models from their mean.
 
-    The distance is 0 for strategies that report one shared model, such as `all_reduce`, `local_sgd` and strategies with
-    a server.
+    Gossip always reports it. The distance is 0 for strategies with one shared model, such as `all_reduce`, `local_sgd`
+    and strategies with a server.
 
     Source: Kong et al., "Consensus Control for Decentralized Deep Learning", ICML 2021, arXiv 2102.04828, section 3.
     """
 
     def distance(view: ModelView) -> float:
-        trained = [split_state(params)[0] if view.model.has_shared_state else params for params in view.replicas]
-        total = 0.0
-        for leaves in zip(*map(jax.tree.leaves, trained), strict=True):
-            mean = sum(np.asarray(leaf, float) for leaf in leaves) / len(leaves)
-            total += sum(float(np.square(np.asarray(leaf, float) - mean).sum()) for leaf in leaves)
-        return math.sqrt(total / len(trained)) if trained else math.nan
+        return mean_model(view.model, view.replicas).distance if view.replicas else math.nan
 
     return Metric(of_model=distance, goal="min", needs_replicas=True)
 

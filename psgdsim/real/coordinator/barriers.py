@@ -402,11 +402,19 @@ class TrainingController:
             step = self._arrivals[min(self._arrivals)].step
             await self._continue_or_stop(step, max(barrier.time for barrier in self._arrivals.values()))
         else:
+            await self._evaluate_final_mean()
             for rank, barrier in self._arrivals.items():
                 self._membership.send_all(
                     [self._membership.workers[rank]], messages.ResumeAfterBarrier(barrier.step, False, 0.0)
                 )
         self._arrivals = {}
+
+    async def _evaluate_final_mean(self) -> None:
+        """Evaluate the mean model of asynchronous workers that have all finished, unless a target has ended the run."""
+        barriers = self._arrivals.values()
+        if self._experiment.task.measures.scores_mean and not any(barrier.is_reached for barrier in barriers):
+            self.time = max(barrier.time for barrier in barriers)
+            await self._evaluate(self._arrivals[min(self._arrivals)].step)
 
     async def _continue_or_stop(self, step: int, now: float) -> None:
         """Tell all ranks whether to continue after the barrier's step."""
@@ -437,7 +445,7 @@ class TrainingController:
             if isinstance(event, MessageReceived) and isinstance(event.message, messages.EvalResult):
                 self.record_evaluation(event.message)
                 return self._schedule.score(event.message.rows, self.evaluations.since_best)
-            if self.views is None:
+            if self.views is None and self._strategy.is_lock_step:
                 raise event.to_error()
             await self._handle_event(event)
 

@@ -27,12 +27,21 @@ class ReportCollector:
         supervisor: reads the events of the run.
         training: receives evaluations that arrive late.
         model_holders: the ranks that hold the run's models, in order of preference.
+        scores_mean: whether the run's result is the mean of all workers' models.
 
     Attributes:
         relayed_nbytes: the amount the relay forwarded, by original sender [byte]; None without a relay.
     """
 
-    def __init__(self, supervisor: Supervisor, training: TrainingController, model_holders: Sequence[int]) -> None:
+    def __init__(
+        self,
+        supervisor: Supervisor,
+        training: TrainingController,
+        model_holders: Sequence[int],
+        *,
+        scores_mean: bool = False,
+    ) -> None:
+        self._scores_mean = scores_mean
         self._supervisor, self._membership = supervisor, supervisor.membership
         self._training, self._model_holders = training, model_holders
         self.relayed_nbytes: dict[int, int] | None = None
@@ -54,13 +63,15 @@ class ReportCollector:
                 self._ask_next_for_models(event)
 
     def _ask_next_for_models(self, left: MemberLeft) -> None:
-        """Ask the next member for the models after the previous holder is lost."""
+        """Ask the next member for the models after the previous holder is lost, or all members for a mean."""
         present = {member.rank: member for member in self._membership.present}
-        holder = next((present[rank] for rank in self._training.counting_ranks if rank in present), None)
-        if holder is None:
+        holders = [present[rank] for rank in self._training.counting_ranks if rank in present]
+        if not holders:
             raise left.to_error()
-        holder.has_models = True
-        self._membership.send_all([holder], messages.CollectResults(holder.rank))
+        for holder in holders if self._scores_mean else holders[:1]:
+            if not holder.has_models:
+                holder.has_models = True
+                self._membership.send_all([holder], messages.CollectResults(holder.rank))
 
     def _accept_message(self, event: MessageReceived) -> bool:
         """Accept a message that is part of a report; return whether the message was accepted."""
@@ -100,12 +111,14 @@ class ReportCollector:
         holders = sorted(
             self._model_holders, key=lambda rank: (rank not in self._training.counting_ranks, rank in fresh)
         )
-        holder = next((member for rank in holders for member in awaited if member.rank == rank), None)
+        heirs = [member for rank in holders for member in awaited if member.rank == rank]
+        if is_restart or not self._scores_mean:
+            heirs = heirs[:1]
         for member in membership.members:
-            member.has_models = member is holder or member.models is not None
-            membership.send_all(
-                [member], messages.AbortRun(str(error)[:MAX_CAUSE_LENGTH], member is holder, is_restart, is_deserted)
-            )
+            is_heir = member in heirs
+            member.has_models = is_heir or member.models is not None
+            abort = messages.AbortRun(str(error)[:MAX_CAUSE_LENGTH], is_heir, is_restart, is_deserted)
+            membership.send_all([member], abort)
         # A signal to a whole job may reach the workers first. They must still be able to send the model.
         ignores_signal = is_deserted
         end = loop.time() + (REPORT_TIMEOUT if self._has_trained else START_UP_REPORT_TIMEOUT)
@@ -146,7 +159,7 @@ class ReportCollector:
         first = self._membership.workers[self._training.lead_rank].name
         if owner is None:
             yield f"the parameters are missing: {first} could not send them, nor could any other that has them"
-        elif owner.name != first:
+        elif owner.name != first and not self._scores_mean:
             yield f"the parameters are those of {owner.name}, for {first} could not send its own"
 
 

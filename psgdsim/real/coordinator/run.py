@@ -17,6 +17,8 @@ from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.signals import pass_on, route_interrupts
+from psgdsim.base.types import Params
+from psgdsim.core.metrics.mean_model import Replicas, mean_models
 from psgdsim.core.trace import PAUSED_STAGE, Outcome, ProgressCallback, RunJournal
 from psgdsim.core.views.groups import RankGroups
 from psgdsim.core.views.rules import describe_ranks
@@ -211,7 +213,9 @@ class Coordinator:
         )
         self._live_status = LiveRunStatus(self._membership, self._training, self._rows)
         model_holders = [*experiment.counting_ranks, *experiment.strategy.replicas(experiment.world_size)]
-        self._collector = ReportCollector(self._group.supervisor, self._training, model_holders)
+        self._collector = ReportCollector(
+            self._group.supervisor, self._training, model_holders, scores_mean=experiment.task.measures.scores_mean
+        )
         self._loop: asyncio.AbstractEventLoop | None = None
         self._run_id = secrets.token_hex(16)
 
@@ -401,6 +405,14 @@ class Coordinator:
         evaluating = [member for member in training if member.rank == self._training.lead_rank]
         self._membership.send_all(evaluating, messages.EvaluationsStored(step))
 
+    def _final_models(self, sent: Replicas) -> list[Params]:
+        """Return the run's result; several workers send their models if no rank is left to compute their mean."""
+        task = self._experiment.task
+        if task.measures.scores_mean and len(sent) > 1:
+            of_workers = {rank: models for rank, models in sent.items() if rank < self._experiment.world_size}
+            return [mean.params for mean in mean_models(task.model, of_workers)]
+        return list(sent[min(sent)]) if sent else []
+
     def _build_outcome(self, error: PsgdsimError | Interrupted | None) -> Outcome:
         workers = [member for _, member in sorted(self._membership.workers.items())]
         copied = self._collector.relayed_nbytes
@@ -419,7 +431,7 @@ class Coordinator:
             time=max(self._training.time, self._experiment.end_time(reports)),
             reports=reports,
             evals=chain_rows([self._training.evaluations.rows]),
-            models=next((member.models for member in workers if member.models), []),
+            models=self._final_models({member.rank: member.models for member in workers if member.models}),
             error=error,
             warnings=self._membership.warnings,
             machines=[member.location for member in workers],

@@ -85,6 +85,7 @@ class DeferredEvaluations:
 
     Args:
         evaluate: evaluates the models of a step, a row each.
+        observe: called with the step of each snapshot, to fetch what the evaluation needs of other ranks.
         on_result: called with the step, the step's time [s] and the rows of each evaluation.
         is_urgent: whether an evaluation may end the run, has to be in a checkpoint, or needs other ranks' models.
         is_eager: whether other evaluations begin at once, in the background, because other ranks compute them.
@@ -93,6 +94,7 @@ class DeferredEvaluations:
     def __init__(
         self,
         evaluate: Callable[[int, Sequence[Params]], Awaitable[EvalRows]],
+        observe: Callable[[int], Awaitable[None]],
         on_result: Callable[[int, float, EvalRows], Awaitable[None]],
         *,
         is_urgent: bool,
@@ -101,12 +103,14 @@ class DeferredEvaluations:
         self._is_eager = is_eager
         self._background: asyncio.Task[None] | None = None
         self._evaluate = evaluate
+        self._observe = observe
         self._on_result = on_result
         self._is_urgent = is_urgent
         self._snapshots: list[PendingEvalSnapshot] = []
 
     async def submit(self, snapshot: PendingEvalSnapshot) -> EvalRows:
         """Defer or immediately evaluate a snapshot; return the evaluation rows, if known."""
+        await self._observe(snapshot.step)
         num = len(self._snapshots) + 1
         if (
             not self._is_urgent
@@ -155,6 +159,7 @@ class AsyncStop:
         deferred: receives the models to evaluate; None if another rank's models are evaluated.
         wait_at_barrier: waits for the other counting ranks at the end, given the step and whether the target is
             reached; None if there are no others.
+        ends_at_barrier: whether the last evaluation comes at that barrier, because it needs all ranks' final models.
 
     Attributes:
         must_end: whether another rank's models have reached the target.
@@ -167,7 +172,10 @@ class AsyncStop:
         schedule: Schedule,
         deferred: DeferredEvaluations | None,
         wait_at_barrier: Callable[[int, bool], Awaitable[bool]] | None,
+        *,
+        ends_at_barrier: bool = False,
     ) -> None:
+        self._ends_at_barrier = ends_at_barrier
         self._schedule = schedule
         self._deferred = deferred
         self._wait_at_barrier = wait_at_barrier
@@ -192,7 +200,8 @@ class AsyncStop:
         now = node.step_time
         score = None
         is_end = self.must_end or schedule.is_end(step, now, None)
-        if self._deferred is not None and (is_end or self._timer.is_due(step, now)):
+        is_due = not self._ends_at_barrier if is_end else self._timer.is_due(step, now)
+        if self._deferred is not None and is_due:
             start = node.now
             with node.busy():
                 rows = await self._deferred.submit(PendingEvalSnapshot(step, now, node.models))

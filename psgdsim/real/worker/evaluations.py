@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import Executor
-from typing import Final
+from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PeerLost, SiteError
 from psgdsim.base.types import Params, PersonalParams
 from psgdsim.core.metrics.base import BestEvaluation
+from psgdsim.core.metrics.mean_model import Replicas, mean_models
 from psgdsim.core.site_evaluation import SiteEvaluator
 from psgdsim.real.control.parcels import ParcelSender
 from psgdsim.real.net.connection import cancel_tasks
@@ -25,6 +26,14 @@ from psgdsim.scenario.experiment import Experiment
 _REQUEST_TAG: Final = "models?"
 _REPLY_TAG: Final = "models"
 _RETRY_SECONDS: Final = 0.05
+
+
+class _Observation(NamedTuple):
+    """The models to evaluate, the workers' models if a metric needs them, and the spread around mean models."""
+
+    models: Sequence[Params]
+    replicas: Replicas
+    distances: Sequence[float] = ()
 
 
 class RankEvaluations:
@@ -53,9 +62,11 @@ class RankEvaluations:
         self._side_node = side_node
         self._parcels = parcels
         self._executor = executor
-        self._needs_replicas = self._task.measures.needs_replicas
+        self._measures = self._task.measures
+        self._observations: dict[int, asyncio.Task[_Observation]] = {}  # by step
+        self._latest_observation: asyncio.Task[_Observation] | None = None
         self._serving_tasks: list[asyncio.Task[None]] = []
-        if self._needs_replicas or experiment.keeps_local:
+        if self._measures.reads_workers or experiment.keeps_local:
             self._serving_tasks.append(asyncio.create_task(self._serve_model_requests()))
         self._best: BestEvaluation | None = None
         self._site_scoring: SiteScoring | None = None
@@ -83,31 +94,57 @@ class RankEvaluations:
     async def evaluate_start(self) -> EvalRows:
         """Evaluate the initial models."""
         models = await asyncio.get_running_loop().run_in_executor(self._executor, self._experiment.initial_models)
-        return await self._evaluate(0, models, {})
+        return await self._evaluate(0, _Observation(models, {}))
+
+    async def begin_observation(self, step: int) -> None:
+        """Start to collect the workers' latest models for their mean, if that is the result; training goes on."""
+        if not self._measures.scores_mean:
+            return
+        if self._latest_observation is not None:  # or requests would pile up behind slow links
+            await self._latest_observation
+        self._latest_observation = self._observations[step] = asyncio.create_task(self._observe_mean())
 
     async def evaluate(self, step: int, models: Sequence[Params]) -> EvalRows:
-        """Evaluate this rank's models of a step, together with the workers' latest models if needed."""
-        if self._needs_replicas and self._node.personal_copies is not None:
-            personal = await self._node.personal_copies.collect()
-            return await self._evaluate(step, models, self._experiment.personal_models(models, personal))
-        others = [rank for rank in self._node.view.members if rank != self._node.rank]
-        if not (self._needs_replicas and others):
-            return await self._evaluate(step, models, {})
-        answers = await gather([self._request_models(rank) for rank in others])
-        by_rank = zip([self._node.rank, *others], [models, *answers], strict=True)
-        replicas = {rank: replica for rank, replica in by_rank if replica}
-        return await self._evaluate(step, models, replicas)
+        """Evaluate the result of a step: this rank's models, or the mean of the workers' models."""
+        if self._measures.scores_mean:
+            if step not in self._observations:
+                await self.begin_observation(step)
+            return await self._evaluate(step, await self._observations.pop(step))
+        replicas: Replicas = {}
+        if self._measures.needs_replicas and self._node.personal_copies is not None:
+            replicas = self._experiment.personal_models(models, await self._node.personal_copies.collect())
+        elif self._measures.needs_replicas:
+            replicas = await self._collect_replicas()
+        return await self._evaluate(step, _Observation(models, replicas))
 
-    async def _evaluate(
-        self, step: int, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]]
-    ) -> EvalRows:
+    async def final_models(self) -> Sequence[Params]:
+        """Return the result of a run that has completed, if this rank has evaluated it."""
+        if self._latest_observation is None:
+            return self._node.models
+        return (await self._latest_observation).models
+
+    async def _observe_mean(self) -> _Observation:
+        replicas = await self._collect_replicas()
+        means = await asyncio.to_thread(mean_models, self._task.model, replicas)
+        needed = replicas if self._measures.needs_replicas else {}
+        return _Observation([mean.params for mean in means], needed, [mean.distance for mean in means])
+
+    async def _collect_replicas(self) -> Replicas:
+        """Return the latest models of the workers that have any."""
+        own = {self._node.rank: list(self._node.models)}
+        others = [rank for rank in self._node.view.members if rank != self._node.rank]
+        answers = await gather([self._request_models(rank) for rank in others])
+        return {rank: models for rank, models in (own | dict(zip(others, answers, strict=True))).items() if models}
+
+    async def _evaluate(self, step: int, observation: _Observation) -> EvalRows:
+        models, replicas, distances = observation
         loop = asyncio.get_running_loop()
         criterion = self._task.schedule.keep_best
         if self._site_scoring is None:
             rows = await loop.run_in_executor(self._executor, self._task.evaluator.evaluate_all, models, replicas)
         else:  # a site that is returning listens only once it is a member
             rows = await self._site_scoring.evaluate(models, replicas, self._node.view.members)
-        rows = self._task.measures.after(step, rows)
+        rows = self._task.measures.after(step, rows, distances)
         if criterion is None:
             return rows
         best = BestEvaluation.from_rows(criterion, step, rows)
@@ -139,4 +176,4 @@ class RankEvaluations:
 
     async def close(self) -> None:
         """Stop answering requests for models."""
-        await cancel_tasks(*self._serving_tasks)
+        await cancel_tasks(*self._serving_tasks, *self._observations.values())

@@ -446,10 +446,11 @@ class RankSession:
             message = await self._inbox.get()
         collect = _as_expected(message, messages.CollectResults)
         self.ticket = None  # the run is over
-        await self._send_results(sends_models=collect.owner == node.rank)
+        assert self._evaluations is not None
+        await self._send_results(await self._evaluations.final_models() if collect.owner == node.rank else None)
         # A second request comes only if the owner of the models is lost before they have arrived.
         await self._expect_message(messages.CollectResults)
-        await reports.send_models(self._parcels, node)
+        await reports.send_models(self._parcels, node, node.models)
 
     async def _end_in_pause(self, node: RealNode, end: messages.EndInPause) -> None:
         """Treat a step that has long ended as the run's last."""
@@ -470,8 +471,9 @@ class RankSession:
             return ServerBarrier(schedule, barrier, self._deferred, self._channel.send)
         if rank == counting_ranks[0]:
             self._deferred = self._deferred_evaluations(experiment)
-        meet = self._wait_at_barrier if len(counting_ranks) > 1 else None
-        return AsyncStop(schedule, self._deferred, meet)
+        scores_mean = experiment.task.measures.scores_mean
+        meet = self._wait_at_barrier if len(counting_ranks) > 1 or scores_mean else None
+        return AsyncStop(schedule, self._deferred, meet, ends_at_barrier=scores_mean)
 
     def _evaluates_while_timed(self, experiment: Experiment) -> bool:
         """Whether this rank's clock would count the compilation of the first evaluation."""
@@ -489,7 +491,9 @@ class RankSession:
         schedule = experiment.task.schedule
         is_urgent = schedule.has_target or schedule.is_saved or experiment.task.measures.needs_replicas
         has_sites = bool(experiment.task.dataset.sites)  # they may be gone by the end of the run
-        return DeferredEvaluations(self._evaluate, self._send_evaluation, is_urgent=is_urgent, is_eager=has_sites)
+        return DeferredEvaluations(
+            self._evaluate, self._observe, self._send_evaluation, is_urgent=is_urgent, is_eager=has_sites
+        )
 
     def _node_type(self) -> Callable[..., RealNode]:
         return RealNode if self._group_pool is None else partial(EngineNode, self._group_pool)
@@ -591,6 +595,10 @@ class RankSession:
         self._clock.release(message.pause)
         return message.go_on
 
+    async def _observe(self, step: int) -> None:
+        assert self._evaluations is not None
+        await self._evaluations.begin_observation(step)
+
     async def _evaluate(self, step: int, models: Sequence[Params]) -> EvalRows:
         assert self._evaluations is not None
         return await self._evaluations.evaluate(step, models)
@@ -631,15 +639,14 @@ class RankSession:
     async def _report_partial(self, abort: messages.AbortRun) -> None:
         if self._checkpoints is not None:
             await self._checkpoints.send_last_steps(is_deserted=abort.is_deserted)
-        await self._send_results(sends_models=abort.is_heir, timeout=DEFERRED_TIMEOUT)
+        models = self._node.models if abort.is_heir and self._node is not None else None
+        await self._send_results(models, timeout=DEFERRED_TIMEOUT)
 
-    async def _send_results(self, *, sends_models: bool, timeout: float | None = None) -> None:
-        """Send this rank's results, including the deferred evaluations that finish within the timeout [s]."""
+    async def _send_results(self, models: Sequence[Params] | None, timeout: float | None = None) -> None:
+        """Send this rank's results, `models`, and the deferred evaluations that finish within the timeout [s]."""
         if self._node is not None and self._mesh is not None:
             evaluate = partial(self._evaluate_deferred, timeout)
-            await reports.send_results(
-                self._channel, self._mesh, self._node, evaluate, self._parcels if sends_models else None
-            )
+            await reports.send_results(self._channel, self._mesh, self._node, evaluate, self._parcels, models)
 
 
 def _started_clock() -> TrainingClock:

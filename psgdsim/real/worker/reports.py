@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import msgspec
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PeerLost, format_error
+from psgdsim.base.types import Params
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import ControlChannel
 from psgdsim.real.control.messages import MAX_CAUSE_LENGTH
@@ -59,7 +60,8 @@ async def send_results(
     mesh: PeerMesh,
     node: RealNode,
     evaluate: Callable[[], Awaitable[None]],
-    model_sender: ParcelSender | None,
+    parcels: ParcelSender,
+    models: Sequence[Params] | None,
 ) -> None:
     """Send a rank's results, the most expensive to compute first.
 
@@ -68,14 +70,15 @@ async def send_results(
         mesh: the rank's connections.
         node: the rank's node.
         evaluate: runs the deferred evaluations.
-        model_sender: sends the models, if this rank holds the run's final models.
+        parcels: sends the models.
+        models: the final models, if the coordinator has asked this rank for them.
     """
     with contextlib.suppress(TimeoutError):  # after a failure, a peer may have stopped reading
         async with asyncio.timeout(FLUSH_TIMEOUT):
             await mesh.flush()
     mesh.attach(TRAINING, None)  # late frames must not change data that a thread is reading
-    if model_sender is not None:
-        await send_models(model_sender, node)
+    if models is not None:
+        await send_models(parcels, node, models)
     await evaluate()
     send_rows(node.log, channel.post)
     control_nbytes = mesh.sent_nbytes("control") + channel.sent_nbytes
@@ -83,8 +86,8 @@ async def send_results(
         await channel.send(part)
 
 
-async def send_models(parcels: ParcelSender, node: RealNode) -> None:
-    """Send a rank's models as the run's final models; the node must no longer change."""
+async def send_models(parcels: ParcelSender, node: RealNode, models: Sequence[Params]) -> None:
+    """Send the run's final models; the node must no longer change."""
     if node.personal:  # first, because the models complete a report
         await parcels.send("personal", node.personal)
-    await parcels.send("models", list(node.models))
+    await parcels.send("models", list(models))

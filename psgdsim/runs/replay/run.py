@@ -18,6 +18,7 @@ from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_value
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.base.xla.jit import use_cache_on_disk
+from psgdsim.core.metrics.mean_model import mean_models
 from psgdsim.core.node import Message
 from psgdsim.real import record_format
 from psgdsim.runs.migrate.records import recording_release
@@ -47,7 +48,7 @@ class Replay:
         num_hashed: the number of kernel results that were compared with recorded hashes; all were equal.
         num_messages: the number of messages received; all matched the recorded checksums.
         metrics: an evaluation of each model.
-        models: the parameters of the first counting rank, as pytrees of numpy arrays.
+        models: the run's result, or before its end the first counting rank's parameters, as pytrees of numpy arrays.
         processes: each with `rank`, `incarnation`, `status`, `step`, `state` and `waits`.
         unread: the messages that were sent but not received, by destination rank.
     """
@@ -109,10 +110,13 @@ def _replay_record(run: StoredRun, experiment: Experiment, until: int | None) ->
             first = max(counting, key=lambda node: (node.step, node.has_ended))
             if until is None or first.step < until:
                 _check_end(first, _stuck_reason(stuck, nodes, store), run, until)
+            is_mean = is_complete and experiment.task.measures.scores_mean
+            models = _final_means(experiment, first, nodes) if is_mean else trees.to_host(list(first.models))
+            if is_complete and not _is_mean_between_steps(experiment, run):
+                _check_final_models(models, run)
         except Divergence as error:
             error.add_note(_divergence_causes(run, experiment))
             raise
-        models = trees.to_host(list(first.models))
         return Replay(
             step=first.step,
             time=time,
@@ -218,13 +222,31 @@ def _stuck_reason(stuck: Sequence[ReplayNode], nodes: Sequence[ReplayNode], stor
 
 
 def _check_end(first: ReplayNode, stuck_reason: str, run: StoredRun, until: int | None) -> None:
-    """Raise unless an exhausted replay has reached the expected step and the run's final parameters."""
+    """Raise unless an exhausted replay has reached the expected step."""
     is_completed = run.summary["status"] == "completed"
     if until is not None or (is_completed and (stuck_reason or not first.has_ended)):
         expected = f"expected step {until or run.summary['steps']}"
         raise PsgdsimError(f"{run.folder}: {expected}; the record ends after step {first.step}{stuck_reason}")
-    digest = trees.digest(trees.to_host(list(first.models)))
-    if is_completed and digest != run.summary["params_sha256"]:
+
+
+def _final_means(experiment: Experiment, first: ReplayNode, nodes: Sequence[ReplayNode]) -> list[Any]:
+    """Return the mean models of the workers that took part until the end."""
+    latest = {node.rank: node for node in nodes if node.rank < experiment.world_size}
+    if experiment.strategy.is_lock_step:
+        latest = {rank: node for rank, node in latest.items() if node.step == first.step}
+    replicas = {rank: node.models for rank, node in latest.items() if node.models}
+    return [mean.params for mean in mean_models(experiment.task.model, replicas)]
+
+
+def _is_mean_between_steps(experiment: Experiment, run: StoredRun) -> bool:
+    """Return whether the result is a mean that was taken while workers were training, at no recorded moment."""
+    has_stopped_early = run.summary["ended_by"] in ("target", "target_accuracy", "patience")
+    return has_stopped_early and experiment.task.measures.scores_mean and not experiment.strategy.is_lock_step
+
+
+def _check_final_models(models: list[Any], run: StoredRun) -> None:
+    digest = trees.digest(models)
+    if digest != run.summary["params_sha256"]:
         raise Divergence(f"the replay ends with params_sha256 {digest}; the run with {run.summary['params_sha256']}")
 
 

@@ -124,7 +124,7 @@ def summarize(
         **traffic_entries(experiment, mode, outcome),
         "links": _busiest_links(outcome),
         "final": final_metrics(outcome.evals),
-        **({"scored_rank": scored_rank(experiment, outcome)} if outcome.evals else {}),
+        **_scored_rank_entry(experiment, outcome),
         "params_sha256": trees.digest(outcome.models) if outcome.models else None,
         "seconds": experiment.mean_seconds(outcome, range(experiment.num_ranks)),
         **_server_entries(experiment, outcome),
@@ -166,10 +166,12 @@ def _site_entries(experiment: Experiment, finals: Sequence[dict[str, Any]]) -> d
     return {"sites": sites}
 
 
-def scored_rank(experiment: Experiment, outcome: Outcome) -> int:
-    """Return the rank whose models a run's last evaluation has scored."""
+def _scored_rank_entry(experiment: Experiment, outcome: Outcome) -> dict[str, int]:
+    """Return the rank whose models a run's last evaluation has scored; a mean model belongs to no rank."""
+    if not outcome.evals or experiment.task.measures.scores_mean:
+        return {}
     members = () if outcome.membership is None else outcome.membership.members
-    return min(members, default=experiment.timed_ranks(outcome.reports)[0])
+    return {"scored_rank": min(members, default=experiment.timed_ranks(outcome.reports)[0])}
 
 
 def _server_entries(experiment: Experiment, outcome: Outcome) -> dict[str, Any]:

@@ -35,7 +35,6 @@ from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings import own_code, recovery
-from psgdsim.scenario.warnings.early_model import early_model_warning
 from psgdsim.scenario.warnings.federated import epochs_as_rounds_warning
 from psgdsim.scenario.warnings.idle_keys import changed_key_warnings, changed_keys, idle_key_warnings
 from psgdsim.scenario.warnings.learning import has_batches_of_one, no_learning_warning
@@ -623,7 +622,6 @@ def _lost_state_template(experiment: Experiment, outcome: Outcome) -> str | None
 CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     divergence_warning: "diverged",
     no_learning_warning: "not-learning",
-    early_model_warning: "early-model",
     _idle_attackers: "late-events",
     missing_sites_warning: "missing-sites",
     _idle_server_rule: "no-effect",

@@ -122,9 +122,14 @@ class GroupStepHandler:
             times = np.full_like(times, times.max())
         is_last = self._is_last(step, times)
         if self._training is not None and (is_evaluation or is_last):
-            time = times[0] if self._members.history is None else times.min()  # the first member to get here leads
-            is_last |= schedule.is_reached(self._training.evaluate(step, float(time)))
+            is_last |= schedule.is_reached(self._training.evaluate(step, self._model_time(times)))
         return times, is_last
+
+    def _model_time(self, times: Floats) -> float:
+        """Return when the evaluated model of a step exists [s]."""
+        if self._cluster.experiment.task.measures.scores_mean:
+            return float(times.max())
+        return float(times[0] if self._members.history is None else times.min())  # the first member to get here leads
 
     def _save_values(self, step: int, *, is_last: bool) -> None:
         if self._training is not None:

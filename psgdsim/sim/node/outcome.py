@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol
 
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.types import Array, Params
+from psgdsim.core.metrics.mean_model import mean_models
 from psgdsim.core.trace import Outcome, RankReport
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import fast_paths
+from psgdsim.sim.node.steps import StepEndHandler
 from psgdsim.sim.ranks.services import SimContext
 from psgdsim.sim.recovery.restarts import RestartManager
 from psgdsim.sim.recovery.resuming import ResumeManager
@@ -30,10 +33,13 @@ class _OutcomeContext(SimContext, Protocol):
     evaluations: SimEvaluations
     restarts: RestartManager
     resuming: ResumeManager
+    steps: StepEndHandler
 
 
 def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
     """Return a run's outcome; without `can_compute`, only values that are already computed are included."""
+    if can_compute and run.failure.error is None:  # a member that was cut off may never have ended the last step
+        run.barrier.completion.complete_until(math.inf)
     reports = _rank_reports(run, can_compute=can_compute)
     outcome = Outcome(
         time=run.experiment.end_time(reports),
@@ -53,6 +59,9 @@ def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
     # The first counting rank has waited for its models, so they outlive the errors of ranks that ran ahead.
     if can_compute or (isinstance(run.values, AsyncTorchBackend) and are_ready(models)):
         outcome.models = to_numpy(list(models))
+    if can_compute and run.has_values and run.experiment.task.measures.scores_mean:
+        means = mean_models(run.experiment.task.model, to_numpy(run.steps.final_replicas()))
+        outcome.models = [mean.params for mean in means] or outcome.models
     if can_compute:
         outcome.personal = to_numpy(run.personal.committed)
         outcome.drift = replica_drift(

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter
 from typing import Any, Protocol
 
 from psgdsim.base.types import Params
+from psgdsim.core.metrics.mean_model import Replicas
 from psgdsim.core.stop_rules import TargetScore
 from psgdsim.core.trace import ProgressCallback, RankLog, RunJournal
 from psgdsim.sim.node.live_results import SimLiveResults
@@ -43,7 +44,9 @@ class StepEndHandler:
         self._progress = progress
         self._journal = journal
         self._verdict = verdict
-        self._needs_replicas = run.has_values and run.experiment.task.measures.needs_replicas
+        self._measures = run.experiment.task.measures
+        self._submitted: dict[int, dict[int, Sequence[Params]]] = {}  # by step and rank, until the evaluation
+        self._final_replicas: Replicas = {}
         self._live_results = SimLiveResults(self._logs, run.resuming.archive, run.evaluations, self._progress_state)
 
     async def end(self, node: RankProcess) -> bool:
@@ -80,28 +83,26 @@ class StepEndHandler:
         return num
 
     async def _should_continue(self, node: RankProcess) -> bool:
-        """Ask the barrier whether to continue; submit the node's models if the evaluation needs all replicas."""
+        """Ask the barrier whether to continue; keep the node's models if slower workers delay the evaluation."""
         run = self._run
-        if not (self._needs_replicas and run.experiment.strategy.is_lock_step):
-            return await run.barrier.decide(node)
-        is_evaluation = run.barrier.is_evaluation(node.now, node.step)
-        if is_evaluation:
-            run.evaluations.add_replicas(node.step, self._worker_models(node))
-        continues = await run.barrier.decide(node)
-        if not (continues or is_evaluation):  # the last step is always evaluated
-            run.evaluations.add_replicas(node.step, self._worker_models(node))
-        return continues
+        awaits_workers = run.has_values and self._measures.scores_mean and run.experiment.strategy.is_lock_step
+        if awaits_workers and run.barrier.is_evaluation(node.now, node.step):
+            self._submitted.setdefault(node.step, {}).update(_latest_models([node]))
+        return await run.barrier.decide(node)
 
     # --- evaluations ------------------------------------------------------------------------------------------
 
     def evaluate(self, step: int, time: float) -> TargetScore:
-        """Evaluate the first counting rank's models; return `Schedule.score` if the score may end the run."""
+        """Evaluate the result of a step; return `Schedule.score` if the score may end the run."""
         run = self._run
         if not run.has_values:
             return None if self._verdict is None else self._verdict(step, time)
-        num_awaited = self._collect_replicas(step, time) if self._needs_replicas else 0
+        replicas = self._take_replicas(step)
         absent = [rank for rank in range(len(run.experiment.task.dataset.sites)) if not run.nodes[rank].is_up]
-        return run.evaluations.add(time, step, run.members.leader.models, num_awaited, absent)
+        score = run.evaluations.add(time, step, run.members.leader.models, replicas, absent)
+        if run.experiment.task.schedule.is_reached(score):
+            self.end_with(replicas)  # asynchronous workers still finish their steps, which must not count
+        return score
 
     def end_in_pause(self) -> None:
         """Evaluate the last step of an elastic run that ends while its members wait."""
@@ -111,34 +112,34 @@ class StepEndHandler:
         for node in members:
             node.models = node.models or last.models  # a new member has a copy of the state, but has ended no step
         if run.has_values and last.models:
-            replicas = {node.rank: node.models for node in members if self._needs_replicas}
+            replicas = {node.rank: node.models for node in members if self._measures.reads_workers}
+            self.end_with(replicas)
             run.evaluations.evaluate_final(run.env.now, last.step, run.members.leader.models, replicas)
 
-    def _collect_replicas(self, step: int, time: float) -> int:
-        """Give an evaluation the workers' models; return how many workers the evaluation must wait for instead."""
-        run = self._run
-        strategy = run.experiment.strategy
-        if run.experiment.is_personal:
-            personal = run.experiment.personal_models(run.members.leader.models, run.personal.committed)
-            run.evaluations.add_replicas(step, personal)
-            return 0
-        if not strategy.is_lock_step:
-            # The workers have no common step, so each counts with its latest models.
-            latest: dict[int, Sequence[Params]] = {}
-            for node in run.nodes:
-                latest |= self._worker_models(node)
-            run.evaluations.add_replicas(step, latest)
-            return 0
-        if run.barrier.awaits_evaluation(time, step):  # all workers submit their models before the barrier
-            return 0
-        return sum(run.nodes[rank].is_up for rank in run.members.workers)
+    def end_with(self, replicas: Replicas) -> None:
+        """Name the workers' models whose mean is the run's result, instead of their latest models."""
+        self._final_replicas = replicas
 
-    def _worker_models(self, node: RankProcess) -> dict[int, Sequence[Params]]:
-        """Return a node's latest models by rank; nothing unless it is a worker that is up."""
-        is_worker = node.rank < node.world_size
-        if not (is_worker and node.is_up and node.models):
+    def final_replicas(self) -> Replicas:
+        """Return the workers' models whose mean is the run's result."""
+        return self._final_replicas or self._member_models()
+
+    def _take_replicas(self, step: int) -> Replicas:
+        """Return the workers' models for the evaluation of a step, if it needs them."""
+        run = self._run
+        if not self._measures.reads_workers:
             return {}
-        return {node.rank: node.models}
+        if run.experiment.is_personal:
+            return run.experiment.personal_models(run.members.leader.models, run.personal.committed)
+        # Asynchronous workers have no common step, and the last step is known only when it ends.
+        return self._submitted.pop(step, None) or self._member_models()
+
+    def _member_models(self) -> Replicas:
+        return _latest_models(self._run.nodes[rank] for rank in self._run.members.workers)
+
+    def rewind(self) -> None:
+        """Forget the models that await an evaluation, because the run goes back to a checkpoint."""
+        self._submitted, self._final_replicas = {}, {}
 
     # --- progress ---------------------------------------------------------------------------------------------
 
@@ -160,3 +161,10 @@ class StepEndHandler:
     def _sent_nbytes(self) -> int:
         """Return the total that all ranks have sent so far [byte]."""
         return sum(node.log.sent_nbytes for node in self._run.nodes)
+
+
+def _latest_models(nodes: Iterable[RankProcess]) -> dict[int, Sequence[Params]]:
+    """Return the models of the workers among `nodes` that are up and have ended a step, by rank."""
+    return {
+        node.rank: list(node.models) for node in nodes if node.rank < node.world_size and node.is_up and node.models
+    }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import simpy
 
@@ -14,12 +14,16 @@ from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.membership import SimMembership
 from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.ranks.standstill import StandstillDetector
+from psgdsim.sim.ranks.step_completion import StepCompletion
 
 
 class StepBarrier:
     """The barrier that coordinates the counting ranks, which call `Node.checkpoint`, after each step.
 
     `evaluate(step, time)` returns the score of the models, and `fail(rank, error)` ends the run.
+
+    Attributes:
+        completion: the steps whose mean model awaits slower workers.
     """
 
     def __init__(
@@ -27,16 +31,19 @@ class StepBarrier:
         env: simpy.Environment,
         experiment: Experiment,
         members: SimMembership,
+        nodes: Sequence[RankProcess],
         evaluate: Callable[[int, float], TargetScore],
         fail: Callable[[int, Exception], None],
     ) -> None:
         self._env = env
         self._experiment = experiment
         self._members = members
+        self._nodes = nodes
         self._score = evaluate
         self._fail = fail
         self._schedule = experiment.task.schedule
         self._is_lock_step = experiment.strategy.is_lock_step
+        self._scores_mean = experiment.task.measures.scores_mean
         self._evaluated_step = 0
         self._reset()
 
@@ -50,6 +57,7 @@ class StepBarrier:
         self._has_reached_target = False
         self.last_step = LastStepDecision(self._schedule)
         self._verdict = ServerVerdict()
+        self.completion = StepCompletion(self._evaluate)
 
     def rewind(self, step: int) -> None:
         """Forget all ranks and decisions, because the run goes back to the end of a step."""
@@ -83,6 +91,7 @@ class StepBarrier:
 
     def record_crash(self, node: RankProcess) -> None:
         """Record a crash; fail the run if the other ranks wait for a rank that will not restart."""
+        self.completion.record_loss(node.rank)
         if self._experiment.strategy.recovery.awaits_lost and self._continues and not node.is_returning:
             self._fail(node.rank, node.loss(", and does not come back; the others wait for it, as the strategy says"))
         if node.rank in self._experiment.counting_ranks:
@@ -109,9 +118,10 @@ class StepBarrier:
     async def decide(self, node: RankProcess) -> bool:
         """Return whether a node continues after a step; ranks wait only if an evaluation must be judged first.
 
-        Otherwise, in lock step, the first rank to end a step decides for all. Models are evaluated as soon as the first
-        rank has the models, in zero virtual time, so that measuring does not affect the run. A leading server decides
-        alone, and waits for no worker.
+        Otherwise, in lock step, the first rank to end a step decides for all. Models are evaluated as soon as they
+        exist, in zero virtual time, so that measuring does not affect the run: a shared model when the first rank has
+        it, and a mean model when the last worker has ended the step. A leading server decides alone, and waits for no
+        worker.
         """
         step = node.step
         standstill = self._standstill.check_step(node.rank, step, node.now)
@@ -129,9 +139,22 @@ class StepBarrier:
         is_last = self.is_last(node.now, step)
         if is_last:
             self._continues = False
-        if node is self._members.leader and (is_evaluation or is_last):
-            self._evaluate(step, node.now)
+        if is_evaluation or is_last:
+            self._evaluate_once_complete(node)
         return not is_last
+
+    def _evaluate_once_complete(self, node: RankProcess) -> None:
+        """Evaluate the step that a rank has ended, if that rank completes the step's model."""
+        if not self._scores_mean:
+            if node is self._members.leader:
+                self._evaluate(node.step, node.now)
+        elif node.step > self._evaluated_step:
+            if not self.completion.is_open(node.step):
+                self.completion.watch(node.step, self._workers_up(), node.now)
+            self.completion.record_end(node.rank, node.step, node.now)
+
+    def _workers_up(self) -> list[int]:
+        return [rank for rank in self._members.workers if self._nodes[rank].is_up]
 
     def _decide_as_leader(self, server: RankProcess) -> bool:
         """Decide whether a leading server's step ends the run, and release the workers waiting for the decision."""
@@ -146,14 +169,14 @@ class StepBarrier:
         """Decide by an asynchronous rank's local step and time; the end is a barrier for all counting ranks."""
         step = node.step
         is_first = node is self._members.leader  # the others count their own steps, which are not evaluated
-        is_evaluation = is_first and self.is_evaluation(self._env.now, step)
-        if is_evaluation:
+        is_end = self._schedule.is_end(step, node.now, None)
+        is_due = is_first and (self.is_evaluation(self._env.now, step) or is_end)
+        awaits_others = is_end and self._scores_mean  # the final mean includes their remaining steps
+        if is_due and not awaits_others:
             score = self._evaluate(step, self._env.now)
             self._has_reached_target |= self._schedule.is_reached(score)
-        if not (self._has_reached_target or self._schedule.is_end(step, node.now, None)):
+        if not (self._has_reached_target or is_end):
             return True
-        if is_first and not is_evaluation:
-            self._evaluate(step, self._env.now)
         return await self._wait_for_all(node)
 
     def _evaluate(self, step: int, time: float) -> TargetScore:
@@ -195,6 +218,8 @@ class StepBarrier:
             self._continues = self._evaluate_and_decide(max(node.step for node in self._arrived))
         else:
             self._continues = False  # asynchronous ranks meet only at the end
+            if self._scores_mean and not self._has_reached_target:
+                self._evaluate(self._members.leader.step, self._env.now)
         self._release(continues=self._continues)
 
     def _release(self, *, continues: bool) -> None:
@@ -205,6 +230,7 @@ class StepBarrier:
 
     def _evaluate_and_decide(self, step: int) -> bool:
         """Evaluate the models if that is due, and return whether the run continues."""
+        self.completion.complete_until(step)
         now = self._env.now
         is_evaluation = self.is_evaluation(now, step)
         score = self._evaluate(step, now) if is_evaluation else None

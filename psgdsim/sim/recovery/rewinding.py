@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Protocol
 
+from psgdsim.core.metrics.mean_model import Replicas
 from psgdsim.core.trace import RewindPoint
 from psgdsim.sim.ranks.inbox import OrderedInbox
 from psgdsim.sim.ranks.services import SimContext
@@ -21,6 +22,12 @@ class _ResettableCollectives(Protocol):
     def forget(self) -> None: ...
 
 
+class _RewindableSteps(Protocol):
+    def rewind(self) -> None: ...
+
+    def end_with(self, replicas: Replicas) -> None: ...
+
+
 class RewindContext(SimContext, Protocol):
     """The parts of a simulation that hold per-step state, which a restart must roll back."""
 
@@ -30,6 +37,10 @@ class RewindContext(SimContext, Protocol):
     @property
     def programs(self) -> _StoppablePrograms:
         """The running programs."""
+
+    @property
+    def steps(self) -> _RewindableSteps:
+        """The handler of the ends of steps."""
 
     @property
     def meetings(self) -> _ResettableCollectives:
@@ -46,6 +57,7 @@ def rewind(run: RewindContext, checkpoint: SimCheckpoint) -> None:
     run.evaluations.rewind(step, has_caught_up=run.resuming.has_caught_up)
     run.resuming.rewind(step)
     run.meetings.forget()
+    run.steps.rewind()
     run.personal.restore(checkpoint.personal)
     run.members.rewind(step)
     run.barrier.rewind(step)
@@ -69,6 +81,7 @@ def end_at_checkpoint(run: RewindContext, checkpoint: SimCheckpoint) -> None:
     if not run.has_values:
         return
     replicas = {}
-    if run.experiment.task.measures.needs_replicas:
-        replicas = {rank: shard.models for rank, shard in checkpoint.ranks.items()}
+    if run.experiment.task.measures.reads_workers:
+        replicas = {rank: shard.models for rank, shard in checkpoint.ranks.items() if rank < run.experiment.world_size}
+    run.steps.end_with(replicas)
     run.evaluations.evaluate_final(float(run.env.now), checkpoint.step, checkpoint.first_shard.models, replicas)

@@ -105,7 +105,7 @@ class SimCheckpointer:
             self.policy.has_states = False
         if not checkpoint.ranks:
             self.policy.begin_interval(node.now)
-        checkpoint.ranks[node.rank] = CheckpointShard(snapshot(state), nbytes, node.models)
+        checkpoint.ranks[node.rank] = CheckpointShard(snapshot(state), nbytes, list(node.models))
         checkpoint.marks[node.rank] = node.log.mark()
         self.commit_complete()
 

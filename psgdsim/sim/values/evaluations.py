@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
@@ -11,9 +11,10 @@ from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.types import Params
 from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.metrics.base import BestEvaluation
+from psgdsim.core.metrics.mean_model import MeanModel, Replicas, mean_models
 from psgdsim.core.stop_rules import TargetScore
 from psgdsim.core.trace import RunJournal
-from psgdsim.sim.values import processes, unwrap
+from psgdsim.sim.values import processes, to_numpy, unwrap
 from psgdsim.sim.values.handles import are_ready
 
 if TYPE_CHECKING:
@@ -27,27 +28,22 @@ MAX_DEFERRED: Final = 32
 class ModelSnapshot:
     """The models at the end of a step, and the evaluation rows once computed.
 
-    If the evaluation needs the models of all workers, `replicas` has the models by rank, and `num_awaited` is the
-    number of workers. `absent` are the sites that are down.
+    `replicas` has the workers' models if a metric needs them, and `distances` their spread around mean models. `absent`
+    are the sites that are down.
     """
 
     time: float
     step: int
     models: Sequence[Params]
-    replicas: Mapping[int, Sequence[Params]]
-    num_awaited: int = 0
+    replicas: Replicas = field(default_factory=dict)
     absent: Sequence[int] = ()
+    distances: Sequence[float] = ()
     rows: list[dict[str, Any]] | None = None
-
-    @property
-    def is_complete(self) -> bool:
-        """Whether all workers that are awaited have ended the step."""
-        return len(self.replicas) >= self.num_awaited
 
     @property
     def is_ready(self) -> bool:
         """Whether the parameters have been computed."""
-        return self.is_complete and are_ready([list(self.models), *self.replicas.values()])
+        return are_ready([list(self.models), *self.replicas.values()])
 
 
 class _RowsByStep:
@@ -89,9 +85,8 @@ class SimEvaluations:
         self._journal = journal
         self._last_saved_step, saved_rows = saved
         self._saved = _RowsByStep(saved_rows)
-        if self._task.measures.needs_replicas:  # the checkpoint lacks evaluations that were still awaiting workers
+        if self._task.measures.reads_workers:  # the checkpoint lacks evaluations that were still awaiting workers
             self._last_saved_step = saved_rows[-1]["step"] if saved_rows else 0
-        self._replicas: dict[int, dict[int, Sequence[Params]]] = {}
         self._deferred: list[ModelSnapshot] = []
         self._log = EvaluationLog(self._task.schedule, None if journal is None else journal.row_file)
 
@@ -99,69 +94,81 @@ class SimEvaluations:
         """Evaluate the initial models, if requested by the scenario."""
         self._log.add(self._saved.at(0))
         if self._task.schedule.evaluates_start and not self._log.rows:
-            self._deferred.append(ModelSnapshot(0.0, 0, self._experiment.initial_models(), {}))
-
-    def add_replicas(self, step: int, replicas: Mapping[int, Sequence[Params]]) -> None:
-        """Keep workers' models, by rank, for the evaluation of a step; models may arrive before or after `add`."""
-        if step > self._last_saved_step:
-            self._replicas.setdefault(step, {}).update(replicas)
-            self._run_deferred(len(self._deferred))
+            self._deferred.append(ModelSnapshot(0.0, 0, self._experiment.initial_models()))
 
     def add(
-        self, time: float, step: int, models: Sequence[Params], num_awaited: int = 0, absent: Sequence[int] = ()
+        self,
+        time: float,
+        step: int,
+        models: Sequence[Params],
+        replicas: Replicas | None = None,
+        absent: Sequence[int] = (),
+        means: Callable[[], list[MeanModel]] | None = None,
     ) -> TargetScore:
-        """Evaluate models after a step, once `num_awaited` replicas have arrived; return `Schedule.score`."""
+        """Evaluate the result of a step, and return `Schedule.score`.
+
+        Args:
+            time: when the step ended [s].
+            step: the step.
+            models: the models of the leading rank.
+            replicas: the workers' models, if `MetricSet.reads_workers`.
+            absent: the sites that are down.
+            means: a faster way to the mean models than through `replicas`.
+        """
         schedule = self._task.schedule
-        needs_replicas = self._task.measures.needs_replicas
         if step <= self._last_saved_step:
             # A run's last step is evaluated when all ranks have ended it, and other steps when the first rank has.
             saved = [row | {"time": time} for row in self._saved.at(step)]
             self._log.add(saved)
             return schedule.score(saved, self._log.since_best)  # the checkpoint may be that of the run's last step
-        replicas: dict[int, Sequence[Params]] = {}
-        if needs_replicas:  # the snapshot shares this dict with `add_replicas`, which may fill it later
-            replicas = self._replicas.setdefault(step, {})
-        self._deferred.append(ModelSnapshot(time, step, models, replicas, num_awaited, absent))
-        if schedule.has_target or needs_replicas:
+        self._deferred.append(self._observe(ModelSnapshot(time, step, models, replicas or {}, absent), means))
+        if schedule.has_target or self._task.measures.reads_workers:
             settled = self._run_deferred(len(self._deferred))
             return schedule.score([row for row in settled if row["step"] == step], self._log.since_best)
         if len(self._deferred) > MAX_DEFERRED or processes.is_distributed():
             self._run_deferred(MAX_DEFERRED // 2)
         return None
 
+    def _observe(self, snapshot: ModelSnapshot, means: Callable[[], list[MeanModel]] | None = None) -> ModelSnapshot:
+        """Return a snapshot with the mean models, if those are the result."""
+        measures = self._task.measures
+        if not measures.scores_mean:
+            return snapshot
+        observed = means() if means else mean_models(self._task.model, to_numpy(snapshot.replicas))
+        return replace(
+            snapshot,
+            models=[mean.params for mean in observed] or snapshot.models,
+            replicas=snapshot.replicas if measures.needs_replicas else {},
+            distances=[mean.distance for mean in observed],
+        )
+
     def rewind(self, step: int, *, has_caught_up: bool) -> None:
         """Drop the evaluations after a step, including a checkpoint's once the resumed run has caught up."""
         self._log.rewind(step)
         self._deferred = [snapshot for snapshot in self._deferred if snapshot.step <= step]
-        self._replicas = {at: models for at, models in self._replicas.items() if at <= step}
         if has_caught_up:
             self._last_saved_step = min(self._last_saved_step, step)
 
-    def evaluate_final(
-        self, time: float, step: int, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]]
-    ) -> None:
+    def evaluate_final(self, time: float, step: int, models: Sequence[Params], replicas: Replicas) -> None:
         """Evaluate the models of the step at which a rolled-back run ends, unless that has been done."""
         is_evaluated = any(row["step"] == step for row in self._log.rows_until(step)[-1:])
         is_deferred = any(snapshot.step == step for snapshot in self._deferred)
         if not (is_evaluated or is_deferred):
-            self._deferred.append(ModelSnapshot(time, step, models, replicas))
+            self._deferred.append(self._observe(ModelSnapshot(time, step, models, replicas)))
 
-    def _run_deferred(self, num: int, *, is_end: bool = False) -> list[dict[str, Any]]:
-        """Run the `num` oldest deferred evaluations, up to the first that awaits workers; release the models."""
-        todo = list(takewhile(lambda snapshot: is_end or snapshot.is_complete, self._deferred[:num]))
-        self._deferred = self._deferred[len(todo) :]
+    def _run_deferred(self, num: int) -> list[dict[str, Any]]:
+        """Run the `num` oldest deferred evaluations, and release their models."""
+        todo, self._deferred = self._deferred[:num], self._deferred[num:]
         for snapshot in todo:
-            self._replicas.pop(snapshot.step, None)
             self._log.add(self._evaluate(snapshot))
         return [row for snapshot in todo for row in snapshot.rows or ()]
 
     def _evaluate(self, snapshot: ModelSnapshot) -> list[dict[str, Any]]:
         if snapshot.rows is not None:
             return snapshot.rows
-        replicas = snapshot.replicas if snapshot.is_complete else None
-        models, replicas = unwrap((list(snapshot.models), replicas))
+        models, replicas = unwrap((list(snapshot.models), snapshot.replicas))
         measured = self._task.evaluator.evaluate_all(models, replicas, snapshot.absent)
-        rows = self._task.measures.after(snapshot.step, measured)
+        rows = self._task.measures.after(snapshot.step, measured, snapshot.distances)
         start = {"time": snapshot.time, "step": snapshot.step}
         snapshot.rows = [{**start, "model": i, **row} for i, row in enumerate(rows)]
 
@@ -185,5 +192,5 @@ class SimEvaluations:
         """Return one row per evaluation and model, in order; a failed run drops the deferred evaluations."""
         if has_failed:
             return chain_rows([self._log.rows, *(snapshot.rows or [] for snapshot in self._deferred)])
-        self._run_deferred(len(self._deferred), is_end=True)
+        self._run_deferred(len(self._deferred))
         return chain_rows([self._log.rows])

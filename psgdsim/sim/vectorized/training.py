@@ -5,7 +5,7 @@ In lock step, no time changes a value. So the clock decides only which steps are
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import numpy as np
@@ -13,6 +13,8 @@ import numpy as np
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import Interrupted
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import Params
+from psgdsim.core.metrics.mean_model import MeanModel, mean_of_stacks
 from psgdsim.core.stop_rules import TargetScore
 from psgdsim.core.trace import Outcome, RunJournal
 from psgdsim.scenario.experiment import Experiment
@@ -28,7 +30,7 @@ from psgdsim.sim.values.devices import DeviceMesh
 from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.handles import DigestCache, unwrap, wrap
 from psgdsim.sim.values.row_programs import smallest_chunk
-from psgdsim.sim.values.rows import select_row
+from psgdsim.sim.values.rows import StackedValue, select_row
 from psgdsim.sim.values.vectorized import VectorizedBackend
 from psgdsim.sim.vectorized.nodes import ValueNode, VectorizedNode, VectorizedServerNode
 
@@ -54,6 +56,7 @@ class VectorizedTraining:
         self.replies = LockStepChannel(self.env)
         self.next_step = self.env.event()
         self.jobs: dict[SimJob, None] = {}
+        self._kept_models: dict[int, Sequence[Params]] = {}
         self.is_advancing = False
         self.ways_used = {fast_paths.VECTORIZED}
         self.late_checks = DeferredChecks()
@@ -90,18 +93,32 @@ class VectorizedTraining:
             raise EngineNotApplicable(f"the programs do not end step {step} together")
         self.is_advancing = False
 
+    def keep_models(self) -> None:
+        """Keep the workers' models of the current step, whose evaluation awaits slower ranks of the clock."""
+        self._kept_models[self._workers.step] = self._workers.models
+
     def evaluate(self, step: int, time: float) -> TargetScore:
-        """Evaluate the first worker's models; return `Schedule.score` if the score may end the run."""
-        if self.experiment.task.measures.needs_replicas:
-            self.evaluations.add_replicas(step, {rank: self._models(rank) for rank in range(self._workers.world_size)})
-        models = self._models(0)
+        """Evaluate the result of a step; return `Schedule.score` if the score may end the run."""
+        stacked = self._kept_models.pop(step, self._workers.models)
+        ranks = range(self._workers.world_size if self.experiment.task.measures.needs_replicas else 0)
+        replicas = {rank: _select_models(stacked, rank) for rank in ranks}
+        models = _select_models(stacked, 0)
         if step > self.resuming.saved_evals[0]:  # a deferred evaluation must not keep all workers' models alive
             models = wrap(unwrap(models))
-        return self.evaluations.add(time, step, models)
+        return self.evaluations.add(time, step, models, replicas, means=lambda: list(map(self._mean_model, stacked)))
+
+    def _mean_model(self, stacked: Params) -> MeanModel:
+        """Return the mean of all workers' versions of a model, without a loop over the workers."""
+        leaves, structure = jax.tree.flatten(stacked)
+        stacks = [
+            leaf.numbers if type(leaf) is StackedValue else [to_numpy(leaf)]  # all workers share any other leaf
+            for leaf in leaves
+        ]
+        return mean_of_stacks(self.experiment.task.model, structure, stacks)
 
     def _models(self, rank: int) -> Any:
         node = self._workers if rank < self._workers.world_size else self.nodes[-1]
-        return jax.tree.map(lambda leaf: select_row(leaf, rank), list(node.models))
+        return _select_models(node.models, rank)
 
     def finish(self, error: BaseException | None, clock_outcome: Callable[[], Outcome]) -> Outcome:
         """End the programs, and return the clock's outcome with their values; `error` is that of the clock."""
@@ -133,5 +150,12 @@ class VectorizedTraining:
         for report in outcome.reports:
             report.digest = digests.digest(models[report.rank])
             report.num_replaced = num_replaced[report.rank]
-        outcome.models = to_numpy(unwrap(models[0]))
+        if self.experiment.task.measures.scores_mean:
+            outcome.models = [self._mean_model(stacked).params for stacked in self._workers.models]
+        else:
+            outcome.models = to_numpy(unwrap(models[0]))
         outcome.drift = replica_drift(self.experiment, outcome.reports, models)
+
+
+def _select_models(stacked: Sequence[Params], rank: int) -> Any:
+    return jax.tree.map(lambda leaf: select_row(leaf, rank), list(stacked))

@@ -50,8 +50,8 @@ def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None
 
     Note:
         In the paper's experiments a separate thread averages as often as possible; here an active rank averages once
-        per step. Every rank makes all steps of the run, and keeps answering until all have finished. Evaluation uses
-        the parameters of rank 0, which is active.
+        per step. Every rank makes all steps of the run, and keeps answering until all have finished. The mean of the
+        workers' latest models is evaluated after steps of rank 0, and when all have finished.
 
     Args:
         graph: `ring`, for an even number of ranks; `complete`, each even rank (active) with each odd one (passive); or
@@ -118,6 +118,7 @@ class _GossipWorker:
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...]) -> None:
         self._node, self._task, self._partners = node, task, partners
         self.state: Any = None
+        self._models: list[Params] = []
         self._num_averages = 0
 
     async def run(self) -> None:
@@ -131,7 +132,8 @@ class _GossipWorker:
             loss, gradient = await self._compute(blocks.ids(step, node.rank), step)
             await self._apply(gradient)
             node.record(loss=loss, staleness=self._num_averages - before)
-            if not await node.checkpoint(step, [self.state.params], self.state):
+            self._models = [self.state.params]
+            if not await node.checkpoint(step, self._models, self.state):
                 break
         await self._finish_protocol()
 
@@ -149,6 +151,7 @@ class _GossipWorker:
     def _adopt_mean(self, mean: Any) -> None:
         """Replace the parameters with a pairwise mean."""
         self.state = self.state._replace(params=mean)
+        self._models[:] = [mean]  # the node's list: the mean model includes averages between steps and after the last
         self._num_averages += 1
 
     async def _finish_protocol(self) -> None:

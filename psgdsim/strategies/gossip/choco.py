@@ -50,7 +50,7 @@ def choco_sgd(
     Source: Koloskova, Stich and Jaggi, ICML 2019, arXiv 1902.00340.
 
     Note:
-        Copies begin at the initial parameters, as in the authors' code, not at 0. Evaluation uses the model of rank 0.
+        Copies begin at the initial parameters, as in the authors' code, not at 0. The result is the mean model.
 
     Args:
         consensus_rate: gamma; the more the codec drops, the smaller it must be.

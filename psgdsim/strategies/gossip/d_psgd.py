@@ -70,7 +70,7 @@ def d_psgd(
     Source: Lian et al., NIPS 2017, arXiv 1705.09056.
 
     Note:
-        Evaluation uses the parameters of rank 0. The codec encodes parameters, not differences, so an inexact codec
+        The result is the mean of the ranks' models. The codec encodes parameters, not differences, so an inexact codec
         such as `top_k` destroys the model. Each rank has its own optimizer state.
 
     Args:
@@ -207,9 +207,8 @@ def sgp(
 
     Note:
         With `tau` > 0, a rank sends while it computes and uses the shares of exactly tau steps ago; the paper uses
-        the shares that have arrived, at most tau steps old. Here results do not depend on timing. Evaluation uses z of
-        rank
-        0. The codec encodes parameters, as in `d_psgd`.
+        the shares that have arrived, at most tau steps old. Here results do not depend on timing. The result is the
+        mean of all z. The codec encodes parameters, as in `d_psgd`.
 
     Args:
         graph: whom each rank sends to: `one_peer_exponential`, the rank 1, 2, 4, ... after it, one per step in turn;

@@ -44,8 +44,8 @@ def no_loco(
 
     Each worker has slow weights phi_i, from which H local steps lead to theta_i. Then the workers are divided into
     random groups, and with means over the group `delta_i <- mu delta_i + lr mean(theta_j - phi_j) - lr (phi_i -
-    mean(phi_j))` and `phi_i <- phi_i + delta_i`. The last term keeps the workers together. Evaluation uses phi of rank
-    0. With one group of all workers this is `diloco` without `nesterov`.
+    mean(phi_j))` and `phi_i <- phi_i + delta_i`. The last term keeps the workers together. The result is the mean of
+    all phi. With one group of all workers this is `diloco` without `nesterov`.
 
     Bytes per step: N m / H in pairs; 2 (n-1) m / H for each group of n.
 

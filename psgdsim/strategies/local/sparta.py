@@ -49,8 +49,8 @@ def sparta(
 ) -> Strategy:
     """Average a small random part of the parameters after every local step: SPARTA.
 
-    All workers draw the same indices from the seed and the step, so only values are sent, unencoded. Evaluation uses
-    the model of rank 0. With `period`, this runs within `diloco` rounds: the codec encodes the pseudo-gradients, and
+    All workers draw the same indices from the seed and the step, so only values are sent, unencoded. The result is
+    the mean model. With `period`, this runs within `diloco` rounds: the codec encodes the pseudo-gradients, and
     evaluation uses the shared model of the rounds. With p = 1 this is `local_sgd` with a period of 1.
 
     Bytes per step: 2 (N-1) p m, and with `period` the bytes of `diloco`.

@@ -165,10 +165,10 @@ def test_the_push_weight_is_recorded(run):
     np.testing.assert_allclose(result.steps["push_weight"][result.steps["rank"] == 0], [0.5, 0.75, 0.625])
 
 
-def test_a_run_says_if_its_metrics_are_from_long_before_its_end(run):
+def test_asynchronous_gossip_is_scored_at_its_end(run):
     compute = {"kind": "fixed_slow_set", "time": "100 ms", "delay": "150 ms", "ranks": [1]}
     by_steps = run({"kind": "ad_psgd"}, world_size=2, compute=compute, max_steps=4)
-    assert "finished after 0.4 s, and the slowest one took 1 s" in by_steps.summary["remarks"][0]
+    assert by_steps.evals["time"][-1] == by_steps.summary["time_s"] == pytest.approx(1, rel=0.01)
     by_time = run({"kind": "ad_psgd"}, world_size=2, compute=compute, max_steps=None, max_time="0.99 s")
     assert by_time.evals["time"][-1] == pytest.approx(by_time.summary["time_s"])
     assert "remarks" not in by_time.summary

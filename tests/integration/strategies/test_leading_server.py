@@ -67,10 +67,10 @@ def test_an_extended_run_equals_a_longer_one(tmp_path):
     assert extended.evals["time"].tolist() == whole.evals["time"].tolist()
 
 
-def test_a_server_that_cannot_lead_gets_both_times_and_the_line_to_write(tmp_path):
-    run = psgdsim.run(with_straggler(is_replicated=False), out=tmp_path / "run")
-    assert "the last server finished at 0.16 s, and the last worker at 0.96 s" in run.summary["remarks"][-1]
-    assert "write Strategy(..., is_lock_step=False)" in run.summary["remarks"][-1]
+def test_a_server_that_cannot_lead_is_refused_with_the_line_to_write(tmp_path):
+    times = r"the last server finished at 0.16 s, and the last worker at 0.96 s.*is_lock_step=False"
+    with pytest.raises(psgdsim.errors.StrategyError, match=times):
+        psgdsim.run(with_straggler(is_replicated=False), out=tmp_path / "run")
 
 
 def test_progress_follows_the_server(tmp_path):

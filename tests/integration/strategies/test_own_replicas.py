@@ -61,12 +61,16 @@ def test_a_target_that_cuts_a_round_short_only_warns(tiny, tmp_path):
 
 
 @pytest.mark.parametrize("has_server", [False, True])
-def test_a_run_says_whose_model_it_scores(has_server, tiny, tmp_path):
+def test_own_models_are_scored_by_their_mean(has_server, tiny, tmp_path):
     said = []
-    run = shifted(tiny, tmp_path, said, shift=0.1, is_replicated=False, has_server=has_server)
-    [line] = [line for line in said if "evaluations score that of rank 0" in line]
-    assert ("to score the server's model" in line) == has_server
-    assert run.summary["scored_rank"] == 0
+    run = shifted(tiny, tmp_path / "shifted", said, shift=0.5, is_replicated=False, has_server=has_server)
+    initial = shifted(tiny, tmp_path / "equal", shift=0).params
+    for name, array in run.params.items():  # the three workers add 0, 0.5 and 1
+        np.testing.assert_allclose(array, initial[name] + 0.5, atol=1e-6)
+    size = sum(array.size for array in initial.values())
+    assert run.summary["final"]["replica_distance"] == pytest.approx(np.sqrt(size / 6))
+    assert any("to score the server's" in line for line in said) == has_server
+    assert "scored_rank" not in run.summary
 
 
 @register_strategy("mean_without_a_state")

@@ -39,7 +39,11 @@ def deferred(accuracy=0.5, is_urgent=False):
     async def tell(step, time, rows):
         told.append((step, time, len(rows)))
 
-    return DeferredEvaluations(evaluate, tell, is_urgent=is_urgent), told
+    return DeferredEvaluations(evaluate, observe_nothing, tell, is_urgent=is_urgent), told
+
+
+async def observe_nothing(_step):
+    pass
 
 
 def schedule(**more):
@@ -133,6 +137,8 @@ def test_only_evaluations_that_hold_up_another_step_count_as_training_time(step,
     async def ignore(*_):
         pass
 
-    stop = AsyncStop(schedule(evaluate_every=2), DeferredEvaluations(evaluate, ignore, is_urgent=is_urgent), None)
+    stop = AsyncStop(
+        schedule(evaluate_every=2), DeferredEvaluations(evaluate, observe_nothing, ignore, is_urgent=is_urgent), None
+    )
     asyncio.run(stop.should_continue(node, step))
     assert stop.evaluation_seconds == seconds
