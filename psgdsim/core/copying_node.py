@@ -12,9 +12,8 @@ from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any
 
 from psgdsim.base.arrays.tensors import is_tensor
-from psgdsim.base.errors import ProgramError, SiteError
+from psgdsim.base.errors import ProgramError, SiteError, StrategyError
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.output.log import warn
 from psgdsim.base.state.copies import frozen_copy, frozen_payload, match_array_types, writable_copy, writable_payload
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.base.user_code.sources import is_built_in
@@ -124,18 +123,13 @@ class CopyingNode(WrappedNode):
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         _check_model_list("node.checkpoint", models)
-        if self._must_restore:
-            self._warn_state_not_restored(step, state)
-        return await self._node.checkpoint(to_python_int(step), frozen_copy(models), frozen_copy(state))
-
-    def _warn_state_not_restored(self, step: int, state: PyTree) -> None:
-        self._must_restore = False
-        if jax.tree.leaves(state) and self.rank in (0, self.world_size):
-            warn(
-                "lost-state",
-                f"rank {self.rank} continues at step {step} with its initial state, because its program does not ask "
-                "for the saved one; write `state = await node.restore(state)` before its loop",
+        if self._must_restore and jax.tree.leaves(state):
+            raise StrategyError(
+                f"rank {self.rank} does not ask for its state, and would continue at step {step} with the initial one; "
+                "write `state = await node.restore(state)` before the program's loop"
             )
+        self._must_restore = False
+        return await self._node.checkpoint(to_python_int(step), frozen_copy(models), frozen_copy(state))
 
     async def is_last(self, step: int) -> bool:
         return await self._node.is_last(to_python_int(step))

@@ -47,9 +47,10 @@ def test_strategies_with_in_flight_state_resume_from_any_step(strategy, changes)
 def test_the_workers_of_easgd_begin_at_the_centre():
     still = {"kind": "sgd", "learning_rate": 1e-30}
     experiment = RandomSchedules.of({"kind": "easgd", "period": 1}, 2, optimizer=still).experiment
-    params, version = run_checkpoints.loads("", _simulate_from(experiment, 1, {}, [2])[2].states[2])
+    saved = run_checkpoints.loads("", _simulate_from(experiment, 1, {}, [2])[2].states[2])
+    params, version = saved["server"]
     far = {name: leaf + 100 for name, leaf in params.items()}
-    resumed = _simulate_from(experiment, 3, {2: run_checkpoints.dumps((far, version))}, [4])
-    centre, version = run_checkpoints.loads("", resumed[2].states[4])
+    resumed = _simulate_from(experiment, 3, {2: run_checkpoints.dumps(saved | {"server": (far, version)})}, [4])
+    centre, version = run_checkpoints.loads("", resumed[2].states[4])["server"]
     assert version == 8
     assert all((centre[name] == far[name]).all() for name in far)

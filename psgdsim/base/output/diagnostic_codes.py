@@ -32,7 +32,7 @@ WARNING_CODES: Final = {
     "long-links": ("network.tcp", "TCP would be slower on these links than the simulation."),
     "loss-convention": ("model", "Labels or masks may not mean what the loss expects."),
     "lost-peer": ("", "Two ranks lost their connection."),
-    "lost-state": ("strategy", "State is reset by a crash or by resuming."),
+    "lost-state": ("strategy", "State is reset by a crash."),
     "low-memory": ("", "The device or the machine may lack the memory."),
     "missing-results": ("", "Rows, reports or a figure could not be collected, or totals are estimated."),
     "missing-sites": ("data.sites", "Some sites were away at an evaluation."),

@@ -48,9 +48,21 @@ _RENAMED_KEYS: Final = {
 
 def program_state(saved: Mapping[str, Any], like: Any) -> Any:
     """Return the program's state in a real rank's saved entries; `like` is the program's initial state."""
-    if RELEASE_KEY not in saved:
-        return saved["state"]
-    return _fit(saved[RELEASE_KEY], saved["state"], like)
+    state = _with_positions(saved.get("step", 0), saved["state"], like)
+    return _fit(saved[RELEASE_KEY], state, like) if RELEASE_KEY in saved else state
+
+
+def _with_positions(step: int, state: Any, like: Any) -> Any:
+    """Add the workers' positions in their data, which no server saved up to 0.27; the run's step is their mean."""
+    if type(state) is tuple and type(like) is tuple and state and like:  # an aggregation rule's state may follow
+        return _with_positions(step, state[0], like[0]), *state[1:]
+    if _has_positions(like) and not _has_positions(state):
+        return {"server": state, "positions": [step] * len(like["positions"])}
+    return state
+
+
+def _has_positions(state: Any) -> bool:
+    return type(state) is dict and state.keys() == {"server", "positions"}
 
 
 def _fit(release: str, state: Any, like: Any) -> Any:

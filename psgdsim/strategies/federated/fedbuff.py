@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any
@@ -19,6 +18,7 @@ from psgdsim.models.base import ClientReply
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Updates
 from psgdsim.strategies.common.peer_loss import FailOrDrop
+from psgdsim.strategies.common.positions import DataPositions
 from psgdsim.strategies.federated.client import ClientSettings, TrainReply, TrainRequest
 from psgdsim.strategies.federated.fedavg import LocalEpochs, check_local_work, federated_strategy, optimizer_note
 from psgdsim.strategies.federated.local_steps import ADD_CORRECTION
@@ -194,9 +194,17 @@ class _BufferServer(FederatedServer):
         self._buffer = buffer
         self._mean_samples = sum(self._rows) / node.world_size
         self._active: dict[int, TrainRequest] = {}
-        self._call_counts: Counter[int] = Counter()
+        self._turns = DataPositions(node.world_size)
         self._staleness: dict[int, int] = {}  # of used updates, until reported to their clients
         self._draws = itertools.count(1)
+
+    async def _restore(self) -> None:
+        saved = await self._aggregator.restore(self._turns.beside(self._snapshot), self._coded_params)
+        self._snapshot = self._turns.take_from(saved)
+        self._draws = itertools.count(sum(self._turns.counts) + 1)  # each earlier draw has called a client
+
+    def _checkpoint_state(self) -> Any:
+        return self._aggregator.checkpoint_state(self._turns.beside(self._snapshot))
 
     async def _run_round(self, number: int) -> int:
         node, buffer = self._node, self._buffer
@@ -249,8 +257,8 @@ class _BufferServer(FederatedServer):
         if not idle:
             return
         for client in self._sample_clients(idle, missing, number, next(self._draws)):
-            self._call_counts[client] += 1
-            call = self._active[client] = TrainRequest(self._model.params, number, turn=self._call_counts[client])
+            self._turns.counts[client] += 1
+            call = self._active[client] = TrainRequest(self._model.params, number, turn=self._turns.counts[client])
             self._start_client(client, *call)
 
     async def _send_request(self, client: int, *call: Any, broadcast: Any = None) -> None:

@@ -11,7 +11,7 @@ from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.parts.settings import Count, Decay, Positive
-from psgdsim.base.types import Params, Payload, PyTree
+from psgdsim.base.types import Params, PyTree
 from psgdsim.base.units import Duration
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
@@ -203,13 +203,23 @@ class AsyncDilocoServer(Stateful):
         node, model = self._node, self._model
         await model.start(node, (await node.compute(self._task.init, 0, None)).params)
         await self._workers.start(model.params)
-        self.snapshot = await node.restore(self.snapshot)
+        await self._restore()
         waiting: dict[int, int] = {}
-        while await self._counts.end_steps(model.params, self.snapshot, version=model.version):
+        while await self._counts.end_steps(model.params, self._checkpoint_state(), version=model.version):
             for member, staleness in waiting.items():
                 self._send_model(member, MODEL, staleness)
             waiting = await self._collect_updates()
         await stop_workers(node, self._workers)
+
+    async def _restore(self) -> None:
+        self.snapshot = await self._node.restore(self.snapshot)
+
+    def _checkpoint_state(self) -> Any:
+        return self.snapshot
+
+    def _position(self, member: int) -> Any:
+        """Return where a member continues in its data."""
+        return self._counts.steps[member]
 
     async def _collect_updates(self) -> dict[int, int]:
         """Apply the next update and any within the grace period; return each sender's staleness."""
@@ -230,7 +240,8 @@ class AsyncDilocoServer(Stateful):
                 self._send_model(member, WELCOME, 0)
         return waiting
 
-    async def _apply_update(self, member: int, payload: Payload, steps: int, seconds: float) -> None:
+    async def _apply_update(self, member: int, *content: Any) -> None:
+        payload, steps, seconds = content
         change = await self._workers.decode(member, payload, self._model.params)
         await self._model.apply(self._node, change)
         self._counts.steps[member] += steps
@@ -240,7 +251,7 @@ class AsyncDilocoServer(Stateful):
         counts, steps = self._counts, self._round_lengths.steps(member)
         self._versions[member] = self._model.version
         post_message(
-            self._node, member, kind, self._model.params, counts.steps[member], steps, counts.progress, staleness
+            self._node, member, kind, self._model.params, self._position(member), steps, counts.progress, staleness
         )
 
 

@@ -18,6 +18,7 @@ from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.async_protocol import CHANGE, MODEL, PULL_TAG, LocalTrainer, SerialJobs, ServerConnection
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Period, check_within_world
+from psgdsim.strategies.common.positions import DataPositions
 from psgdsim.strategies.common.workers import PUSH_TAG, WorkerRoster, single_server_strategy
 from psgdsim.strategies.local.async_diloco import AsyncDilocoServer, DelayedNesterov, RoundLengths
 from psgdsim.strategies.local.streaming_diloco import MIX
@@ -89,14 +90,14 @@ def halos(
             ranks = range(first, min(first + region_size, node.world_size))
             await _RegionServer(node, task, ranks, settings, DelayedNesterov(*local)).run()
             return
-        trainer = LocalTrainer(node, task, task.first_step - 1)
+        trainer = LocalTrainer(node, task, 0)
         while (request := (await node.recv(first, tag=PULL_TAG)).payload) is not None:
             await node.send(first, await _train_round(node, trainer, *request), tag=PUSH_TAG)
 
     async def server(node: Node, task: Task) -> None:
         regions = WorkerRoster(node, task, ranks=range(0, node.world_size, region_size))
         lengths = RoundLengths(int(min(period, task.schedule.last_step)), is_dynamic=False)
-        await AsyncDilocoServer(node, task, regions, DelayedNesterov(*central), lengths, None).run()
+        await _GlobalServer(node, task, regions, DelayedNesterov(*central), lengths).run()
 
     strategy = single_server_strategy(
         worker,
@@ -108,10 +109,37 @@ def halos(
     return with_micro_batches(strategy, micro_batches, "micro_batches")
 
 
-async def _train_round(node: Node, trainer: LocalTrainer, params: Params, *request: int) -> tuple[Any, float]:
+async def _train_round(
+    node: Node, trainer: LocalTrainer, params: Params, position: int, *request: int
+) -> tuple[Any, float]:
     """Return the change that a worker's local steps make, and the time per step [s]."""
+    trainer.step = position
     after, seconds = await trainer.train(params, *request)
     return await node.compute(DIFFERENCE, after, params), seconds
+
+
+class _GlobalServer(AsyncDilocoServer):
+    """The server whose members are the regions; it also keeps their workers' positions in the data."""
+
+    def __init__(
+        self, node: Node, task: Task, regions: WorkerRoster, model: DelayedNesterov, lengths: RoundLengths
+    ) -> None:
+        super().__init__(node, task, regions, model, lengths, None)
+        self._positions = DataPositions(node.world_size)
+
+    async def _restore(self) -> None:
+        self.snapshot = self._positions.take_from(await self._node.restore(self._checkpoint_state()))
+
+    def _checkpoint_state(self) -> Any:
+        return self._positions.beside(self.snapshot)
+
+    def _position(self, member: int) -> list[int]:
+        return self._positions.counts[member : member + self._workers.ranks.step]
+
+    async def _apply_update(self, member: int, *content: Any) -> None:
+        payload, steps, positions = content
+        await super()._apply_update(member, payload, steps, 0.0)
+        self._positions.counts[member : member + len(positions)] = positions
 
 
 @dataclass(frozen=True)
@@ -132,7 +160,8 @@ class _RegionServer:
         self._ranks = ranks
         self._settings = settings
         self._model = model
-        self._connection, self._trainer = ServerConnection(node), LocalTrainer(node, task, task.first_step - 1)
+        self._connection, self._trainer = ServerConnection(node), LocalTrainer(node, task, 0)
+        self._positions: dict[int, int] = {}  # the batches of each worker that the regional model includes
         self._num_updates = 0  # since the last merge
         self._progress = 0  # the run's step count in the global server's last reply
         self._steps = 0  # local steps not counted in that reply
@@ -144,7 +173,8 @@ class _RegionServer:
         node, welcome = self._node, await self._connection.join()
         self._is_over = welcome is None
         if welcome is not None:
-            _, self._merged_params, _, period, self._progress, _ = welcome
+            _, self._merged_params, positions, period, self._progress, _ = welcome
+            self._positions = dict(zip(self._ranks, positions, strict=True))
             self._round_lengths = RoundLengths(period, self._settings.is_dynamic, math.ceil)
             self._encoder = await node.compute(self._task.init_codec, self._merged_params)
             await self._model.start(node, self._merged_params)
@@ -157,10 +187,10 @@ class _RegionServer:
         staleness = 0
         while not self._is_over:
             steps, version = self._round_lengths.steps(rank), model.version
-            request = model.params, steps, self._estimated_step, staleness
+            request = model.params, self._positions[rank], steps, self._estimated_step, staleness
             change, self._round_lengths.step_seconds[rank] = await self._request_round(rank, request)
             staleness = model.version - version
-            await self._updates.run(self._apply_update, change, steps)
+            await self._updates.run(self._apply_update, rank, change, steps)
             if self._exchange is not None and self._has_applied(settings.accumulation + settings.max_lead):
                 await self._exchange.wait()
         if rank != node.rank:
@@ -181,21 +211,23 @@ class _RegionServer:
         """Whether `changes` updates were applied since the last merge, or the region has reached the last step."""
         return self._num_updates >= changes or self._estimated_step >= self._task.schedule.last_step
 
-    async def _apply_update(self, change: PyTree, steps: int) -> None:
+    async def _apply_update(self, rank: int, change: PyTree, steps: int) -> None:
         await self._model.apply(self._node, change)
         self._num_updates += 1
         self._steps += steps
+        self._positions[rank] += steps
         if self._exchange is None and self._has_applied(self._settings.accumulation):
-            self._exchange = self._node.spawn(self._sync_with_global(self._model.params, self._steps))
+            positions = list(self._positions.values())
+            self._exchange = self._node.spawn(self._sync_with_global(self._model.params, self._steps, positions))
 
-    async def _sync_with_global(self, params: Params, steps: int) -> None:
+    async def _sync_with_global(self, params: Params, steps: int, positions: list[int]) -> None:
         """Send the model change since the last merge to the global server, and merge the reply."""
         node = self._node
         payload = await node.compute(CONCURRENT_DIFFERENCE, params, self._merged_params)
         if self._task.uplink.has_guard:  # even a no-op encoding would queue for the rank's CPU
             encode = self._task.encode, payload, self._encoder, node.rank, self._model.version
             payload, self._encoder = await node.compute(*encode)
-        self._connection.post(CHANGE, payload, steps, 0.0)
+        self._connection.post(CHANGE, payload, steps, positions)
         if (answer := await self._connection.receive(MODEL)) is None:
             self._is_over = True
         else:

@@ -21,6 +21,7 @@ from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.local_step import begin_local_step
 from psgdsim.strategies.common.ops import ADD_CHANGE, tree_difference
 from psgdsim.strategies.common.parameters import Period
+from psgdsim.strategies.common.positions import DataPositions
 from psgdsim.strategies.common.workers import PUSH_TAG, WorkerRoster, single_server_strategy
 
 EasgdSyncMode = Literal["async", "bsp"]
@@ -99,12 +100,14 @@ class _EasgdWorker:
         listener = node.spawn(self._wait_for_stop())
         blocks = task.blocks(node.world_size)
         state = await node.compute(task.init, 0, None)
+        lead = 0  # the batches by which this worker is ahead of the run's step
         if task.first_step > 1:  # starting from the initial parameters would pull the centre back to them
-            centre = await node.recv(self._server, tag=CENTRE_TAG)
-            state = state._replace(params=centre.payload, step=task.first_step - 1)
+            centre, position = (await node.recv(self._server, tag=CENTRE_TAG)).payload
+            state = state._replace(params=centre, step=task.first_step - 1)
+            lead = position - (task.first_step - 1)
         self._encoder = await node.compute(task.init_codec, state.params)
         for step in itertools.count(task.first_step):
-            work = [begin_local_step(node, task, state, blocks.ids(step, node.rank), step)]
+            work = [begin_local_step(node, task, state, blocks.ids(step + lead, node.rank), step + lead)]
             if step > task.first_step and (step - task.first_step) % self._period == 0:
                 work.insert(0, self._push_and_pull(state.params, step - 1))  # first, so encoding precedes the gradient
             *answers, (loss, finish) = await node.gather(*work)
@@ -144,16 +147,18 @@ class _EasgdServer:
         self._node, self._task, self._period, self._alpha = node, task, period, alpha
         self._pushes_per_update = node.world_size if is_waiting else 1
         self._workers, self._version = WorkerRoster(node, task), 0
+        self._positions = DataPositions(node.world_size)
 
     async def run(self) -> None:
         """Update the centre until the run ends, then stop all workers."""
         node, task = self._node, self._task
         self._params = (await node.compute(task.init, 0, None)).params
         await self._workers.start(self._params)
-        self._params, self._version = await node.restore((self._params, self._version))
+        self._params, self._version = self._positions.take_from(await node.restore(self._saved))
         step = task.first_step - 1
         if step:
-            await node.send_each(range(node.world_size), self._params, tag=CENTRE_TAG)
+            starts = enumerate(self._positions.counts)
+            await node.gather(*(node.send(worker, (self._params, count), tag=CENTRE_TAG) for worker, count in starts))
         local_steps, is_running = step * node.world_size, True
         while is_running:
             await self._move_centre([await node.recv(tag=PUSH_TAG) for _ in range(self._pushes_per_update)])
@@ -161,7 +166,7 @@ class _EasgdServer:
             while is_running and local_steps >= (step + 1) * node.world_size:
                 step += 1
                 node.record(version=self._version)
-                is_running = await node.checkpoint(step, [self._params], (self._params, self._version))
+                is_running = await node.checkpoint(step, [self._params], self._saved)
         for worker in range(node.world_size):
             node.spawn(node.send(worker, None, tag=STOP_TAG))
         num_running = node.world_size
@@ -172,11 +177,16 @@ class _EasgdServer:
             else:
                 await node.send(message.src, None, tag=PULL_TAG)
 
+    @property
+    def _saved(self) -> Any:
+        return self._positions.beside((self._params, self._version))
+
     async def _move_centre(self, messages: list[Message]) -> None:
         """Compute all forces from the current centre, move the centre, and send each worker its displacement."""
         node, forces = self._node, []
         messages = sorted(messages, key=lambda message: message.src)
         for message in messages:
+            self._positions.counts[message.src] += self._period
             params = await self._workers.decode(message.src, message.payload, self._params)
             forces.append(await node.compute(ELASTIC_FORCE, params, self._params, self._alpha))
         total = forces[0]

@@ -1,7 +1,7 @@
 """The server of `parameter_server`, which collects gradients, updates the model and replies to senders.
 
 A worker's payload None requests the model. Any other payload is the parameter version, an encoded gradient, and either
-the term or, for a server that calls its workers, whether the worker waits for a reply.
+the term or, for a server that calls its workers, whether the worker waits for a reply, and the number of its batch.
 
 A worker's term is the number of times the worker has requested the model, and the server includes the term in the reply
 to that request. The reply to a gradient is tagged with the gradient's term and version, so that a restarted worker
@@ -26,6 +26,7 @@ from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.aggregator import UpdateAggregator
 from psgdsim.strategies.common.attacks import AttackerGroup
 from psgdsim.strategies.common.peer_loss import ToleratedErrors
+from psgdsim.strategies.common.positions import DataPositions
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.workers import PUSH_TAG, WorkerRoster
 from psgdsim.strategies.delay_compensation import DelayCompensation
@@ -104,7 +105,8 @@ class GradientPush(NamedTuple):
 class ParameterServer(Stateful):
     """The program of the server.
 
-    When a run resumes, asynchronous workers start without state, as after a crash, and request the model again.
+    When a run resumes, asynchronous workers start without state, as after a crash, and request the model again. The
+    reply tells them where to continue in their data.
     """
 
     saved_attributes = saved_as(state="_state", version="_version")
@@ -117,6 +119,7 @@ class ParameterServer(Stateful):
         self._version = 0
         self._awaited = set(range(node.world_size))  # workers that have not pushed since their last reply
         self._awaiting_reply: set[int] = set()  # workers that have pushed and await a reply
+        self._positions = DataPositions(node.world_size)
         self._terms: Counter[int] = Counter()
         self._sent_params: dict[int, Any] = {}  # these three only for delay compensation
         self._compensations: dict[int, Any] = {}
@@ -131,7 +134,7 @@ class ParameterServer(Stateful):
             self._initial_compensation = await self._node.compute(self._rule.compensation.start, self._state.params)
         if self._downlink is not None:
             await self._downlink.begin(self._state.params)
-        self.snapshot = await self._aggregator.restore(self.snapshot, self._state.params)
+        self._saved = await self._aggregator.restore(self._saved, self._state.params)
         for step in itertools.count(self._task.first_step):
             staleness: list[int] = []
             for _ in range(self._rule.num_updates(step, self._node.world_size)):
@@ -141,10 +144,19 @@ class ParameterServer(Stateful):
             self._node.record(version=self._version)
             # If the workers lead too, checkpoint their copy of the model.
             params = self._state.params if is_server_driven else self._worker_params(0)
-            if not await self._node.checkpoint(step, [params], self._aggregator.checkpoint_state(self.snapshot)):
+            if not await self._node.checkpoint(step, [params], self._aggregator.checkpoint_state(self._saved)):
                 break
         if is_server_driven:
             await self._stop_workers()
+
+    @property
+    def _saved(self) -> Any:
+        """The state in a checkpoint."""
+        return self._positions.beside(self.snapshot)
+
+    @_saved.setter
+    def _saved(self, saved: Any) -> None:
+        self.snapshot = self._positions.take_from(saved)
 
     async def _init_state(self) -> Any:
         """Return the initial training state."""
@@ -201,7 +213,8 @@ class ParameterServer(Stateful):
 
     async def _decode_push(self, message: Message) -> GradientPush:
         """Decode a gradient, and correct it if it is stale."""
-        worker, (version, payload, wants) = message.src, message.payload
+        worker, (version, payload, wants, *batch) = message.src, message.payload
+        self._positions.counts[worker] = batch[0] if batch else self._positions.counts[worker] + 1
         self._awaited.discard(worker)
         self._awaiting_reply.add(worker)
         like = self._state.params
@@ -250,13 +263,13 @@ class ParameterServer(Stateful):
         """Return the parameters that a worker will hold after the current reply."""
         return self._state.params if self._downlink is None else self._downlink.params_of(worker)
 
-    def _send_reply(self, worker: int, tag: str, content: Any, number: int) -> Coroutine[Any, Any, None]:
-        """Return a coroutine that sends the current model, with the gradient's staleness or the worker's term."""
+    def _send_reply(self, worker: int, tag: str, content: Any, *numbers: int) -> Coroutine[Any, Any, None]:
+        """Return a coroutine that sends the model, with the gradient's staleness or the worker's term and position."""
         self._awaited.add(worker)
         self._awaiting_reply.discard(worker)
         if self._rule.compensation is not None:
             self._sent_params[worker] = self._worker_params(worker)
-        return self._workers.send(worker, (content, self._version, number), tag=tag)
+        return self._workers.send(worker, (content, self._version, *numbers), tag=tag)
 
     # --- membership ---------------------------------------------------------------------------------------------------
 
@@ -283,7 +296,8 @@ class ParameterServer(Stateful):
         self._terms[worker] += 1
         if self._downlink is not None:
             self._downlink.record_full_model(worker, self._state.params, self._version)
-        self._node.spawn(self._send_reply(worker, MODEL_REPLY_TAG, self._state.params, self._terms[worker]))
+        numbers = self._terms[worker], *self._positions.for_welcome(worker)
+        self._node.spawn(self._send_reply(worker, MODEL_REPLY_TAG, self._state.params, *numbers))
 
 
 class SynchronousServer(ParameterServer):
@@ -292,6 +306,15 @@ class SynchronousServer(ParameterServer):
     saved_attributes = saved_as(
         state="_state", version="_version", uplink_decoders="_decoder_states", downlink="_downlink_state"
     )
+
+    @property
+    def _saved(self) -> Any:
+        """The state in a checkpoint; the workers save their own, and their data follows from the step."""
+        return self.snapshot
+
+    @_saved.setter
+    def _saved(self, saved: Any) -> None:
+        self.snapshot = saved
 
     async def _update(self, step: int) -> list[int]:
         """Update the model once; return the staleness, which is always 0."""

@@ -22,6 +22,7 @@ class CallingServer(ParameterServer):
     def __init__(self, node: Node, task: Task, rule: UpdateRule, tolerated: ToleratedErrors) -> None:
         super().__init__(node, task, rule, tolerated)
         self._active_workers: set[int] = set()  # workers that have requested the model and are still alive
+        self._newcomers: set[int] = set()  # those that have not been called yet
         self._outcomes: dict[int, list[GradientOutcome]] = {}
         self._dropped = 0
 
@@ -30,14 +31,17 @@ class CallingServer(ParameterServer):
         return 0
 
     def _call_worker(self, worker: int) -> None:
-        """Send the current model."""
+        """Send the current model; a worker that has just joined also gets its position in the data."""
         call = self._state.params, self._version, self._outcomes.pop(worker, []), self._lead_over_slowest(worker)
-        self._node.spawn(self._workers.send(worker, call, tag=MODEL_REPLY_TAG))
+        position = self._positions.for_welcome(worker) if worker in self._newcomers else ()
+        self._newcomers.discard(worker)
+        self._node.spawn(self._workers.send(worker, (*call, *position), tag=MODEL_REPLY_TAG))
 
     def _on_worker_joined(self, worker: int) -> None:
         self._workers.rejoin(worker)
         self._outcomes.pop(worker, None)
         self._active_workers.add(worker)
+        self._newcomers.add(worker)
         self._call_worker(worker)
 
     def _on_worker_lost(self, worker: int) -> None:

@@ -26,23 +26,24 @@ async def push_pull_worker(node: Node, task: Task, downlink: Codec | None, *, is
     answer = await _request_model(node) if is_server_driven else ((await node.compute(task.init, 0, None)).params, 0, 0)
     if answer is None:
         return
-    params, version, term = answer
+    params, version, term, *position = answer
+    num_earlier = position[0] if position else 0  # the batches of this rank's earlier processes
     del answer  # or the first parameters would stay in memory
     codecs = await _init_codecs(node, task, downlink, await shards.cut(params))
     if not is_server_driven:
         params, version, codecs.snapshot = await node.restore((params, version, codecs.snapshot))
 
-    async def push(step: int) -> Any:  # a function, so that its arrays are freed on return
+    async def push(batch: int) -> Any:  # a function, so that its arrays are freed on return
         losses, gradients = await node.compute(
-            task.gradients, [params], [blocks.ids(step, node.rank)], *task.draws(step)
+            task.gradients, [params], [blocks.ids(batch, node.rank)], *task.draws(batch)
         )
         payloads: list[Any] = []
         whole = gradients[0]
         if node.num_servers > 1 and task.uplink.has_guard:  # skip an update on all shards or on none
-            whole = await node.compute(task.uplink.guard, whole, node.rank, step)
+            whole = await node.compute(task.uplink.guard, whole, node.rank, batch)
         for shard, part in enumerate(await shards.cut(whole)):
             key = shards.rng_stream(node.rank, shard)
-            encode = task.encode, part, codecs.encoders[shard], key, step
+            encode = task.encode, part, codecs.encoders[shard], key, batch
             payload, codecs.encoders[shard] = await node.compute(*encode)
             payloads.append(payload)
         pairs = zip(node.servers, payloads, strict=True)
@@ -50,7 +51,7 @@ async def push_pull_worker(node: Node, task: Task, downlink: Codec | None, *, is
         return losses[0]
 
     for step in itertools.count(1 if is_server_driven else task.first_step):
-        loss = await push(step)
+        loss = await push(num_earlier + step)
         answers = [(await node.recv(server, tag=reply_tag(version, term))).payload for server in node.servers]
         if answers[0] is None:
             return
@@ -67,7 +68,7 @@ async def push_pull_worker(node: Node, task: Task, downlink: Codec | None, *, is
 
 
 async def _request_model(node: Node) -> Any:
-    """Request the model; return the parameters, version and worker's term, or None if the run is over."""
+    """Request the model; return the parameters, version, term and any position, or None if the run is over."""
     [server] = node.servers
     await node.send(server, None, tag=PUSH_TAG)
     return (await node.recv(server, tag=MODEL_REPLY_TAG)).payload
@@ -102,7 +103,7 @@ class InterruptibleWorker:
         self._tolerated = tolerated
         [self._server] = node.servers
         self._blocks = task.blocks(node.world_size)
-        self._batch_numbers = itertools.count(1)
+        self._num_batches = 0
         self._encoder: Any = None
         # For each pushed gradient with an unknown outcome: its loss, and the time at which the next one started.
         self._losses: list[tuple[Any, Any]] = []
@@ -113,7 +114,10 @@ class InterruptibleWorker:
         await self._node.send(self._server, None, tag=PUSH_TAG)
         job: Job | None = None
         while True:
-            params, version, outcomes, lead = (await self._node.recv(self._server, tag=MODEL_REPLY_TAG)).payload
+            params, version, outcomes, lead, *position = (
+                await self._node.recv(self._server, tag=MODEL_REPLY_TAG)
+            ).payload
+            self._num_batches = max([self._num_batches, *position])
             if job is not None:
                 job.cancel()
             self._record_outcomes(outcomes)
@@ -147,7 +151,7 @@ class InterruptibleWorker:
         """Return the next batch's gradient, both plain and encoded."""
         if self._losses:
             self._losses[-1] = self._losses[-1][0], self._node.moment()
-        draw = next(self._batch_numbers)
+        draw = self._num_batches = self._num_batches + 1
         ids = [self._blocks.ids(draw, self._node.rank)]
         losses, gradients = await self._node.compute(self._task.gradients, [params], ids, *self._task.draws(draw))
         payload, encoder = await self._node.compute(
@@ -159,7 +163,7 @@ class InterruptibleWorker:
 
     def _push(self, version: int, payload: Payload, *, wants_reply: bool) -> Job:
         """Start sending a gradient. A call does not cancel the send."""
-        send = self._node.send(self._server, (version, payload, wants_reply), tag=PUSH_TAG)
+        send = self._node.send(self._server, (version, payload, wants_reply, self._num_batches), tag=PUSH_TAG)
         return self._node.spawn(self._tolerate_loss(send))
 
 

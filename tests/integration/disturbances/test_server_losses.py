@@ -179,7 +179,7 @@ def test_server_reply_tag_identifies_the_push_it_answers():
             if term == 1:
                 await node.send(server, None, tag=PUSH_TAG)
                 asked = (await node.recv(server, tag=MODEL_REPLY_TAG)).payload
-                assert asked[1:] == (0, 2)
+                assert asked[1:] == (0, 2, 1)
             else:
                 came.append((await node.recv(server, tag=reply_tag(0, term))).payload[1])
         came.append((await node.recv(server, tag=reply_tag(0, 1))).payload[1])

@@ -36,10 +36,10 @@ def saved(folder, step):
     return {rank: kept["state"] for rank, kept in run_checkpoints.load(folder, step).ranks.items()}
 
 
-def resumed(folder):
+def resumed(folder, like=None):
     """Return each rank's state after step 8, from the checkpoint of step 4."""
     ranks = upgrade_checkpoint(folder, run_checkpoints.load(folder, 4)).ranks
-    states = {rank: run_checkpoints.dumps(migration.program_state(kept, None)) for rank, kept in ranks.items()}
+    states = {rank: run_checkpoints.dumps(migration.program_state(kept, like)) for rank, kept in ranks.items()}
     nodes = _simulate_from(build(scenario.load(folder / "scenario.yaml", ["checkpoint=null"])), 5, states, [8])
     return {rank: run_checkpoints.loads("", node.states[8]) for rank, node in nodes.items()}
 
@@ -72,12 +72,18 @@ def test_ranks_in_lock_step_reach_the_same_state(release, name, old):
 
 @pytest.mark.parametrize(
     ("name", "counter"),
-    [("async_server", ("version",)), ("async_diloco", ("model", "version")), ("decoupled_diloco", ("number",))],
+    [("async_diloco", ("model", "version")), ("decoupled_diloco", ("number",))],
 )
 @pytest.mark.parametrize("release", RELEASES)
 def test_an_asynchronous_server_continues_to_count(release, name, counter, old):
     found, expected = found_and_expected(old / release / name)
     assert found[2, *counter] >= expected[2, *counter] > 0
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_workers_of_a_server_without_positions_continue_at_the_step(release, old):
+    state = resumed(old / release / "async_server", {"server": None, "positions": [0, 0]})[2]
+    assert state["server"]["version"] == sum(state["positions"]) == 16
 
 
 @pytest.mark.real
