@@ -7,13 +7,18 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.units import horizon
+from psgdsim.core.evaluation_grid import last_grid_point, next_grid_point
 from psgdsim.core.metrics.base import MISSING_SITES_KEY, MetricCriterion
 
 TargetScore = float | Literal["stalled"] | None
 """The result of `Schedule.score`."""
+
+_ROUND_MARGIN: Final = 1.5
+_ROUND_DECAY: Final = 0.9
+"""The next round is expected to take at most the margin times the slowest recent one, which the decay forgets."""
 
 
 class StopTarget(NamedTuple):
@@ -35,14 +40,35 @@ class ServerVerdict(NamedTuple):
         return self.continues or step < self.step
 
 
+class Pace(NamedTuple):
+    """The lengths that depend on the size of the data; a real run's coordinator decides them for all ranks.
+
+    Attributes:
+        steps_per_epoch: the steps that use as many samples as the training set has.
+        min_gap: the fewest steps between two evaluations on the default grid, which bounds their cost.
+        min_full_gap: the same for the evaluations that include the training loss.
+    """
+
+    steps_per_epoch: float = 1
+    min_gap: int = 1
+    min_full_gap: int = 1
+
+    def steps(self, epochs: int) -> int:
+        """Return the whole number of steps that is closest to some epochs."""
+        return max(1, round(epochs * self.steps_per_epoch))
+
+
+def _any_step(_step: int) -> bool:
+    return True
+
+
 @dataclass(frozen=True)
 class Schedule:
     """The schedule on which a run is evaluated, saved and stopped.
 
     Args:
-        steps_per_epoch: the number of steps that consume as many samples as the training set has.
         last_step: the step after which a run ends; infinite if only `max_time` ends the run.
-        evaluate_every: steps between evaluations, or None to evaluate only at the end.
+        evaluate_every: steps between the regular evaluations, which count for a patience; or None.
         target_accuracy: test accuracy that ends the run, or None.
         max_time: time [s] at which the run ends, or None.
         checkpoint_every: steps between checkpoints, or None.
@@ -54,9 +80,12 @@ class Schedule:
         evaluate_seconds: the time between evaluations [s], or None. An `EvaluationTimer` then chooses among the steps
             of `evaluate_every`.
         last_ended: returns the last step that the rank has ended, if the driver may skip steps.
+        pace: the length of an epoch, and the gaps of the grid.
+        has_grid: whether the models are evaluated on the growing grid, besides `evaluate_every` and the end.
+        changes_model: whether the scored model changes in a step. An evaluation that is due waits for such a step.
+        spare_checkpoint: a step before the last round, if `last_step` cuts that short; an extension resumes there.
     """
 
-    steps_per_epoch: int
     last_step: float
     evaluate_every: int | None = None
     target_accuracy: float | None = None
@@ -69,6 +98,10 @@ class Schedule:
     former_ends: tuple[int, ...] = ()
     evaluate_seconds: float | None = None
     last_ended: Callable[[], int] | None = None
+    pace: Pace = Pace()  # noqa: RUF009 (immutable)
+    has_grid: bool = False
+    changes_model: Callable[[int], bool] = _any_step
+    spare_checkpoint: int | None = None
 
     @property
     def _stop_target(self) -> StopTarget | None:
@@ -95,9 +128,48 @@ class Schedule:
         """Whether `checkpoint_every` saves after this step; the last step and timed checkpoints are separate."""
         return self.checkpoint_every is not None and step % self.checkpoint_every == 0
 
+    def is_saved_step(self, step: int) -> bool:
+        """Like `is_checkpoint`, but with the spare checkpoint, which a simulation's clock ignores."""
+        return self.is_checkpoint(step) or step == self.spare_checkpoint
+
     def is_evaluation(self, step: int) -> bool:
         """Whether the models are evaluated after this step, or with `evaluate_seconds`, may be evaluated."""
-        return step >= self.last_step or (self.evaluate_every is not None and step % self.evaluate_every == 0)
+        if step >= self.last_step:
+            return True
+        return self.changes_model(step) and (self._is_regular(step) or self._is_on_grid(step, self.pace.min_gap))
+
+    def next_evaluation(self, step: int) -> float:
+        """Return the first step after `step` for which `is_evaluation` holds."""
+        due = self.last_step
+        if self.evaluate_every is not None:
+            due = min(due, step - step % self.evaluate_every + self.evaluate_every)
+        if self.has_grid:
+            due = min(due, next_grid_point(step, self.pace.min_gap))
+        change = self.next_change(step)
+        if change >= due or self.is_evaluation(int(change)):  # an earlier one may still be waiting for this change
+            return change
+        return due if due == self.last_step else self.next_change(int(due) - 1)
+
+    def next_change(self, step: int) -> float:
+        """Return the first step after `step` that changes the scored model; the last step always does."""
+        step += 1
+        while step < self.last_step and not self.changes_model(step):
+            step += 1
+        return step
+
+    def _is_regular(self, step: int) -> bool:
+        every = self.evaluate_every
+        return every is not None and self._is_first_change(step, since=step - step % every)
+
+    def _is_on_grid(self, step: int, min_gap: int) -> bool:
+        return self.has_grid and self._is_first_change(step, since=last_grid_point(step, min_gap))
+
+    def _is_first_change(self, step: int, since: int) -> bool:
+        """Whether an evaluation that was due at step `since` has waited until `step`."""
+        return since > 0 and not any(map(self.changes_model, range(step - 1, since - 1, -1)))
+
+    def _counts_for_patience(self, step: int) -> bool:
+        return step >= self.last_step or (self.changes_model(step) and self._is_regular(step))
 
     def is_interval_over(self, since: float, now: float) -> bool:
         """Whether `evaluate_seconds` is None, or has a multiple after `since` and not after `now` [s]."""
@@ -140,7 +212,7 @@ class Schedule:
         streak: list[dict[str, Any]] = []
         complete = (row for row in evaluations if not row.get(MISSING_SITES_KEY))
         for step, rows in groupby(complete, itemgetter("step")):
-            if step and self.is_evaluation(step) and len(streak) <= target.patience:
+            if step and self._counts_for_patience(step) and len(streak) <= target.patience:
                 row = {"step": step, metric: target.criterion.best(rows)}
                 if not (streak and merit(row[metric]) <= merit(streak[0][metric])):
                     streak.clear()
@@ -183,7 +255,7 @@ class LastStepDecision:
 
 
 class EvaluationTimer:
-    """Chooses the steps to evaluate, which depend on the clock if `evaluate.every` is a time.
+    """Chooses the steps to evaluate, which depend on the clock if `evaluate.every` is a time, and near `max_time`.
 
     Args:
         schedule: the run's schedule.
@@ -195,17 +267,29 @@ class EvaluationTimer:
         self._evaluated_at = start
         self._last_decided = 0
         self._due_steps: set[int] = set()
+        self._changed_at = start
+        self._slow_round = 0.0
 
     def is_due(self, step: int, now: float) -> bool:
         """Return whether to evaluate after a step that ends at `now` [s]; the first rank to ask decides for all."""
         schedule = self._schedule
-        if not schedule.is_evaluation(step):
-            return False
-        if schedule.evaluate_seconds is None or step >= schedule.last_step:
-            return True
+        if step >= schedule.last_step or (schedule.evaluate_seconds is None and schedule.max_time is None):
+            return schedule.is_evaluation(step)
         if step > self._last_decided:
             self._last_decided = step
-            if schedule.is_interval_over(self._evaluated_at, now):
+            may_be_last = self._may_be_last_in_time(step, now)
+            if schedule.is_evaluation(step) and schedule.is_interval_over(self._evaluated_at, now):
                 self._evaluated_at = now
                 self._due_steps.add(step)
-        return step in self._due_steps
+            elif may_be_last:
+                self._due_steps.add(step)
+        return step in self._due_steps or (schedule.evaluate_seconds is None and schedule.is_evaluation(step))
+
+    def _may_be_last_in_time(self, step: int, now: float) -> bool:
+        """Whether a step's model may be the last within `max_time`, which ranks runs that have no target."""
+        limit = self._schedule.max_time
+        if limit is None or self._schedule.has_target or not self._schedule.changes_model(step):
+            return False
+        self._slow_round = max(_ROUND_DECAY * self._slow_round, now - self._changed_at)
+        self._changed_at = now
+        return now <= horizon(limit) < now + _ROUND_MARGIN * self._slow_round

@@ -20,6 +20,7 @@ from psgdsim.report.personal import CLIENT_MEAN_COLUMNS
 from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments, check_seeds
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import ends_at_epsilon
+from psgdsim.scenario.building.schedule_lengths import TOTAL_STEPS, schedules_of_run_length
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.spelling import standard_key
@@ -129,11 +130,12 @@ def common_changes(
     is_by_time = base.evaluate.seconds is not None
     if is_by_time:  # no one interval suits both the fastest and the slowest of the methods and networks
         notes.append("evaluate.every is ignored, because it is a time: a plan needs steps or epochs")
-    if every is None or is_by_time or base.evaluate.every == type(base.evaluate)().every:
+    if every is None or is_by_time or base.evaluate.every == "auto":
         every = math.ceil(steps / NUM_EVALUATIONS)
         common["evaluate.max_rows"] = str(rows := base.evaluate.max_rows or EVALUATED_ROWS)
         interval = f"{every} steps" if every > 1 else "step"
         evaluations = f"evaluated every {interval} on up to {rows:,} samples; evaluate.every changes that"
         notes.append(Diagnostic("plan-detail", evaluations))
+    common |= {f"{key}.{TOTAL_STEPS}": str(steps) for key in schedules_of_run_length(base)}  # probes are shorter
     common |= {"evaluate.every": f"{every} steps", "epochs": "null", "max_steps": str(steps)}
     return common, MetricCriterion(metric, goals[metric]), experiment

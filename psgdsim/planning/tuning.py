@@ -14,6 +14,7 @@ from typing import Final
 
 from psgdsim.planning.methods import KNOBS, MethodVariant, TunedParameter, neighbour_rate
 from psgdsim.planning.trials import SearchArm, Trial, TrialRunner
+from psgdsim.scenario.building.schedule_lengths import warmup_steps
 from psgdsim.scenario.fields import Interval
 
 MAX_EXTENSIONS: Final = 3
@@ -54,7 +55,8 @@ class VariantTuner:
         unit = math.lcm(
             resolved.strategy.parameters.get("period") or 1, every.count if isinstance(every, Interval) else 1
         )
-        return unit * math.ceil(max(1, steps) / unit)
+        fewest = warmup_steps(resolved) if resolved.strategy.build().steps.has_epochs else 0  # fewer are refused
+        return unit * math.ceil(max(1, fewest, steps) / unit)
 
     def best(self, group: Iterable[Trial], num: int = 1) -> list[Trial]:
         """Return the `num` best trials; ties prefer measured trials, then the smaller learning rate."""

@@ -5,8 +5,10 @@ from __future__ import annotations
 from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
 from psgdsim.base.lazy import jax, np
 from psgdsim.scenario.building.privacy_checks import check_privacy
+from psgdsim.scenario.building.schedule import check_length
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.spec import iter_specs
 from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
 from psgdsim.scenario.warnings.lossy_gossip import lossy_gossip_kind
 from psgdsim.scenario.warnings.slow_broadcast import broadcast_may_be_slow
@@ -27,7 +29,8 @@ def is_needed(scenario: Scenario) -> bool:
         and not (scenario.target or evaluate.metrics or evaluate.per_worker or evaluate.keep_best)
         and not (strategy.check_task or strategy.needs.plain_ring or scenario.plugins or scenario.timed_as)
         and not scenario.strategy.parameters.get("drop_last")
-        and not (lossy_gossip_kind(scenario) or (strategy.steps.has_epochs and scenario.epochs))
+        and not (lossy_gossip_kind(scenario) or (strategy.steps.epochs and scenario.epochs))
+        and not any(spec.part.family == "schedule" and spec.kind != "constant" for spec in iter_specs(parts))
         and all(spec.build().outages is None for spec in scenario.faults)
         and all(spec.part.is_built_in for spec in parts)
         and not (scenario.codec.build().is_structured or scenario.optimizer.build().is_structured)
@@ -48,6 +51,7 @@ def dry_run(scenario: Scenario) -> Experiment:
         build(scenario)  # it refuses unless the operations follow from the model's size
     check_sim_support(experiment)
     check_privacy(scenario, experiment.task)
+    check_length(scenario, experiment.strategy, experiment.task)
     try:
         _trace_gradient(experiment)
     except PsgdsimError as error:

@@ -33,6 +33,7 @@ from psgdsim.runs.results.private import backdate_files
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import noise_depends_on_rounds
+from psgdsim.scenario.building.schedule_lengths import schedules_of_run_length
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.experiment import Experiment
@@ -175,7 +176,7 @@ def extend_shorter_run(resolved: Scenario, folder: Path, start: RunStart) -> Sto
     """Simulate a scenario from the last checkpoint of a shorter run; return None if that fails."""
     source = start.reused_run.source
     assert source is not None
-    if noise_depends_on_rounds(resolved):
+    if noise_depends_on_rounds(resolved) or schedules_of_run_length(resolved):
         return None
     try:
         state = run_checkpoints.load(source, max(run_checkpoints.saved_steps(source), default=0))

@@ -20,9 +20,10 @@ from psgdsim.runs.strategy_workload import StrategyWorkload
 from psgdsim.runs.workload import Mode, Workload
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import ends_at_epsilon
+from psgdsim.scenario.building.schedule import limit_key
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import HostsFile
-from psgdsim.scenario.experiment import Experiment, limit_key
+from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.fields import file_stem
 from psgdsim.scenario.stored import resume_obstacle
 

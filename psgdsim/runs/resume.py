@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import math
 import os
 import re
 from collections.abc import Callable, Iterator, Sequence
@@ -57,8 +56,10 @@ from psgdsim.runs.results.read import merge_user_objects
 from psgdsim.runs.results.totals import RunTotals
 from psgdsim.runs.run import raise_if_failed
 from psgdsim.runs.strategy_workload import check_collectives
-from psgdsim.scenario import PartSpec, Scenario
+from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import noise_depends_on_rounds
+from psgdsim.scenario.building.schedule import cuts_round
+from psgdsim.scenario.building.schedule_lengths import schedules_of_run_length
 from psgdsim.scenario.file_digests import has_changed
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.local_code import pins_digests
@@ -154,6 +155,7 @@ def _resume(
         require_importable(scenario_objects(resolved), [resolved], "real mode")
     prepared = stack.enter_context(prepare(resolved, mode, start, machines, callbacks.stage))
     state = _starting_state(before, state, prepared, has_new_rules=_has_new_stop_rules(stored, resolved))
+    state = _before_short_round(before, state, prepared)
     _log_starting_point(path, state, mode)
     spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
     extended_from = state if _has_new_stop_rules(stored, resolved) else None
@@ -295,29 +297,36 @@ def _starting_state(
     return last
 
 
-def _keeps_short_round(run: StoredRun, state: RunState, prepared: PreparedRun) -> bool:
-    """Whether a run continues from an old limit, at which the workers have ended their round of local steps early."""
+def _before_short_round(run: StoredRun, state: RunState | None, prepared: PreparedRun) -> RunState | None:
+    """Return the last state that a longer run also has; a real run without one keeps its training instead."""
+    while state is not None and _has_short_round(run, state, prepared):
+        if prepared.workload.mode == "sim" and is_outdated(run):  # a rank may have been ahead of the saved step
+            return None
+        earlier = last_checkpoint(run.folder, before=state.step)
+        if earlier is None and prepared.workload.mode == "real":
+            break
+        state = earlier
+    return state
+
+
+def _has_short_round(run: StoredRun, state: RunState, prepared: PreparedRun) -> bool:
+    """Whether an old limit has ended a round of local steps early, and the run is to continue beyond that."""
     experiment = prepared.experiment
-    strategy = experiment.strategy
-    if not (strategy.is_lock_step and strategy.steps.period > 1 and experiment.task.model.facts.has_values):
+    if is_final_checkpoint(state, experiment.task.schedule, is_real=False):
         return False
     if prepared.workload.mode == "real":
         is_old_limit = state.step == run.summary["steps"] and run.summary.get("ended_by") in _LIMIT_KEYS
-    else:
-        from psgdsim.sim.recovery.resuming import continues_from_limit
+        return is_old_limit and cuts_round(experiment.strategy, experiment.task, experiment.world_size, state.step)
+    from psgdsim.sim.recovery.resuming import has_short_round
 
-        is_old_limit = continues_from_limit(state, experiment)
-    if not is_old_limit or is_final_checkpoint(state, experiment.task.schedule, is_real=False):
-        return False
-    num_local_steps = max(0, state.step - experiment.scenario.strategy.parameters.get("post_local", 0))
-    return strategy.updates.fragments > 1 or num_local_steps % strategy.steps.period > 0  # fragments are staggered
+    return has_short_round(state, experiment)
 
 
 def _mark_short_round(
     run: StoredRun, state: RunState | None, prepared: PreparedRun, start: RunStart
 ) -> tuple[PreparedRun, RunStart]:
     """Warn of a short round, and add it to the run's identity, so that the run is never reused as a new one."""
-    if state is None or not _keeps_short_round(run, state, prepared):
+    if state is None or not _has_short_round(run, state, prepared):
         return prepared, start
     step = state.step
     inputs = {**prepared.identity.inputs, f"a round cut short at step {step}": ""}
@@ -378,15 +387,11 @@ def _plan_resume(
                 f"{key}: a resumed run keeps its settings; expected a change of "
                 f"{', '.join(sorted(CHANGEABLE_ON_RESUME))} at most"
             )
-    if noise_depends_on_rounds(now) and (now.max_steps, now.epochs) != (before.max_steps, before.epochs):
-        raise ScenarioError(
-            f"{run.folder}: strategy.privacy.epsilon has set the noise for the run's length: expected the same "
-            "max_steps and epochs; a run with strategy.privacy.noise can be extended"
-        )
+    _check_same_length(run.folder, before, now)
     agreement = read_agreement(run.folder)
     effective = now if agreement is None else with_implied_sites(now)
     identity = compute_identity(now, run.summary["mode"], effective)
-    warnings = with_code("changed-schedule", _schedule_warnings(before, now))
+    warnings: list[Diagnostic] = []
     if original is None:
         warnings += with_code("changed-input", unchecked_input_warnings(run.folder, input_files(now)))
         identity = replace(identity, version=first_release(run.folder))
@@ -496,15 +501,20 @@ def _check_max_time(run: StoredRun, state: RunState, resolved: Scenario) -> None
         )
 
 
-def _schedule_warnings(before: Scenario, now: Scenario) -> Iterator[str]:
-    """Warn when extending a run whose learning rate schedule has a fixed length."""
-    schedule = now.optimizer.parameters.get("schedule")
-    total = schedule.parameters.get("total_steps") if isinstance(schedule, PartSpec) else None
-    is_extended = _has_new_stop_rules(before, now)
-    if isinstance(schedule, PartSpec) and total and is_extended and (now.max_steps or math.inf) > total:
-        factor = schedule.parameters.get("final_factor")
-        rate = "is 0, so they do not train" if factor == 0 else "stays at its last value"
-        yield f"optimizer.schedule ends after step {total} (total_steps); in later steps the learning rate {rate}"
+def _check_same_length(folder: Path, before: Scenario, now: Scenario) -> None:
+    """Refuse another length if the steps so far have depended on the old one."""
+    if (now.max_steps, now.epochs) == (before.max_steps, before.epochs):
+        return
+    if noise_depends_on_rounds(now):
+        raise ScenarioError(
+            f"{folder}: strategy.privacy.epsilon has set the noise for the run's length: expected the same "
+            "max_steps and epochs; a run with strategy.privacy.noise can be extended"
+        )
+    for key in schedules_of_run_length(now):
+        raise ScenarioError(
+            f"{folder}: {key} has decayed over the run's length: expected the same max_steps and epochs; start a new "
+            f"run, which can be extended up to {key}.total_steps if you write that"
+        )
 
 
 def _has_new_stop_rules(before: Scenario, now: Scenario) -> bool:

@@ -40,6 +40,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.privacy import has_noise
 from psgdsim.scenario.building.privacy_checks import check_privacy
+from psgdsim.scenario.building.schedule import check_length
 from psgdsim.scenario.building.sites import SiteAccess, absent_sites, access_for_timing
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.relay import relay_warnings
@@ -120,6 +121,7 @@ class StrategyWorkload(Workload):
                 experiment = reused or build(effective, clock=time.perf_counter, is_timed=is_timed, access=access)
             experiment = experiment.in_real_mode() if self.mode == "real" else experiment
             check_privacy(effective, experiment.task)
+            check_length(effective, experiment.strategy, experiment.task)
             return experiment
 
         has_agreement = start.agreement is not None and not has_noise(effective)  # a private run saves only a part

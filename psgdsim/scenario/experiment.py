@@ -21,18 +21,16 @@ from psgdsim.base.user_code.repeatable import RepeatableFunction
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.compute_times.devices import Accelerator
-from psgdsim.core.metrics.base import MetricCriterion
 from psgdsim.core.metrics.workers import partition_test_samples
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.stop_rules import Schedule, StopTarget
+from psgdsim.core.stop_rules import Pace, Schedule
 from psgdsim.core.task import Task
 from psgdsim.core.timeline_budget import TIMELINE_EVENTS, TimelineBudget
 from psgdsim.core.trace import LONG_RUN_EVENTS, LONG_RUN_STEPS, MAX_EVENTS, Outcome, RankLog, RankReport, TraceLevel
 from psgdsim.data.report import summary_lines as data_lines
 from psgdsim.data.sites.agreement import SiteAgreement
 from psgdsim.data.sites.report import site_lines
-from psgdsim.models.base import Model
 from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
@@ -50,22 +48,22 @@ from psgdsim.scenario.building.model import build_model, build_partition, inheri
 from psgdsim.scenario.building.privacy import (
     has_noise,
     privacy_lines,
-    private_epoch,
     protected_task,
     with_accountant,
     with_stated_answer_length,
 )
 from psgdsim.scenario.building.private_log import PrivateRankLog
 from psgdsim.scenario.building.purity import check_parts, seeded_compute
+from psgdsim.scenario.building.schedule import build_schedule, find_pace
+from psgdsim.scenario.building.schedule_lengths import with_schedule_lengths
 from psgdsim.scenario.building.site_rules import check_site_task, site_notes
 from psgdsim.scenario.building.sites import SiteAccess
 from psgdsim.scenario.building.tcp_preset import network_notes, simulated_network
 from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large_model
-from psgdsim.scenario.checks import build_metric_set, metric_goals
+from psgdsim.scenario.checks import build_metric_set
 from psgdsim.scenario.disturbances.changes import NetworkChange, PacketLoss
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.disturbances.faults import Fault, with_faults
-from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.sweep import count_settings
@@ -458,7 +456,7 @@ def build(
     *,
     is_timed: bool = True,
     trained: ModelMetadata | None = None,
-    steps_per_epoch: int | None = None,
+    pace: Pace | None = None,
     access: SiteAccess | None = None,
 ) -> Experiment:
     """Build the parts that a scenario names and load the data.
@@ -468,7 +466,7 @@ def build(
         clock: returns the time [s], for a compute model that is measured on this machine.
         is_timed: whether the compute model is needed. If not, nothing is computed and no accelerator is started.
         trained: the model metadata of a finished run, whose classes and scales apply even if the data has changed.
-        steps_per_epoch: the value at a real run's coordinator, whose data may have another size than this machine's.
+        pace: that of a real run's coordinator, whose data may have another size than this machine's.
         access: the data's sites whose files this process reads; None for all.
 
     Returns:
@@ -498,7 +496,6 @@ def build(
             f"scenario {scenario.name!r}: target_accuracy needs test samples and a model that classifies; got data "
             f"{scenario.data.kind!r} and model {scenario.model.kind!r}"
         )
-    steps_per_epoch = steps_per_epoch or private_epoch(scenario) or max(1, rows // scenario.global_rows)
     model = build_model(scenario, dataset)
     check_own_code(scenario, model, strategy)
     task = Task(
@@ -509,16 +506,22 @@ def build(
         codec=scenario.codec.build(scenario.seed),
         seed=scenario.seed,
         global_rows=scenario.global_rows,
-        schedule=_build_schedule(scenario, model, steps_per_epoch),
+        schedule=Schedule(last_step=0),  # the real one follows from the task
         on_nonfinite=scenario.on_nonfinite,
         evaluated_rows=scenario.evaluate.max_rows,
         accumulation=strategy.steps.accumulation,
         inherited=inherited,
     )
+    with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: "):
+        pace = pace or find_pace(scenario, strategy, task)
+    task = replace(task, schedule=build_schedule(scenario, strategy, task, pace))
     _check_shapes(scenario, task)
     with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: "):
         task.blocks(strategy.steps.num_blocks(scenario.world_size))
     task = with_accountant(scenario, strategy.updates.privacy, _with_metrics(scenario, strategy, task))
+    if (fitted := with_schedule_lengths(scenario, task.schedule.last_step)) is not scenario:
+        strategy = fitted.strategy.build(scenario.seed)
+        task = replace(task, optimizer=build_optimizer(fitted, model, dataset))
     _check_task(scenario, strategy, task)
     check_attackable(scenario, task)
     if dataset.sites:
@@ -533,7 +536,8 @@ def build(
 
 def retime_experiment(experiment: Experiment, scenario: Scenario, clock: Clock | None = None) -> Experiment:
     """Return an experiment with the same task, for a scenario that differs only in network and compute times."""
-    return _assemble_experiment(scenario, experiment.task, scenario.strategy.build(scenario.seed), clock, is_timed=True)
+    strategy = with_schedule_lengths(scenario, experiment.task.schedule.last_step).strategy.build(scenario.seed)
+    return _assemble_experiment(scenario, experiment.task, strategy, clock, is_timed=True)
 
 
 def with_other_strategy(experiment: Experiment, scenario: Scenario, clock: Clock | None = None) -> Experiment:
@@ -688,56 +692,3 @@ def _check_shapes(scenario: Scenario, task: Task) -> None:
         check_memory(scenario, sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(params)))
     check_codecs(scenario, task, params)
     check_parts(scenario, task, params)
-
-
-def _build_schedule(scenario: Scenario, model: Model, steps_per_epoch: int) -> Schedule:
-    stops = [
-        math.inf if scenario.epochs is None else scenario.epochs * steps_per_epoch,
-        math.inf if scenario.max_steps is None else scenario.max_steps,
-    ]
-    saved = None if scenario.checkpoint is None else scenario.checkpoint.every
-    goals = metric_goals(scenario, model)
-    target = scenario.target
-    best = scenario.evaluate.keep_best
-    aim = None
-    if target is not None:
-        aim = StopTarget(MetricCriterion(target.metric, goals[target.metric]), target.value, target.patience)
-    accuracy = scenario.target_accuracy
-    if accuracy is not None and scenario.strategy.build().models.is_personal:  # the server's model is not trained
-        aim, accuracy = StopTarget(MetricCriterion("test_accuracy_mean", "max"), accuracy), None
-    return Schedule(
-        steps_per_epoch=steps_per_epoch,
-        last_step=min(stops),
-        evaluate_every=_steps_between_evaluations(scenario, steps_per_epoch),
-        evaluate_seconds=scenario.evaluate.seconds,
-        target_accuracy=accuracy,
-        max_time=scenario.max_time,
-        checkpoint_every=_interval_steps(saved, steps_per_epoch) if isinstance(saved, Interval) else None,
-        checkpoint_seconds=saved if isinstance(saved, float) else None,
-        target=aim,
-        evaluates_start=scenario.evaluate.at_start or scenario.max_steps == 0,
-        keep_best=None if best is None else MetricCriterion(best, goals[best]),
-    )
-
-
-def _steps_between_evaluations(scenario: Scenario, steps_per_epoch: int) -> int | None:
-    """Return `Schedule.evaluate_every`; for a time, the steps between two looks at the clock."""
-    every = scenario.evaluate.every
-    if every is None:
-        return None
-    if isinstance(every, Interval):
-        return _interval_steps(every, steps_per_epoch)
-    # Real ranks in lock step meet to read the clock, which must not make their local steps wait for each other.
-    strategy = scenario.strategy.build()
-    return int(strategy.steps.period) if strategy.is_lock_step else 1
-
-
-def limit_key(scenario: Scenario, schedule: Schedule) -> str:
-    """Return the key that has set the last step; `target` does so for a privacy budget."""
-    if schedule.last_step == scenario.max_steps:
-        return "max_steps"
-    return "epochs" if schedule.last_step == (scenario.epochs or 0) * schedule.steps_per_epoch else "target"
-
-
-def _interval_steps(every: Interval, steps_per_epoch: int) -> int:
-    return every.count * (steps_per_epoch if every.unit == "epoch" else 1)

@@ -7,7 +7,6 @@ import shlex
 from typing import Annotated, ClassVar, Literal
 
 from pydantic import (
-    AfterValidator,
     BaseModel,
     BeforeValidator,
     ConfigDict,
@@ -72,18 +71,27 @@ def _read_span(value: object) -> object:
         raise custom_error("expected", example) from None
 
 
-Span = Annotated[
-    Interval | float,
-    PlainValidator(_read_span),
-    PlainSerializer(lambda span: units.TIME.format(span) if isinstance(span, float) else str(span), return_type=str),
-    WithJsonSchema({"type": "string", "pattern": r"^[0-9.].*[^0-9.]$", "examples": ["50 steps", "1 epoch", "5 min"]}),
-]
+_SPAN_SERIALIZER = PlainSerializer(
+    lambda span: units.TIME.format(span) if isinstance(span, float) else str(span), return_type=str
+)
+_SPAN_SCHEMA = {"type": "string", "pattern": r"^[0-9.].*[^0-9.]$", "examples": ["50 steps", "1 epoch", "5 min"]}
+
+Span = Annotated[Interval | float, PlainValidator(_read_span), _SPAN_SERIALIZER, WithJsonSchema(_SPAN_SCHEMA)]
 
 
-def _require_positive_span(span: Interval | float) -> Interval | float:
+def _read_evaluation_span(value: object) -> object:
+    span = value if value == "auto" else _read_span(value)
     if isinstance(span, float) and span <= 0:
         raise custom_error("expected", "expected a time above 0 s; '1 step' evaluates after every step")
     return span
+
+
+EvaluationSpan = Annotated[
+    Interval | float | Literal["auto"],
+    PlainValidator(_read_evaluation_span),
+    _SPAN_SERIALIZER,
+    WithJsonSchema({"anyOf": [{"const": "auto"}, _SPAN_SCHEMA]}),
+]
 
 
 def file_stem(name: str) -> str:
@@ -128,7 +136,8 @@ class Target(Section):
     )
     patience: Count | None = Field(
         default=None,
-        description="early stopping: the number of evaluations in a row without a new best value, across resumes too",
+        description="early stopping: the number of evaluations in a row without a new best value, across resumes too; "
+        "with evaluate.every: auto, only those at the ends of epochs count",
     )
 
 
@@ -145,7 +154,8 @@ class Evaluation(Section):
     """When and how the model is evaluated; evaluation does not count towards the run's time.
 
     Attributes:
-        every: the steps, epochs or time [s] between evaluations, besides the final one; null for only the final one.
+        every: the steps, epochs or time [s] between evaluations, besides the final one; null for only the final one,
+            and `auto` for a grid that grows with the step.
         max_rows: the maximum number of training samples, and of test samples; null for all, or 16,384 of streamed data.
         metrics: the metrics to report besides loss and accuracy.
         per_worker: whether each worker's share of the test samples is evaluated as well.
@@ -153,9 +163,10 @@ class Evaluation(Section):
         keep_best: the metric by which the best evaluated model is saved.
     """
 
-    every: Annotated[Span, AfterValidator(_require_positive_span)] | None = Field(
-        default=Interval(count=1, unit="epoch"),
-        description="how often, besides at the end: '1 epoch', '10 steps', '2 s', ...; null for only at the end",
+    every: EvaluationSpan | None = Field(
+        default="auto",
+        description="how often, besides at the end: '1 epoch', '10 steps', '2 s', ...; null for only at the end; auto "
+        "for steps that are at most a tenth apart, and further for large models",
     )
     max_rows: Count | None = Field(
         default=None, description="size of a fixed random subset of the training and of the test samples"

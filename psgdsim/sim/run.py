@@ -105,7 +105,7 @@ def _run_fault_free(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     """
     if not (experiment.faults or experiment.times_checkpoints):
         return replace(outcome)
-    schedule = Schedule(experiment.task.schedule.steps_per_epoch, experiment.num_steps(outcome.rows))
+    schedule = Schedule(experiment.num_steps(outcome.rows))
     scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None})
     # Metrics take no time, but a program that computes some would need values.
     measures = MetricSet(accountant=experiment.task.measures.accountant)

@@ -127,9 +127,8 @@ class StepSkipper:
         """Return the next step that must be simulated, and the time before which a skip must end [s]."""
         run = self._run
         next_step = min(self._schedule.last_step, run.saving.next_step(step))
-        every = self._schedule.evaluate_every
-        if self._is_retimed and every:
-            next_step = min(next_step, step - step % every + every)
+        if self._is_retimed:
+            next_step = min(next_step, self._schedule.next_evaluation(step))
         deadline = min(self._schedule.max_time or math.inf, run.faults.next_time(), run.saving.policy.due_at)
         # A sum of durations that stands for a written time may miss it by rounding.
         return next_step, deadline * (1 - 3 * ROUNDING)

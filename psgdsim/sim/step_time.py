@@ -232,7 +232,7 @@ def _limit_to_window(experiment: Experiment, window: _TimingWindow) -> Experimen
     if experiment.scenario.execution == "batched" and fast_paths.is_symmetric(experiment):
         changes["execution"] = "estimated"  # as for the model `sized`, whatever the model is
     scenario = experiment.scenario.model_copy(update=changes)
-    schedule = Schedule(experiment.task.schedule.steps_per_epoch, window.num_steps)
+    schedule = Schedule(window.num_steps)
     return replace(experiment, scenario=scenario, task=experiment.task.derived(schedule=schedule))
 
 

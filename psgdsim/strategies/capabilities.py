@@ -38,6 +38,10 @@ class Steps:
 
     Args:
         period: the number of steps after which the messages repeat; `plan` ends trials at multiples of the period.
+        changes_model: `(task, world_size, step)` -> whether the step changes the models that `Node.checkpoint` gets.
+            Evaluations, and so a patience, wait for such a step. None for the last step of each period.
+        epochs: `(task, world_size)` -> the passes over the training set that a step makes, on average. The keys that
+            count epochs follow from it. None if a step uses one global batch.
         num_blocks: `(world_size) -> int`, the number of blocks that the samples of a step are divided into.
         has_epochs: whether each worker iterates over its own samples in batches, the last of which may be smaller.
             batch_size may then exceed the number of samples. `plan` and `explain` treat such a strategy as federated.
@@ -68,6 +72,8 @@ class Steps:
     """
 
     period: int = 1
+    changes_model: Callable[[Task, int, int], bool] | None = None
+    epochs: Callable[[Task, int], float] | None = None
     num_blocks: Callable[[int], int] = lambda world_size: world_size
     has_epochs: bool = False
     depends_on_time: bool = True
@@ -91,6 +97,16 @@ class Steps:
         is_count = isinstance(self.redundancy, int) and self.redundancy >= 1
         if not (is_count or self.redundancy is None or callable(self.redundancy)):
             raise ValueError(f"redundancy: expected a whole number of at least 1; got {self.redundancy!r}")
+
+    def is_model_changed(self, task: Task, world_size: int, step: int) -> bool:
+        """Return `changes_model`, or its default."""
+        return step % self.period == 0 if self.changes_model is None else self.changes_model(task, world_size, step)
+
+    def per_epoch(self, task: Task, world_size: int) -> float:
+        """Return the number of steps in an epoch."""
+        if self.epochs is None:
+            return max(1, task.dataset.epoch_samples // task.global_rows)
+        return 1 / self.epochs(task, world_size)
 
     def num_full_updates(self, world_size: int, num_steps: int, staleness: Mapping[float, float]) -> float | None:
         """Return `num_updates` times the mean weight of an update, or None if the step size is unknown.
@@ -121,6 +137,11 @@ class Steps:
         if self.batch_sizes is not None:
             return self.batch_sizes(task, world_size)
         return [(rows,) for rows in task.rows(self.num_blocks(world_size))]
+
+
+def every_local_steps(num: int) -> Callable[[Task, int, int], bool]:
+    """Return `Steps.changes_model` for a server that gets an update whenever the workers have made `num` steps."""
+    return lambda _task, world_size, step: step % -(-num // world_size) == 0
 
 
 def declared_redundancy(redundancy: Redundancy) -> int | Callable[[Task, int], float]:

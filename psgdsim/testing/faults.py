@@ -74,7 +74,9 @@ class _FaultScriptRunner:
                 "for at least one step"
             )
         every = 1 + min(schedule.last_step, 10_000) // (MAX_EVALUATIONS + 1)
-        schedule = replace(schedule, evaluate_every=int(every), evaluate_seconds=None, evaluates_start=True)
+        schedule = replace(
+            schedule, evaluate_every=int(every), evaluate_seconds=None, has_grid=False, evaluates_start=True
+        )
         task = replace(experiment.task, schedule=schedule)
         scenario = experiment.scenario.model_copy(update={"trace": "off"})
         self._experiment = replace(experiment, scenario=scenario, task=task)

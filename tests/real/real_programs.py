@@ -153,7 +153,7 @@ def build(text):
     program, world_size, multicast = text.split()
     if program == "unbuildable":
         raise StrategyError("there is no such data set")
-    schedule = Schedule(steps_per_epoch=1, last_step=6, evaluate_every=2)
+    schedule = Schedule(last_step=6, evaluate_every=2)
     if program == "roams":
         schedule = dataclasses.replace(schedule, last_step=10**6, target_accuracy=0.5)
     real = SimpleNamespace(**dict(RealMode(heartbeat_timeout="60 s", join_timeout="60 s")), ports=range(1))

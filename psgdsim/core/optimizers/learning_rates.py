@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Annotated
 
@@ -42,7 +43,7 @@ def step_decay(every_steps: Count, factor: Positive = 0.1) -> LearningRateSchedu
 @register_schedule("cosine")
 @also_called("cosine_decay cosine_annealing warmup_cosine")
 def cosine(
-    total_steps: Count,
+    total_steps: Count | None = None,
     warmup_steps: Annotated[int, Field(ge=0)] = 0,
     final_factor: Annotated[float, Field(ge=0, le=1)] = 0.0,
     *,
@@ -56,7 +57,7 @@ def cosine(
     Source: Loshchilov and Hutter, "SGDR", ICLR 2017, arXiv 1608.03983 (without restarts).
 
     Args:
-        total_steps: length of the schedule, warm-up included; usually the number of steps of the run.
+        total_steps: length of the schedule, warm-up included; null for the number of steps of the run.
         warmup_steps: length of the warm-up; its step s has the factor s / warmup_steps.
         final_factor: factor after the schedule has ended.
         warmup_from_zero: whether step s of the warm-up has the factor (s - 1) / warmup_steps instead, as in
@@ -72,7 +73,7 @@ def cosine(
 @register_schedule("linear_decay", gives_way=True)
 @also_called("linear")
 def linear_decay(
-    total_steps: Count,
+    total_steps: Count | None = None,
     warmup_steps: Annotated[int, Field(ge=0)] = 0,
     final_factor: Annotated[float, Field(ge=0, le=1)] = 0.0,
     *,
@@ -84,7 +85,7 @@ def linear_decay(
     of 1.
 
     Args:
-        total_steps: length of the schedule, warm-up included; usually the number of steps of the run.
+        total_steps: length of the schedule, warm-up included; null for the number of steps of the run.
         warmup_steps: length of the warm-up; its step s has the factor s / warmup_steps.
         final_factor: factor after the schedule has ended.
         warmup_from_zero: whether step s of the warm-up has the factor (s - 1) / warmup_steps instead, as in
@@ -98,15 +99,16 @@ def linear_decay(
 
 
 def _after_warmup(
-    falling: Callable[[jax.Array], jax.Array], total_steps: int, warmup_steps: int, *, is_from_zero: bool
+    falling: Callable[[jax.Array], jax.Array], total_steps: int | None, warmup_steps: int, *, is_from_zero: bool
 ) -> LearningRateSchedule:
     """Return a linear warm-up, followed by a function of the progress from 0 to 1."""
-    if warmup_steps >= total_steps:
+    if total_steps is not None and warmup_steps >= total_steps:
         raise ValueError(f"warmup_steps: expected fewer than total_steps ({total_steps}); got {warmup_steps}")
+    num_falling = math.inf if total_steps is None else total_steps - warmup_steps  # a run builds it with its length
     lag = int(is_from_zero and warmup_steps > 0)
 
     def value(step: jax.Array | int) -> jax.Array:
-        progress = jnp.clip((jnp.asarray(step) - 1 - warmup_steps) / (total_steps - warmup_steps), 0.0, 1.0)
+        progress = jnp.clip((jnp.asarray(step) - 1 - warmup_steps) / num_falling, 0.0, 1.0)
         return jnp.minimum(falling(progress), (jnp.asarray(step) - lag) / max(warmup_steps, 1))
 
     return LearningRateSchedule(value)

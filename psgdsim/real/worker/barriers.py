@@ -18,7 +18,7 @@ from psgdsim.real.last_steps import total_nbytes
 from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.worker.deadline import RankDeadline, WaitingNode
 
-MAX_SNAPSHOTS: Final = 64
+MAX_SNAPSHOTS: Final = 256
 MAX_SNAPSHOT_NBYTES: Final = 2**28
 """The maximum number and size of snapshots kept until after the run; others are evaluated at once."""
 

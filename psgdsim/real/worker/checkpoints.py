@@ -146,7 +146,7 @@ class CheckpointSender:
             )
         if self._is_large:  # or the next step would have a third state in memory
             await self.finish()
-        if is_end or step in self.requested_steps or self._schedule.is_checkpoint(step):
+        if is_end or step in self.requested_steps or self._schedule.is_saved_step(step):
             await self.finish()  # or the states of many steps would pile up
             self.requested_steps.discard(step)
             send_rows(log, self._channel.post)

@@ -484,7 +484,7 @@ class RankSession:
                 and self._active_node.log.has_skipped_workers
             )
         schedule = experiment.task.schedule
-        is_urgent = schedule.has_target or (schedule.is_saved and schedule.evaluate_every is not None)
+        is_urgent = schedule.has_target or (schedule.is_saved and schedule.next_evaluation(0) < schedule.last_step)
         return self._deferred is not None and is_urgent and not experiment.task.measures.needs_replicas
 
     def _deferred_evaluations(self, experiment: Experiment) -> DeferredEvaluations:

@@ -24,7 +24,8 @@ from psgdsim.runs.results.progress import count_samples, used_gradients
 from psgdsim.runs.results.remarks import remark_entries
 from psgdsim.runs.results.traffic import traffic_entries
 from psgdsim.scenario.building.device_memory import device_memory
-from psgdsim.scenario.experiment import Experiment, limit_key
+from psgdsim.scenario.building.schedule import limit_key
+from psgdsim.scenario.experiment import Experiment
 
 RunStatus = Literal["running", "completed", "stopped", "failed", "killed"]
 """A run's status: running; ended by the scenario, the user or an error; or killed before reporting."""

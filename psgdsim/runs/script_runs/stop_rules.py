@@ -58,7 +58,7 @@ def interval_warnings(scenario: Scenario, record: ScriptRecord) -> Iterator[Diag
             "suspect-target",
             f"target: a script's train_loss is that of one step, so one lucky batch can decide; for a mean, {advice}",
         )
-    elif isinstance(every, Interval) and every.count != 1:  # one epoch is the default
+    elif isinstance(every, Interval) and every.count != 1:  # stored runs name one epoch
         yield no_effect("evaluate.every", f"with a script, whose epochs are unknown; {advice}")
 
 
@@ -77,7 +77,7 @@ def _end_at_target(scenario: Scenario, record: ScriptRecord) -> list[RunEnd]:
     target = _stop_target(scenario)
     if target is None:
         return []
-    schedule = Schedule(1, math.inf, evaluate_every=1, target=target)
+    schedule = Schedule(math.inf, evaluate_every=1, target=target)
     every = eval_interval(scenario)
     rows = tables.eval_rows(record, record.num_steps, every)
     uses_step_loss = target.criterion.metric == "train_loss" and "train_loss" not in tables.logged_names(record)

@@ -54,7 +54,7 @@ def resolve_flops_by_size(
         return scenario, None
     rows = compute.rows or max(1, round(task.global_rows / scenario.world_size))
     tokens = compute.tokens or rows * (compute.context or _sequence_length(task) or 1)
-    parameters = _num_parameters(task) if large is None else large.parameters
+    parameters = num_parameters(task) if large is None else large.parameters
     has_equal_layers = large is not None or not (task.model.facts.has_values or scenario.model.parameters.get("blocks"))
     attention, attention_note = _attention_flops(compute.context, parameters, task, large, is_sized=has_equal_layers)
     per_parameter = FLOPS_PER_TOKEN - FLOPS_OF_WEIGHT_GRADIENT * _frozen_share(
@@ -121,7 +121,8 @@ def _frozen_share(task: Task) -> float:
     return prepared.num_frozen / (prepared.num_frozen + prepared.num_trained)
 
 
-def _num_parameters(task: Task) -> int:
+def num_parameters(task: Task) -> int:
+    """Return the number of parameters that a sample uses, frozen ones included."""
     if task.model.facts.active_parameters is not None:
         return task.model.facts.active_parameters
     frozen = 0 if task.model.setup.prepared is None else task.model.setup.prepared.num_frozen

@@ -65,13 +65,14 @@ def has_noise(scenario: Scenario) -> bool:
     return budget is not None and budget.noise != 0
 
 
-def private_epoch(scenario: Scenario) -> int | None:
-    """Return the rounds in which a private run draws each client once on average; None for any other run.
+def private_epoch(scenario: Scenario) -> float | None:
+    """Return the rounds in an epoch of a private run; None for any other run.
 
-    These are its epoch, because the usual one would show the number of samples in the steps of its evaluations.
+    The run's length must not show the number of samples, so a client's `local_steps` count as one pass over its data.
     """
-    budget = privacy_budget(scenario)
-    return None if budget is None else max(1, round(1 / budget.sampling_rate))
+    budget, keys = privacy_budget(scenario), scenario.strategy.parameters
+    passes = 1 if keys.get("local_steps") else keys.get("local_epochs") or 1
+    return None if budget is None else 1 / (budget.sampling_rate * passes)
 
 
 def ends_at_epsilon(scenario: Scenario) -> bool:

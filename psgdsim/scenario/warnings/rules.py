@@ -35,7 +35,6 @@ from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings import own_code, recovery
-from psgdsim.scenario.warnings.federated import epochs_as_rounds_warning
 from psgdsim.scenario.warnings.idle_keys import changed_key_warnings, changed_keys, idle_key_warnings
 from psgdsim.scenario.warnings.learning import has_batches_of_one, no_learning_warning
 from psgdsim.scenario.warnings.long_links import long_link_warning
@@ -366,7 +365,6 @@ CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
     _without_personal_models: "personal-models",
     _rounded_period: "rounded-period",
     lossy_gossip_warning: "not-learning",
-    epochs_as_rounds_warning: "replaced-setting",
     **own_code.CHECKS_BEFORE,
 }
 """Checks before a run, with their codes. Each returns a warning that names the key and the fix, or None."""

@@ -16,6 +16,7 @@ from typing import Any, Final
 from psgdsim.base.errors import ResumeMismatchError, ScenarioError
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog, RunJournal
+from psgdsim.scenario.building.schedule import cuts_round
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.recovery.rank_values import ResumableBackend, VectorizedResumableBackend
 from psgdsim.sim.recovery.row_archive import RowArchive
@@ -80,11 +81,12 @@ def previous_end_steps(saved: RunState) -> list[int]:
     return list(saved.ranks[0]["ends"])
 
 
-def continues_from_limit(saved: RunState, experiment: Experiment) -> bool:
-    """Return whether a simulation keeps the values of a checkpoint at which a limit had ended the run."""
+def has_short_round(saved: RunState, experiment: Experiment) -> bool:
+    """Return whether a checkpoint has values of a round that an earlier limit has ended early."""
     if no_replay_reason(saved) or has_different_calls(saved) or has_different_timing(saved, experiment):
         return False
-    return saved.step in previous_end_steps(saved)
+    old_ends = {*previous_end_steps(saved)} - {experiment.task.schedule.last_step}
+    return any(cuts_round(experiment.strategy, experiment.task, experiment.world_size, step) for step in old_ends)
 
 
 def is_vectorized_checkpoint(saved: RunState) -> bool:
@@ -209,7 +211,7 @@ class ResumeManager:
             return is_end
         seconds = self._schedule.checkpoint_seconds
         is_late = seconds is not None and monotonic() - self._saved_at >= seconds
-        return is_end or is_late or self._schedule.is_checkpoint(step)
+        return is_end or is_late or self._schedule.is_saved_step(step)
 
     def ensure_checkpoint(self, step: int) -> None:
         """Write an empty checkpoint if a rolled-back run has none, so the run can be extended from the start."""
@@ -223,8 +225,9 @@ class ResumeManager:
         self._saved_at = monotonic()
         self._has_file = True
         ends = set(self._end_steps)
-        if step >= self._schedule.last_step:
-            ends.add(step)
+        last_step = self._schedule.last_step
+        if step >= last_step or any(log.step >= last_step for log in self._logs if self._schedule.spare_checkpoint):
+            ends.add(int(last_step))  # a rank that is ahead may already have begun to end its short round
         ranks[0]["ends"] = sorted(ends)
         ranks[0] |= {_CALLS_KEY: CALLS_VERSION, _TIMING_KEY: self._timing}
         self._journal.save(RunState(step, ranks, evals))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from statistics import fmean
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import rng
@@ -154,6 +155,17 @@ class ClientSettings:
         per_client, extra = divmod(task.global_rows, world_size)
         batch = samples if self.is_full_batch else per_client + (client < extra)
         return batch, samples - samples % batch if self.drop_last or task.dataset.drop_last else samples
+
+    def epochs(self, task: Task, world_size: int, num_calls: float) -> float:
+        """Return the passes over all training samples that `num_calls` calls of random clients make, on average."""
+        if isinstance(order := task.blocks(world_size), StreamOrder):
+            per_call = order.batch_size / task.dataset.epoch_samples if self.local_steps else 1 / world_size
+        else:
+            sizes = [self.epoch_sizes(task, world_size, client) for client in range(world_size)]
+            batches = [(samples, -(-samples // batch)) for batch, samples in sizes if samples]
+            shares = [samples / num if self.local_steps else samples for samples, num in batches]
+            per_call = fmean(shares) / sum(samples for samples, _ in batches) if batches else 1
+        return num_calls * per_call * self.full_work * (1 - self.stragglers / 2)
 
     def batch_sizes(self, task: Task, world_size: int) -> list[list[int]]:
         """Return the possible batch sizes of each client."""

@@ -242,6 +242,7 @@ def _declare_steps(
     return Steps(
         depends_on_time=depends_on_time,
         has_epochs=True,
+        epochs=lambda task, world_size: clients.epochs(task, world_size, clients.num_active(world_size)),
         num_gradients=clients.num_active,
         batch_sizes=clients.batch_sizes,
         between_steps=correction and f"corrects each gradient ({correction})",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Annotated, Any
 
 from pydantic import Field
@@ -151,7 +152,12 @@ def fedasync(
 
 def _buffered_strategy(clients: ClientSettings, buffer: _BufferSettings) -> Strategy:
     strategy = federated_strategy(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
-    steps = replace(strategy.steps, num_updates=lambda size: size / buffer.size, mean_weight=buffer.mean_weight)
+    steps = replace(
+        strategy.steps,
+        epochs=partial(clients.epochs, num_calls=buffer.size),
+        num_updates=lambda size: size / buffer.size,
+        mean_weight=buffer.mean_weight,
+    )
     return replace(strategy, steps=steps)
 
 

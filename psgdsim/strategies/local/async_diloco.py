@@ -18,7 +18,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Needs, Steps, Updates
+from psgdsim.strategies.capabilities import Needs, Steps, Updates, every_local_steps
 from psgdsim.strategies.common.async_protocol import (
     CHANGE,
     HELLO,
@@ -99,7 +99,7 @@ def async_diloco(
         server,
         check,
         tolerated,
-        steps=Steps(period=period, between_steps=None, has_own_optimizer=True),
+        steps=Steps(period=period, changes_model=every_local_steps(period), between_steps=None, has_own_optimizer=True),
         updates=Updates(is_encoded=False),
         needs=Needs(idle_keys={"momentum_share": "with a momentum_delay of 1"} if momentum_delay == 1 else {}),
     )

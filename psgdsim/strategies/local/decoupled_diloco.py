@@ -118,10 +118,12 @@ def decoupled_diloco(
     async def server(node: Node, task: Task) -> None:
         await _DecoupledServer(node, task, settings, WorkerRoster(node, task, tolerated)).run()
 
+    def changes_model(task: Task, _world_size: int, step: int) -> bool:
+        return step % (period // min(fragments, len(task.backward.leaf_nbytes))) == 0
+
+    steps = Steps(period=period, changes_model=changes_model, has_own_optimizer=True)
     updates = Updates(is_encoded=False, fragments=fragments)
-    return single_server_strategy(
-        worker, server, check, tolerated, steps=Steps(period=period, has_own_optimizer=True), updates=updates
-    )
+    return single_server_strategy(worker, server, check, tolerated, steps=steps, updates=updates)
 
 
 @dataclass(frozen=True)

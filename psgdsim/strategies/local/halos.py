@@ -14,7 +14,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy, with_micro_batches
-from psgdsim.strategies.capabilities import Steps, Updates
+from psgdsim.strategies.capabilities import Steps, Updates, every_local_steps
 from psgdsim.strategies.common.async_protocol import CHANGE, MODEL, PULL_TAG, LocalTrainer, SerialJobs, ServerConnection
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Period, check_within_world
@@ -103,7 +103,12 @@ def halos(
         worker,
         server,
         check,
-        steps=Steps(period=period, between_steps=None, has_own_optimizer=True),
+        steps=Steps(
+            period=period,
+            changes_model=every_local_steps(period * accumulation),
+            between_steps=None,
+            has_own_optimizer=True,
+        ),
         updates=Updates(is_encoded=False),
     )
     return with_micro_batches(strategy, micro_batches, "micro_batches")

@@ -89,6 +89,10 @@ class LocalRounds:
         """Whether a round ends with this step; the last round may be shorter."""
         return (step - self.post_local) % self.period == 0 or step == last_step
 
+    def changes_model(self, _task: Task, _world_size: int, step: int) -> bool:
+        """Return `Steps.changes_model`."""
+        return step <= self.post_local or (step - self.post_local) % self.period == 0
+
     @property
     def between_steps(self) -> str | None:
         """The action on single steps that rules out a model with `train=`, for `Steps.between_steps`."""
@@ -195,7 +199,7 @@ def local_sgd(
     rounds = LocalRounds(period, buffers, reducer, post_local)
     strategy = reducer.make_strategy(
         rounds.program(mean_outer_step),
-        steps=Steps(period=period),
+        steps=Steps(period=period, changes_model=rounds.changes_model),
         engines=Engines(vectorized=True),
         models=Models(averages_state=True, has_own_copies=True),
     )

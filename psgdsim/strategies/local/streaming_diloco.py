@@ -119,11 +119,19 @@ def streaming_diloco(
         num = min(fragments, len(task.backward.leaf_nbytes))
         return all((step - _first_exchange_step(i, num, period) - delay) % period for i in range(num))
 
+    def changes_model(task: Task, _world_size: int, step: int) -> bool:
+        return step > delay and not is_local(task, step)
+
     turns = StaggeredExchanges(delay, shortest=fragments * max(2, delay + 1))
     strategy = reducer.make_strategy(
         Symmetric(worker),
         check=partial(_check_codec, reducer),
-        steps=Steps(period=period, turns=turns if turns.shortest <= period else None, has_own_optimizer=True),
+        steps=Steps(
+            period=period,
+            changes_model=changes_model,
+            turns=turns if turns.shortest <= period else None,
+            has_own_optimizer=True,
+        ),
         updates=Updates(is_in_pieces=True, fragments=fragments),
         recovery=Recovery(invariant=_find_state_mismatch),
         choose=lambda _, codec: {"algorithm": _resolve_algorithm(reducer, codec).algorithm},

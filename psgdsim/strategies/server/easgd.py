@@ -17,7 +17,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Steps, Updates
+from psgdsim.strategies.capabilities import Steps, Updates, every_local_steps
 from psgdsim.strategies.common.local_step import begin_local_step
 from psgdsim.strategies.common.ops import ADD_CHANGE, tree_difference
 from psgdsim.strategies.common.parameters import Period
@@ -82,7 +82,10 @@ def easgd(period: Period = 10, beta: Positive = 0.9, sync: EasgdSyncMode = "asyn
 
     updates = Updates(is_weighted=False, sends_models=True)
     # The forces cancel out, so the workers' updates are spread over their models and the centre.
-    steps = Steps(period=period, num_updates=lambda world_size: world_size / (world_size + 1))
+    changes_model = None if sync == "bsp" else every_local_steps(period)
+    steps = Steps(
+        period=period, changes_model=changes_model, num_updates=lambda world_size: world_size / (world_size + 1)
+    )
     return single_server_strategy(worker, server, check, steps=steps, updates=updates)
 
 

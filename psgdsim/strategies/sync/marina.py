@@ -10,7 +10,7 @@ from psgdsim.base.types import Params
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Updates
+from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer
 from psgdsim.strategies.common.gradients import local_gradient
 from psgdsim.strategies.common.ops import ADD_CHANGE, DIFFERENCE
@@ -78,7 +78,11 @@ def marina(
             if not await node.checkpoint(step, [state.params], (state, estimate, last, mean.snapshot)):
                 return
 
-    return reducer.make_strategy(worker, updates=Updates(is_encoded=False))
+    def epochs(task: Task, _world_size: int) -> float:
+        batch = 2 * task.global_rows / task.dataset.epoch_samples  # at two models
+        return 1.0 if full_batch else probability + (1 - probability) * batch
+
+    return reducer.make_strategy(worker, steps=Steps(epochs=epochs), updates=Updates(is_encoded=False))
 
 
 @functools.lru_cache(maxsize=4)

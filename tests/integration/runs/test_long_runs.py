@@ -117,7 +117,7 @@ def test_a_run_without_checkpoints_leaves_no_file_of_rows(tmp_path, monkeypatch)
 def test_checkpoints_share_only_the_evaluations_that_they_have_in_common(tmp_path):
     first = [{"step": step, "loss": 1.0} for step in range(600)]
     second = first[:300] + [{"step": step, "loss": 2.0} for step in range(300, 700)]
-    log = EvaluationLog(Schedule(1, 700), run_checkpoints.row_file(tmp_path), first)
+    log = EvaluationLog(Schedule(700), run_checkpoints.row_file(tmp_path), first)
     run_checkpoints.save(tmp_path, RunState(600, {}, log.rows_until(600)), 2)
     log.rewind(299)
     for row in second[300:]:
@@ -130,7 +130,7 @@ def test_checkpoints_share_only_the_evaluations_that_they_have_in_common(tmp_pat
 
 
 def test_the_patience_counts_evaluations_in_the_order_of_their_steps():
-    log = EvaluationLog(Schedule(1, 9, 1, target=StopTarget(MetricCriterion("loss", "min"), None, 3)), None)
+    log = EvaluationLog(Schedule(9, 1, target=StopTarget(MetricCriterion("loss", "min"), None, 3)), None)
     for step, loss in [(1, 5.0), (3, 4.0), (4, 4.5), (2, 3.0)]:
         log.add([{"step": step, "loss": loss}])
     assert [row["step"] for row in log.rows] == [1, 2, 3, 4]

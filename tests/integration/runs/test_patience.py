@@ -59,7 +59,7 @@ def test_real_runs_continue_the_count(tiny, tmp_path, strategy):
 
 
 def test_ties_and_undefined_values_are_no_improvement():
-    schedule = Schedule(1, 99, 1, target=StopTarget(MetricCriterion("f1", "max"), 0.9, 2))
+    schedule = Schedule(99, 1, target=StopTarget(MetricCriterion("f1", "max"), 0.9, 2))
     rows = [{"step": step, "f1": f1} for step, f1 in enumerate([1.0, math.nan, 0.1, None, 0.5, 0.5, math.nan, 0.6])]
     assert [schedule.is_stalled(rows[:num]) for num in range(1, 9)] == [False] * 6 + [True] * 2
     assert not schedule.is_target_met(rows)

@@ -33,7 +33,7 @@ def test_a_million_steps_of_any_length_end_in_time(duration):
     late = {n: TIME.parse(f"{n * round(step * 1e9)} ns") for n in (10, 999, 10**6)}
     for n, time in enumerate(times, start=1):
         if n in late:
-            schedule = Schedule(1, float("inf"), max_time=late[n])
+            schedule = Schedule(float("inf"), max_time=late[n])
             assert schedule.is_end(n, time, None)
             assert not schedule.is_end(n - 1, time - step, None)
 

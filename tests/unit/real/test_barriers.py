@@ -47,7 +47,7 @@ async def observe_nothing(_step):
 
 
 def schedule(**more):
-    return Schedule(1, **{"last_step": 6, **more})
+    return Schedule(**{"last_step": 6, **more})
 
 
 def decide(ends, step, now=0.0):

@@ -20,7 +20,7 @@ def test_a_worker_that_is_cut_off_from_the_server_is_named_and_one_that_died_is_
         group = quiet_group.group(3, num_servers=1)
         workers = group.membership.workers
         experiment = SimpleNamespace(
-            task=SimpleNamespace(schedule=Schedule(1, last_step=9)),
+            task=SimpleNamespace(schedule=Schedule(last_step=9)),
             strategy=Strategy(None, is_lock_step=False, recovery=Recovery(survives_loss=True)),
             resumed=None,
             counting_ranks=[3],

@@ -14,7 +14,7 @@ from psgdsim.real.control import messages
 from psgdsim.real.coordinator import deadline as coordinator
 from psgdsim.real.worker import deadline as worker
 
-SCHEDULE = Schedule(1, last_step=100, max_time=10.0)
+SCHEDULE = Schedule(last_step=100, max_time=10.0)
 
 
 def ranks(num, frozen=()):

@@ -43,7 +43,7 @@ class Cluster:
 
     def __init__(self, world_size, multicast="unicast", schedule=None):
         self.world_size, self.multicast = world_size, multicast
-        self.schedule = schedule or Schedule(1, last_step=10)
+        self.schedule = schedule or Schedule(last_step=10)
         self.executor = ThreadPoolExecutor(1)
         self.relay = None
 
@@ -110,7 +110,7 @@ def test_a_ring_adds_each_part_in_the_order_of_the_ring(world_size, length):
 def test_a_rank_donates_unless_it_may_save_or_repeat_a_step(every, consult, expected):
     kernel, schedule = (
         Kernel("step", lambda: "plain", donating=lambda: "donating"),
-        Schedule(1, 9, checkpoint_every=every),
+        Schedule(9, checkpoint_every=every),
     )
 
     async def main():
@@ -320,7 +320,7 @@ def test_multicast_works_with_more_groups_than_the_relay_caches(monkeypatch):
 
 def test_rank_at_a_barrier_is_busy_while_it_sleeps_or_computes():
     async def main():
-        async with Cluster(2, schedule=Schedule(1, last_step=2, evaluate_every=1)) as cluster:
+        async with Cluster(2, schedule=Schedule(last_step=2, evaluate_every=1)) as cluster:
             node = cluster.nodes[0]
             met = asyncio.get_running_loop().create_future()
             node._stop_decider = SyncBarrier(cluster.schedule, lambda step: met)
@@ -445,7 +445,7 @@ def test_peer_that_sends_an_invalid_frame_is_lost(frame, cause):
         listener = TcpListener("127.0.0.1", 0)
         mesh = PeerMesh(0, 2, 2**26, 60.0)
         executor = ThreadPoolExecutor(1)
-        node = RealNode(mesh, executor, multicast="unicast", schedule=Schedule(1, last_step=1))
+        node = RealNode(mesh, executor, multicast="unicast", schedule=Schedule(last_step=1))
         links, _ = connect_all([("127.0.0.1", listener.port)] * 2, [mesh.add_connection, pytest.fail])
         connecting = asyncio.create_task(links.connect(listener))
         hostile = await connect(
@@ -470,7 +470,7 @@ def test_a_checkpoint_closes_the_row_and_goes_on_until_the_last_step():
         first = await node.checkpoint(1, ["m1"])
         return first, await node.checkpoint(2, ["m2"])
 
-    results, cluster = run(1, program, schedule=Schedule(1, last_step=2))
+    results, cluster = run(1, program, schedule=Schedule(last_step=2))
     assert results == [(True, False)]
     node = cluster.nodes[0]
     assert [(row["step"], row.get("loss")) for row in node.log.rows] == [(1, 0.5), (2, None)]

@@ -29,7 +29,7 @@ def warm_up(*arithmetics, replicas="close", threads=(0, 0, 0), digests="", **tra
             ready = messages.ProcessReady(arithmetic, num_threads=threads[rank])
             group.membership.events.put_nowait(MessageReceived(group.membership.workers[rank], ready))
         experiment = SimpleNamespace(
-            task=SimpleNamespace(schedule=Schedule(1, last_step=1)),
+            task=SimpleNamespace(schedule=Schedule(last_step=1)),
             strategy=Strategy(None, **traits),
             scenario=SimpleNamespace(real=RealMode(replicas=replicas)),
             world_size=len(arithmetics),

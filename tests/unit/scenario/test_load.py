@@ -89,7 +89,7 @@ def test_omitted_keys_get_their_defaults(tiny: dict[str, Any]) -> None:
     assert scenario.compute.build().mean == 0.0
     assert isinstance(scenario.data, DataSpec)
     assert scenario.data.partition.kind == "iid"
-    assert str(scenario.evaluate.every) == "1 epoch"
+    assert str(scenario.evaluate.every) == "auto"
     assert (scenario.real.processes, scenario.real.port, scenario.real.heartbeat_timeout) == ("local", 0, 10.0)
     assert (scenario.execution, scenario.plugins) == ("batched", ())
 
