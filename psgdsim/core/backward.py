@@ -112,7 +112,11 @@ class BackwardKernels:
             activations = [inputs[ids]]
             for stage in stages:
                 activations.append(stage.apply(stage.own(params), activations[-1]))
-            loss, slope = jax.value_and_grad(lambda outputs: model.loss(outputs, targets[ids]).mean())(activations[-1])
+
+            def mean_loss(outputs: Array) -> Array:
+                return model.weighted(model.loss(outputs, targets[ids]).mean(), ids)
+
+            loss, slope = jax.value_and_grad(mean_loss)(activations[-1])
             return loss, activations[:-1], slope
 
         def rows(_params: Params, ids: np.ndarray) -> int:

@@ -8,8 +8,10 @@ copies. Every other program gets this node, in both modes.
 from __future__ import annotations
 
 import operator
-from collections.abc import Coroutine, Mapping, Sequence
-from typing import Any
+import zlib
+from collections import Counter
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any, Final
 
 from psgdsim.base.arrays.tensors import is_tensor
 from psgdsim.base.errors import ProgramError, SiteError, StrategyError
@@ -24,6 +26,37 @@ from psgdsim.core.wrapped_node import WrappedNode
 # ruff: noqa: D102 - `Node` documents the methods
 
 
+Draws = Callable[[int], tuple[list[Any], ...]]
+
+_REPEAT_STRIDE: Final = 1_000_003
+"""Separates the draws of a batch that one step uses again from those of the next steps."""
+
+
+class _DefaultDraws:
+    """Gives each use of a batch new dropout masks, and all ranks that compute a block the same ones."""
+
+    def __init__(self, draws: Draws, step: int) -> None:
+        self._draws, self._step = draws, step
+        self._uses: Counter[int] = Counter()
+
+    def end_step(self, step: int) -> None:
+        self._step = step + 1
+        self._uses.clear()
+
+    def for_blocks(self, blocks: Any) -> tuple[list[Any], ...]:
+        """Return the last argument of `Task.gradients`; none for a model without random numbers."""
+        if not (self._draws(self._step) and isinstance(blocks, list | tuple)):
+            return ()
+        return ([self._draws(self._next_number(ids))[0][0] for ids in blocks],)
+
+    def _next_number(self, ids: Any) -> int:
+        if not isinstance(ids, np.ndarray):
+            return self._step
+        key = zlib.crc32(ids.tobytes())
+        self._uses[key] += 1
+        return (self._step + (self._uses[key] - 1) * _REPEAT_STRIDE) % 2**30
+
+
 class CopyingNode(WrappedNode):
     """Copies the writable arrays that pass between a program and the driver, and makes ranks and steps plain integers.
 
@@ -31,12 +64,16 @@ class CopyingNode(WrappedNode):
         node: the driver's node.
         first_step: the step at which the program starts.
         foreign_ids: the ids of the samples that only other sites have.
+        draws: `Task.draws`, for calls of `Task.gradients` that lack its result.
     """
 
-    def __init__(self, node: Node, first_step: int = 1, foreign_ids: Sequence[range] = ()) -> None:
+    def __init__(
+        self, node: Node, first_step: int = 1, foreign_ids: Sequence[range] = (), draws: Draws = lambda _number: ()
+    ) -> None:
         super().__init__(node)
         self._foreign_ids = foreign_ids
         self._must_restore = first_step > 1
+        self._default_draws = _DefaultDraws(draws, first_step)
 
     def __getattr__(self, name: str) -> Any:
         """Return an attribute that only the driver's node has."""
@@ -54,6 +91,8 @@ class CopyingNode(WrappedNode):
             _check_model_list(f"task.{kernel.name}", arguments[0])
         if kernel.is_mapped and self._foreign_ids and len(arguments) > 1:
             _check_own_samples(self._foreign_ids, arguments[1])
+        if kernel.is_mapped and kernel.name == "gradients" and len(arguments) == 2:
+            arguments += self._default_draws.for_blocks(arguments[1])
         if kernel.as_impure is not None:
             return await self._node.compute(kernel.as_impure, *arguments)
         return await self._node.compute(kernel, *frozen_copy(arguments))
@@ -129,6 +168,7 @@ class CopyingNode(WrappedNode):
                 "write `state = await node.restore(state)` before the program's loop"
             )
         self._must_restore = False
+        self._default_draws.end_step(to_python_int(step))
         return await self._node.checkpoint(to_python_int(step), frozen_copy(models), frozen_copy(state))
 
     async def is_last(self, step: int) -> bool:

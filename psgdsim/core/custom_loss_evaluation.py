@@ -41,9 +41,6 @@ class CustomLossEvaluator(Evaluator):
         ids = self._usable_ids(ids)
         return self._user_loss.scores(params, inputs[ids], targets[ids], self._num_samples(inputs, ids))
 
-    def _num_samples(self, inputs: Array, ids: np.ndarray) -> int:  # noqa: ARG002
-        return len(ids)
-
     def _usable_ids(self, ids: np.ndarray) -> np.ndarray:
         return ids[: len(ids) - len(ids) % self._user_loss.rows] if self._user_loss.needs_full_batches else ids
 

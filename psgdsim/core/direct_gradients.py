@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from psgdsim.base.lazy import jax
+from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.models.base import DirectCalls, batch_key, torch_seed
+from psgdsim.models.base import DirectCalls, batch_key, split_state, torch_seed
 
 
 def _batch_seed(ids: Array, *draw: Any) -> Array:
@@ -31,13 +31,20 @@ def is_traced(*trees: PyTree) -> bool:
     return any(isinstance(leaf, jax.core.Tracer) for leaf in jax.tree.leaves(trees))
 
 
-def direct_gradient(direct: DirectCalls, compiled: Callable[..., Any]) -> Callable[..., Any]:
+def direct_gradient(
+    direct: DirectCalls, compiled: Callable[..., Any], batch_weight: Callable[[Array], Array] | None
+) -> Callable[..., Any]:
     """Return `(params, inputs, targets, ids, *draw) -> (loss, gradient)`, which calls `compiled` if traced."""
+    weight_of = batch_weight and lazy_jit(batch_weight)
 
     def gradient(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> Any:
         seed = BATCH_SEED(ids, *draw)
         if is_traced(params, seed):
             return compiled(params, inputs, targets, ids, *draw)
-        return direct.gradient(params, ids, seed)
+        loss, grads = direct.gradient(params, ids, seed)
+        if weight_of is None:
+            return loss, grads
+        weight = np.asarray(weight_of(ids))
+        return loss, grads | {name: (weight * grad).astype(grad.dtype) for name, grad in split_state(grads)[0].items()}
 
     return gradient

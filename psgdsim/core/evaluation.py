@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from operator import itemgetter
 from typing import Any
@@ -19,8 +19,9 @@ from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, EvaluationRow, Mod
 from psgdsim.core.metrics.measures import MetricFailed, MetricSet, SamplePredictions, wrap_metric_errors
 from psgdsim.core.param_mismatch import explain_param_mismatch
 from psgdsim.data.base import Dataset
+from psgdsim.data.blocks.weights import ScoredBlock
 from psgdsim.data.streams import MAX_STREAMED_EVAL_ROWS, BatchSlots, is_streamed
-from psgdsim.models.base import Model, batch_key, split_state
+from psgdsim.models.base import TERMS_KEY, Model, batch_key, split_state
 
 __all__ = ["MAX_STREAMED_EVAL_ROWS", "Evaluator", "MetricSet"]
 
@@ -53,12 +54,14 @@ class Evaluator:
     Args:
         max_rows: the maximum number of samples; a larger set is subsampled at random, the same way every time.
         measures: further values to report.
+        scored_blocks: the blocks of training samples with their weights; empty if all samples count the same.
     """
 
     model: Model
     dataset: Dataset
     max_rows: int | None = None
     measures: MetricSet = field(default_factory=MetricSet)
+    scored_blocks: tuple[ScoredBlock, ...] = field(default=(), kw_only=True, compare=False)
 
     def evaluate(self, params: Params, replicas: Mapping[int, Params] | None = None) -> EvaluationRow:
         """Return `train_loss`, `test_loss`, `test_accuracy` and the measures; None where not applicable.
@@ -73,6 +76,7 @@ class Evaluator:
         with explain_param_mismatch("the model to evaluate", params, self.model, self.dataset):
             full_params = self.with_state(params)
             row = self._standard_metrics(full_params)
+            row |= {name: mean for name, mean in self._means_over_blocks(full_params).items() if name in row}
         row |= {name: row.get(name) for name in self.measures.goals}
         try:
             with np.errstate(all="ignore"):  # a model that has diverged
@@ -155,6 +159,42 @@ class Evaluator:
         test_loss, accuracy = self._mean_metrics(params, self.dataset.test_inputs, self.dataset.test_targets)
         return {"train_loss": train_loss, "test_loss": test_loss, "test_accuracy": accuracy}
 
+    def _means_over_blocks(self, params: Params) -> dict[str, float]:
+        """Return the columns of the training samples, with the weights of `scored_blocks`."""
+        own_loss = self.model.own_loss
+        if own_loss is not None and own_loss.is_whole:  # the user's `evaluate` scores a split as a whole
+            return {}
+        means: list[dict[str, float]] = []
+        weights = []
+        for ids, weight in self._evaluated_blocks:
+            if (predictions := self._on_train.predict(params, ids)) is not None:
+                columns = dict(predictions.columns)
+                terms = columns.pop(f"test_{TERMS_KEY}", None)
+                num_terms = len(predictions.targets) if terms is None else terms.sum()
+                means.append({name: values.mean(dtype=float) for name, values in columns.items()})
+                weights.append(weight * num_terms / self._num_samples(self.dataset.train_inputs, ids))
+        return {
+            name.replace("test_", "train_", 1): float(np.average([mean[name] for mean in means], weights=weights))
+            for name in (means[0] if means else ())
+        }
+
+    def _num_samples(self, inputs: Array, ids: np.ndarray) -> int:  # noqa: ARG002
+        return len(ids)
+
+    @cached_property
+    def _evaluated_blocks(self) -> list[ScoredBlock]:
+        """`scored_blocks`, each with at most an equal part of the samples that an evaluation may use."""
+        inputs, blocks = self.dataset.train_inputs, [block for block in self.scored_blocks if len(block.ids)]
+        if not blocks or self._subsample_ids(inputs, len(inputs)) is None:
+            return blocks
+        limit, generator = math.ceil(self._sample_limit(inputs) / len(blocks)), rng.stream(0, "evaluation")
+        return [ScoredBlock(np.sort(generator.permutation(ids)[:limit]), weight) for ids, weight in blocks]
+
+    @cached_property
+    def _on_train(self) -> Evaluator:
+        """An evaluator whose test samples are the training samples."""
+        return type(self)(self.model, train_as_test(self.dataset), self.max_rows)
+
     def _mean_metrics(self, params: Params, inputs: Array, targets: np.ndarray) -> tuple[float | None, float | None]:
         if len(inputs) == 0:
             return None, None
@@ -234,12 +274,16 @@ class Evaluator:
         expected = self.model.facts.expected_loss
         if expected is not None and len(inputs) * _num_values(params) > MAX_VALUES:
             return [np.asarray(leaf, float) for leaf in jax.tree.leaves(jax.grad(expected)(params))]
-        batches = self._gradient_batches(params, self._evaluated_ids(inputs).astype(np.int32))
+        blocks = self._evaluated_blocks or [ScoredBlock(self._evaluated_ids(inputs), 1)]
+        total_weight, parts = sum(block.weight for block in blocks), []
+        for ids, weight in blocks:
+            batches = self._gradient_batches(params, ids.astype(np.int32))
+            num_samples = sum(map(len, batches))
+            parts += [(batch, weight / total_weight * len(batch) / num_samples) for batch in batches]
         total: list[np.ndarray] = []
-        num_samples = sum(map(len, batches))
-        for part in batches:
+        for part, share in parts:
             leaves = self._batch_gradient(params, inputs[part], targets[part], part)
-            shares = [np.asarray(leaf, float) * (len(part) / num_samples) for leaf in leaves]
+            shares = [np.asarray(leaf, float) * share for leaf in leaves]
             total = [np.add(*pair) for pair in zip(total, shares, strict=True)] if total else shares
         return total
 
@@ -268,6 +312,8 @@ class Evaluator:
 
     def check(self, params: Params) -> None:
         """Raise `ValueError` if the model's outputs do not fit a metric; `params` need only have shapes."""
+        if self.scored_blocks and "suboptimality" in self.measures.metrics and self.model.facts.expected_loss is None:
+            raise ValueError("suboptimality is known only if all samples count the same; got equal weights per worker")
         scored = {name: metric for name, metric in self.measures.metrics.items() if metric.score is not None}
         if not scored:
             return
@@ -344,6 +390,11 @@ class Evaluator:
             return first.astype(jnp.promote_types(first.dtype, jnp.float32)), columns
 
         return cached_jit(model, predict)
+
+
+def train_as_test(dataset: Dataset) -> Dataset:
+    """Return a data set whose test samples are the training samples."""
+    return replace(dataset, test_inputs=dataset.train_inputs, test_targets=dataset.train_targets)
 
 
 def replicas_of_model(replicas: Mapping[int, Sequence[Params]] | None, number: int) -> dict[int, Params] | None:

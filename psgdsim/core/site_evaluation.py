@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, NoReturn
 
@@ -13,7 +13,7 @@ import msgspec
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Params, without_worker_state
-from psgdsim.core.evaluation import Evaluator, replicas_of_model
+from psgdsim.core.evaluation import Evaluator, replicas_of_model, train_as_test
 from psgdsim.core.metrics.base import ERROR_KEY, MISSING_SITES_KEY, STANDARD_GOALS, EvaluationRow, ModelView
 from psgdsim.core.metrics.measures import MetricFailed, SamplePredictions, wrap_metric_errors
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
@@ -90,7 +90,8 @@ class SiteEvaluator(Evaluator):
         predictions = None
         if not self.model.scores_clients:
             train_ids = self._site_ids(rank, "train")
-            scale = site.num_train / _num_samples(self.dataset.train_inputs, train_ids)
+            weight = self.scored_blocks[rank].weight if self.scored_blocks else site.num_train
+            scale = weight / _num_samples(self.dataset.train_inputs, train_ids)
             scores.sums |= self._column_sums(self._on_train.predict(params, train_ids), "train", scale)
             predictions = self._on_test.predict(params, test_ids)
         if predictions is not None:
@@ -143,8 +144,7 @@ class SiteEvaluator(Evaluator):
     @cached_property
     def _on_train(self) -> Evaluator:
         """An evaluator whose test samples are the training samples."""
-        data = replace(self.dataset, test_inputs=self.dataset.train_inputs, test_targets=self.dataset.train_targets)
-        return self.kind(self.model, data, self.max_rows)
+        return self.kind(self.model, train_as_test(self.dataset), self.max_rows)
 
     # --- anywhere ---------------------------------------------------------------------------------------------
 

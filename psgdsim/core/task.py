@@ -1,7 +1,8 @@
 """The training task: model, data, optimizer and codec, bound into the kernels that a program runs.
 
-A block's gradient is the mean over its samples, and blocks are combined weighted by sample count. The learning
-rate is applied in one place, `Task.apply`.
+A block's gradient is the mean over its batch, and gradients are combined weighted by their batches' sizes. Blocks of
+unequal sizes are weighted as the strategy's `Updates.weighting` says. The learning rate is applied in one place,
+`Task.apply`.
 """
 
 from __future__ import annotations
@@ -39,8 +40,9 @@ from psgdsim.core.site_evaluation import SiteEvaluator
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.stream_evaluation import StreamEvaluator
 from psgdsim.data.base import Dataset, Partition
-from psgdsim.data.blocks.order import SampleOrder, apportion_rows, split_rows
+from psgdsim.data.blocks.order import SampleOrder, split_rows
 from psgdsim.data.blocks.stream_order import StreamDataset
+from psgdsim.data.blocks.weights import ScoredBlock
 from psgdsim.data.streams import RedrawnRows, as_kernel_argument
 from psgdsim.models.base import DirectCalls, Model, split_state
 
@@ -101,6 +103,9 @@ class Task:
         origin: the task that this task is `derived` from.
         accumulation: the number of micro-batches in which `gradients` and `training_kernel` compute a batch.
         inherited: the metadata of the initial weights.
+        block_weights: `SampleOrder.weights` of the strategy's blocks, if these are not their batch sizes.
+        step_factors: their `SampleOrder.step_factors`.
+        scored_blocks: as in `Evaluator`.
     """
 
     model: Model
@@ -119,6 +124,9 @@ class Task:
     origin: Task | None = field(default=None, repr=False, compare=False)
     accumulation: int = 1
     inherited: ModelMetadata = field(default_factory=ModelMetadata, kw_only=True)
+    block_weights: tuple[int, ...] | None = field(default=None, kw_only=True)
+    step_factors: tuple[float, ...] | None = field(default=None, kw_only=True)
+    scored_blocks: tuple[ScoredBlock, ...] = field(default=(), kw_only=True, repr=False, compare=False)
 
     def derived(self, **changes: Any) -> Task:
         """Return a changed task with the same blocks of samples, sharing all kernels that do not change."""
@@ -168,7 +176,10 @@ class Task:
         if num_blocks > self.global_rows:
             raise ValueError(f"{num_blocks} blocks need at least {num_blocks} rows per step; got {self.global_rows}")
         if num_blocks not in self._sample_orders:
-            self._sample_orders[num_blocks] = self._partition_samples(num_blocks)
+            order = self._partition_samples(num_blocks)
+            if len(self.block_weights or self.step_factors or ()) == num_blocks:
+                order = order.with_weights(self.block_weights, self.step_factors)
+            self._sample_orders[num_blocks] = order
         return self._sample_orders[num_blocks]
 
     @cached_property
@@ -191,11 +202,7 @@ class Task:
         if isinstance(labels, RedrawnRows) and self.partition.needs_labels:
             labels = labels[:]  # streamed labels are read only for a partition that looks at them
         shards = RepeatableFunction("data.partition", self.seed, self.partition.split)(labels, num_blocks, generator)
-        if self.partition.has_rates:
-            rows = apportion_rows(self.global_rows, [len(shard) for shard in shards])
-        else:
-            rows = split_rows(self.global_rows, num_blocks)
-        return SampleOrder(shards, rows, self.seed)
+        return SampleOrder(shards, split_rows(self.global_rows, num_blocks), self.seed)
 
     def rows(self, num_blocks: int) -> Sequence[int]:
         """Return the number of samples per step of each block.
@@ -247,7 +254,8 @@ class Task:
         """`([params, ...], [ids, ...]) -> (losses, gradients)`: each list has one entry per block of samples.
 
         Each block is computed by a separate call of the same compiled function, so ranks that compute the same block
-        get the same bits whatever else they compute. Append `*task.draws(step, len(blocks))` for fresh dropout masks.
+        get the same bits whatever else they compute. Each use of a batch has new dropout masks, unless the call ends
+        with `*task.draws(number, len(blocks))`, which selects them.
         """
 
         def gradient(params: Params, *batch: Any) -> Any:
@@ -328,7 +336,7 @@ class Task:
     def draws(self, step: Any, num_blocks: int = 1) -> tuple[list[Any], ...]:
         """Return the last argument of `gradients`, which makes dropout depend on the seed and the step.
 
-        Without this argument, a mask depends on the sample ids alone. A model without random numbers gets no argument.
+        Calls with the same samples and number get the same masks. A model without random numbers gets no argument.
 
         Args:
             step: a number that differs each time a rank uses the same samples.
@@ -368,6 +376,17 @@ class Task:
             return TrainState(params, opt_state, state.step + 1, state.learning_rate)
 
         return Kernel("apply", cached_jit(self.optimizer, apply, has_state, self.model.layout))
+
+    @_shared_property
+    def apply_scaled(self) -> Kernel:
+        """`(TrainState, gradient, factor) -> TrainState`: one optimizer step with a factor on the learning rate."""
+        apply = self.apply.function
+
+        def apply_scaled(state: TrainState, gradient: Params, factor: float) -> Any:
+            after = apply(state._replace(learning_rate=factor * state.learning_rate), gradient)
+            return after._replace(learning_rate=state.learning_rate)
+
+        return Kernel("apply", cached_jit(self.optimizer, apply_scaled, self.model.has_shared_state, self.model.layout))
 
     @_shared_property
     def apply_sum(self) -> Kernel:
@@ -513,9 +532,13 @@ class Task:
             kind = StreamEvaluator if isinstance(self.dataset, StreamDataset) else CustomLossEvaluator
         elif self.dataset.has_masks:
             kind = MaskedEvaluator
+        model = self.model
+        if model.setup.batch_weight is not None:  # an evaluation mixes the blocks
+            model = replace(model, setup=replace(model.setup, batch_weight=None))
+        parts = model, self.dataset, self.evaluated_rows, self.measures
         if self.dataset.sites:
-            return SiteEvaluator(self.model, self.dataset, self.evaluated_rows, self.measures, kind=kind)
-        return kind(self.model, self.dataset, self.evaluated_rows, self.measures)
+            return SiteEvaluator(*parts, scored_blocks=self.scored_blocks, kind=kind)
+        return kind(*parts, scored_blocks=self.scored_blocks)
 
     @_shared_property
     def _optax_transform(self) -> Any:
@@ -560,7 +583,8 @@ class Task:
 
         if self.accumulation == 1 or not self.model.facts.has_values:
             compiled = cached_jit(self.model, gradient)
-            return compiled if self.direct is None else direct_gradient(self.direct, compiled)
+            batch_weight = self.model.setup.batch_weight
+            return compiled if self.direct is None else direct_gradient(self.direct, compiled, batch_weight)
         return with_accumulation(self.model, gradient, self.accumulation, is_loop=not self.has_convolutions)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any, Literal, NamedTuple
 
 from psgdsim.base.io.model_metadata import ColumnScale
@@ -159,22 +159,34 @@ class Partition:
     Args:
         split: `(targets, num_blocks, generator)` -> the sample ids of each block; every id in exactly one block,
             and no block empty.
-        has_rates: whether a step samples each block in proportion to its size, rather than equally.
         needs_labels: whether `split` reads the targets, not only the sample count.
-        skews_sizes: whether block sizes are unequal by design; a run warns if the strategy weights the blocks equally.
+        is_even: whether only rounding makes the sizes of blocks differ, so that blocks need no weights.
         keeps_groups: whether each group of samples stays in one block, so that the partition suits one `Dataset` per
             worker.
+        has_equal_weights: set by psgdsim, from the key that every partition has.
     """
 
     split: Callable[[np.ndarray, int, np.random.Generator], list[np.ndarray]]
-    has_rates: bool = False
+    _: KW_ONLY
     needs_labels: bool = True
-    skews_sizes: bool = False
+    is_even: bool = False
     keeps_groups: bool = False
+    has_equal_weights: bool = False
+
+
+def with_weights(partition: Partition, weights: Literal["samples", "equal"] = "samples") -> Partition:
+    """Apply the key that every partition has.
+
+    Args:
+        partition: the product of a factory.
+        weights: whether a block counts by its number of samples, or all blocks count the same, both in training and in
+            `train_loss`.
+    """
+    return replace(partition, has_equal_weights=True) if weights == "equal" else partition
 
 
 datasets = PartRegistry("dataset", product=DatasetPart, names=DATASET_NAMES, reads_files_later=True)
 register_dataset = datasets.register
 
-partitions = PartRegistry("partition", product=Partition, names=PARTITION_NAMES)
+partitions = PartRegistry("partition", product=Partition, finish=with_weights, names=PARTITION_NAMES)
 register_partition = partitions.register

@@ -19,6 +19,13 @@ def _translate_iid(setting: AliasInput) -> dict[str, Any]:
     return {"partition.kind": "iid"}
 
 
+def _translate_weighted(setting: AliasInput) -> dict[str, Any]:
+    """Translate `true` or `rows` to `weights: samples`, and `false` or `ranks` to `weights: equal`."""
+    if setting.value not in (True, False, "rows", "ranks"):
+        raise AliasError(RejectedAlias("expected true or false; got $value"))
+    return {"weights": "samples" if setting.value in (True, "rows") else "equal"}
+
+
 DATASET_NAMES: Final = FamilyAliases(
     {
         "synthetic random blobs": RejectedAlias(
@@ -78,6 +85,7 @@ PARTITION_NAMES: Final = FamilyAliases(
     },
     {
         "concentration beta": "alpha",
+        "weighted": _translate_weighted,
         "shards_per_client shards_per_worker num_shards_per_partition": "shards_per_block",
         "classes_per_client classes_per_worker": "classes_per_block",
         "partition_by": accept_only(

@@ -30,6 +30,7 @@ class DataProvenance:
         derived: a key of the data -> the facts that were taken from the samples, because the scenario lacks that key,
             and the form of that key's value.
         is_shuffled: whether a table's samples are in a fixed random order, instead of the file's.
+        refusals: the reasons why a new run must not train on the data; a stored run can still be exported.
     """
 
     files: dict[str, list[str]] = field(default_factory=dict)
@@ -47,6 +48,7 @@ class DataProvenance:
     class_counts: list[list[int]] = field(default_factory=list)
     derived: dict[str, tuple[str, str]] = field(default_factory=dict)
     is_shuffled: bool = False
+    refusals: list[str] = field(default_factory=list)
 
     def derive(self, key: str, facts: str, example: str) -> None:
         """Record facts that were taken from the samples, although the scenario's `key` could give them."""

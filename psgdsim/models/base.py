@@ -287,8 +287,7 @@ class PreparedModelInfo:
         classes: the data's classes in the order of the saved model's outputs, if the model defines an order.
         formats_with_units: the formats whose models undo the scale of the data's target.
         server_rule: the user's code that replaces a federated server's mean.
-        unused_parameters: `() -> names` of the trained parameters that a trial pass of PyTorch does not use.
-        has_random_passes: `() -> bool`, whether PyTorch, which always gets a seed, really draws random numbers.
+        optional_parameters: `() -> names` of the trained parameters that may get no gradient in a step.
     """
 
     num_trained: int
@@ -310,8 +309,7 @@ class PreparedModelInfo:
     classes: tuple[str, ...] = ()
     formats_with_units: tuple[str, ...] = ()
     server_rule: ServerRule | None = None
-    unused_parameters: Callable[[], list[str]] = list
-    has_random_passes: Callable[[], bool] | None = None
+    optional_parameters: Callable[[], list[str]] = list
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -376,8 +374,10 @@ class Setup:
         prepared: the result of applying `tuning` or `prepare`.
         notes: the training flags that psgdsim has guessed, one line each.
         warnings: the signs that psgdsim has missed a training flag, one line each.
+        refusals: the reasons why a new run must not train the model; a stored run's model can still be exported.
         as_classifier: `(num_tokens) -> model`, replaces a language model for texts with one class each.
         has_masks: as in `Dataset`.
+        batch_weight: `(ids) -> factor` on a training batch's gradient, by which blocks of unequal sizes count.
     """
 
     augment: Callable[[jax.Array, jax.Array, jax.Array], jax.Array] | None = None
@@ -388,8 +388,10 @@ class Setup:
     prepared: PreparedModelInfo | None = None
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    refusals: tuple[str, ...] = ()
     as_classifier: Callable[[int], Model] | None = None
     has_masks: bool = False
+    batch_weight: Callable[[jax.Array], jax.Array] | None = None
 
 
 @dataclass(frozen=True)
@@ -532,11 +534,20 @@ class Model:
         if mean_loss is None or self.setup.augment is not None:
             inputs, targets = self._transform_batch(inputs, targets, ids, draw)
         if self.stateful_apply is None and mean_loss is None:
-            return self.loss(self.train_outputs(params, inputs, ids, draw), targets).mean()
+            return self.weighted(self.loss(self.train_outputs(params, inputs, ids, draw), targets).mean(), ids)
         before = stop_gradient(split_state(params)[1])
         loss, after = (mean_loss or self._mean_loss)({**params, **before}, inputs, targets, ids, batch_key(ids, draw))
         zeros = [((params[name] - old) * stop_gradient(old - after[name])).sum() for name, old in before.items()]
-        return loss + sum(zeros)
+        return self.weighted(loss, ids) + sum(zeros)
+
+    def weighted(self, loss: jax.Array, ids: jax.Array) -> jax.Array:
+        """Return a batch's loss with the same value, whose gradient has the factor `Setup.batch_weight`."""
+        if self.setup.batch_weight is None:
+            return loss
+        scaled = self.setup.batch_weight(ids).astype(loss.dtype) * loss
+        # An infinite loss stays infinite.
+        zero = jnp.where(jnp.isfinite(scaled), scaled - jax.lax.stop_gradient(scaled), scaled)
+        return jax.lax.stop_gradient(loss) + zero
 
     def share_of_loss(self, targets: Any, some: jax.Array, whole: jax.Array) -> Any:
         """Return the weight of the samples `some` in the loss of the batch `whole`; both are sample ids."""

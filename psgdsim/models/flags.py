@@ -49,10 +49,13 @@ class ModuleDescription(NamedTuple):
 
 
 class CheckedModuleCall:
-    """The function that calls a module, with notes and warnings for the user and the array layout."""
+    """The function that calls a module, with the array layout, and notes, warnings and refusals as in `Setup`."""
 
-    def __init__(self, call: Callable[..., Any], notes: Iterable[str], warnings: Iterable[str], layout: Layout) -> None:
-        self._call, self.notes, self.warnings, self.layout = call, tuple(notes), tuple(warnings), layout
+    def __init__(
+        self, call: Callable[..., Any], layout: Layout, notes: list[str], warnings: Iterable[str], refusals: list[str]
+    ) -> None:
+        self._call, self.layout = call, layout
+        self.notes, self.warnings, self.refusals = tuple(notes), tuple(warnings), tuple(refusals)
 
     def __call__(self, *arguments: Any) -> Any:
         """Call the module."""
@@ -112,12 +115,23 @@ def check_training_mode(
         for name, value in guessed.items()
     ]
     warnings = [*(() if guessed else _unknown_flag_warnings(survey)), *_eval_mode_warnings(call, params, state, inputs)]
+    refusals: list[str] = []
+    # A module that has a known flag may leave layers in eval mode on purpose, as in fine-tuning.
+    mistakes = warnings if guessed else refusals
     if unchanged:
         arrays = f"{unchanged[0]} and {len(unchanged) - 1} more" if len(unchanged) > 1 else unchanged[0]
-        warnings.append(f"training never changes the state {arrays}; unless it is meant to be constant, {_ADVICE}")
+        if _has_running_means(survey, unchanged):
+            mistakes.append(f"training never changes the state {arrays}; {_ADVICE}")
+        else:
+            warnings.append(f"training never changes the state {arrays}; unless it is meant to be constant, {_ADVICE}")
     if any(map(_has_dropout, survey.layers)) and not _is_random(traced):
-        warnings.append(f"training never switches dropout on; {_ADVICE}")
-    return CheckedModuleCall(call, notes, with_code("training-flags", warnings), survey.layout), outputs
+        mistakes.append(f"training never switches dropout on; {_ADVICE}")
+    return CheckedModuleCall(call, survey.layout, notes, with_code("training-flags", warnings), refusals), outputs
+
+
+def _has_running_means(survey: ModuleDescription, state_names: Iterable[str]) -> bool:
+    has_layer = any(type(layer).__name__ == "BatchNorm" for layer in survey.layers)
+    return has_layer or any("mean" in name for name in state_names)
 
 
 def _unknown_flag_warnings(survey: ModuleDescription) -> Iterator[str]:

@@ -120,6 +120,7 @@ def _with_state(model: Model, form: _ParamStructure, shapes: Mapping[str, Any], 
             model.setup,
             notes=tuple(line for call in form.module_calls for line in call.notes),
             warnings=tuple(line for call in form.module_calls for line in call.warnings),
+            refusals=tuple(line for call in form.module_calls for line in call.refusals),
         ),
     )
 

@@ -6,6 +6,7 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
 from psgdsim.base.lazy import jax, np
 from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.building.schedule import check_length
+from psgdsim.scenario.building.training_checks import check_training
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import iter_specs
@@ -51,6 +52,7 @@ def dry_run(scenario: Scenario) -> Experiment:
         build(scenario)  # it refuses unless the operations follow from the model's size
     check_sim_support(experiment)
     check_privacy(scenario, experiment.task)
+    check_training(scenario, experiment.strategy, experiment.task)
     check_length(scenario, experiment.strategy, experiment.task)
     try:
         _trace_gradient(experiment)

@@ -32,6 +32,7 @@ from psgdsim.data.report import summary_lines as data_lines
 from psgdsim.data.sites.agreement import SiteAgreement
 from psgdsim.data.sites.report import site_lines
 from psgdsim.scenario.building.batches import check_batches
+from psgdsim.scenario.building.block_weights import with_block_weights
 from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
 from psgdsim.scenario.building.custom_training import (
@@ -305,7 +306,7 @@ class Experiment:
         dataset = self.task.dataset
         if not dataset.sites:
             return data_lines(dataset)
-        return [*site_lines(dataset), *site_notes(self.strategy, self.scenario.strategy.kind, self.task)]
+        return [*site_lines(dataset), *site_notes(self.task)]
 
     def _host_lines(self) -> list[str]:
         hosts = self.scenario.hosts
@@ -518,6 +519,7 @@ def build(
     _check_shapes(scenario, task)
     with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: "):
         task.blocks(strategy.steps.num_blocks(scenario.world_size))
+    task = with_block_weights(scenario, strategy, task)
     task = with_accountant(scenario, strategy.updates.privacy, _with_metrics(scenario, strategy, task))
     if (fitted := with_schedule_lengths(scenario, task.schedule.last_step)) is not scenario:
         strategy = fitted.strategy.build(scenario.seed)

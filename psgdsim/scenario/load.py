@@ -31,7 +31,6 @@ from psgdsim.scenario.reading.spelling import resolve_names, respell, respell_to
 from psgdsim.scenario.reading.user_parts import is_code_current
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import script_key_conflicts
-from psgdsim.scenario.trainer_names import CLIPPING_NOTE, has_trainer_names
 from psgdsim.scenario.yaml.document import YamlDocument
 from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse
 from psgdsim.scenario.yaml.writer import to_builtin_types, write
@@ -236,7 +235,6 @@ def _load_document(
     # Overrides of `plugins` come first, because the other overrides may name the plugins' parts.
     plugin_changes = [change for change in changes if top_level_key(change) == "plugins"]
     apply_overrides(document, plugin_changes)
-    is_like_trainer = has_trainer_names(document.data, changes)
     respell_top(document)
     wrapped = wrapped or SourceWithObjects(None, {})
     wrapped.insert_kinds(document.data)
@@ -255,17 +253,8 @@ def _load_document(
         read_script_as_written(document, folder)
         use_bundled_files(document.data)
         scenario = _validate_document(document, refused)
-    if is_like_trainer and _omits_clip_norm(document.data, scenario):
-        document.notes["optimizer", "clip_norm"] = CLIPPING_NOTE
     wrapped.interpretations.update(dict.fromkeys(document.notes.values()))
     return scenario
-
-
-def _omits_clip_norm(data: Mapping[str, Any], scenario: Scenario) -> bool:
-    """Return whether the optimizer could clip, and the user has not said whether it should."""
-    written = data.get("optimizer")
-    is_written = isinstance(written, dict) and "clip_norm" in written
-    return scenario.optimizer.parameters.get("clip_norm", 0) is None and not is_written
 
 
 def _validate_document(document: YamlDocument, refused: list[ScenarioProblem]) -> Scenario:

@@ -29,6 +29,7 @@ from psgdsim.base.user_code.own_objects import hashed_as
 from psgdsim.base.user_code.repeatable import call_loader, repeatable_draws
 from psgdsim.base.xla.jit import enable_jit_cache
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart, datasets, partitions
+from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, FAMILY_BY_PRODUCT
 from psgdsim.scenario.parts.limits import refuse_beyond_float32, with_integer_limit
 from psgdsim.scenario.parts.local_code import pin_part_digest
@@ -156,6 +157,8 @@ class DataSpec(PartSpec):
 
     def _names_file(self, key: str, text: str, /) -> bool:
         """A plugin's data set may use any name for a parameter that is a path."""
+        if key == "tokenizer" and text == AUTO_TOKENIZER:
+            return False
         may_be_path = not self.part.is_built_in and any(map(str.isalnum, text))
         return super()._names_file(key, text) or (may_be_path and os.path.exists(text))  # noqa: PTH110 - any text
 

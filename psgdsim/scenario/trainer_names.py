@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from psgdsim.base.errors import normalize_name
@@ -14,21 +13,6 @@ _EXAMPLE_STEPS: Final = 1000
 
 _ZERO_STAGES: Final = {"fullshard": 3, "shardgradop": 2}
 """The ZeRO stages of FSDP's strategies."""
-
-_TRAINER_WORDS: Final = frozenset({
-    "per_device_train_batch_size", "num_train_epochs", "lr_scheduler_type", "eval_strategy", "evaluation_strategy",
-    "save_strategy", "adamw_torch", "adamw_torch_fused", "adamw_hf",
-})  # fmt: skip
-"""Keys and optimizers that only transformers' Trainer has."""
-
-CLIPPING_NOTE: Final = "gradients are not clipped here, but to 1 by transformers' Trainer: for that, max_grad_norm: 1"
-
-
-def has_trainer_names(data: Mapping[str, Any], overrides: Iterable[str]) -> bool:
-    """Return whether a scenario, before it is respelled, or its overrides use a name of transformers' Trainer."""
-    optimizers = [data.get("optimizer"), data.get("optim"), _nested_value(data, "optimizer", "kind")]
-    words = [*data, *optimizers, *(word.strip() for override in overrides for word in override.split("=", 1))]
-    return any(isinstance(word, str) and word in _TRAINER_WORDS for word in words)
 
 
 def _positive_int(value: object) -> int | None:

@@ -72,7 +72,7 @@ def _sets_only(settings: Mapping[str, Any], keys: Set[str], prefix: str = "") ->
 
 def _has_equal_messages(experiment: Experiment) -> bool:
     task = experiment.task
-    has_equal_batches = task.global_rows % experiment.world_size == 0 and not task.partition.has_rates
+    has_equal_batches = task.global_rows % experiment.world_size == 0
     return has_equal_batches and task.codec.has_fixed_size and task.codec.unpack is None
 
 

@@ -53,7 +53,7 @@ def _guard_program(program: Program) -> Program:
 
     def start(node: Node, task: Task, *args: Any) -> Coroutine[Any, Any, None]:
         if needs_copies and type(node) is not CopyingNode:
-            node = CopyingNode(node, task.first_step, _foreign_ids(node, task))
+            node = CopyingNode(node, task.first_step, _foreign_ids(node, task), task.draws)
         try:
             coroutine = function(node, task, *args)
         except Exception as error:

@@ -221,6 +221,9 @@ class Models:
     has_own_copies: bool = False
 
 
+Weighting = Literal["gradients", "steps", "mean", "equal"]
+
+
 @dataclass(frozen=True, kw_only=True)
 class Updates:
     """The updates that a strategy's workers send; warnings, postprocessors and attacks rely on this.
@@ -233,7 +236,12 @@ class Updates:
         is_attackable: whether the server's program takes a third argument, the `AttackerGroup`, and forges the
             attackers' updates with an `UpdateAggregator`.
         is_summed: whether payloads are summed in transit, as in a ring, instead of being decoded one by one.
-        is_weighted: whether an update is a mean of the same step over workers, weighted by their samples.
+        is_weighted: whether an update is a mean of the same step over workers, weighted by their batches' sizes.
+        weighting: where blocks of unequal sizes get their weights, so that every sample counts the same. `gradients`:
+            the task scales each block's gradient. `steps`: each worker has its own optimizer, and scales its steps by
+            `SampleOrder.step_factors`. `mean`: the strategy weights its means itself, as by `SampleOrder.weights`.
+            `equal`: nowhere, so that all blocks count the same, also in `train_loss`. None for `gradients`, or with
+            `Steps.has_epochs` for `mean`.
         has_feedback: whether values that the scenario's codec drops are included in a later update even without error
             feedback.
         has_downlink_feedback: the same for a codec among the strategy's own parameters.
@@ -253,6 +261,7 @@ class Updates:
     is_attackable: bool = False
     is_summed: bool = False
     is_weighted: bool = True
+    weighting: Weighting | None = None
     has_feedback: bool = False
     has_downlink_feedback: bool = True
     sends_models: bool = False

@@ -38,8 +38,8 @@ def padded(samples):
 SAMPLES = [torch.arange(row, row + (2, 9, 3)[row % 3]) for row in range(3 * ROWS)]
 
 
-def texts():
-    return psgdsim.data.from_torch(torch.utils.data.Subset(SAMPLES, range(3 * ROWS)), test_share=0, collate_fn=padded)
+def texts(collate=padded):
+    return psgdsim.data.from_torch(torch.utils.data.Subset(SAMPLES, range(3 * ROWS)), test_share=0, collate_fn=collate)
 
 
 @pytest.mark.parametrize("strategy", [IN_PARTS["strategy"], {"kind": "local_sgd", "period": 1}])
@@ -58,13 +58,36 @@ def test_padded_batches(keys, tmp_path):
     assert distance(tmp_path, IN_PARTS, 3, model=from_torch(make, **keys), data=texts()) < 1e-4
 
 
-def test_an_own_loss_without_count_is_averaged_as_in_ddp_with_a_warning(tmp_path):
-    said = []
-    assert (
-        distance(tmp_path, IN_PARTS, 3, model=from_torch(make, loss=token_mean), data=texts(), announce=said.append)
-        > 0.1
-    )
-    assert sum("count=lambda batch: (batch[1] != -100).sum()" in line for line in said) == 1
+def shifted_token_mean(net, batch):
+    """The labels are the inputs, as for transformers."""
+    return token_mean(net, (batch["tokens"][:, :-1], batch["labels"][:, 1:]))
+
+
+def unshifted(samples):
+    labels = torch.nn.utils.rnn.pad_sequence(samples, batch_first=True, padding_value=-100)
+    return {"tokens": labels.clamp(min=0), "labels": labels}
+
+
+@pytest.mark.parametrize(
+    ("loss", "collate"), [(token_mean, padded), (sample_mean, padded), (shifted_token_mean, unshifted)]
+)
+def test_the_terms_of_an_own_loss_are_found_without_count(loss, collate, tmp_path):
+    assert distance(tmp_path, IN_PARTS, 3, model=from_torch(make, loss=loss), data=texts(collate)) < 1e-4
+
+
+def test_a_loss_whose_terms_no_trial_can_show_needs_count(tmp_path):
+    def with_prompt(tokens):
+        """A batch of one sample, whose first token is not learnt."""
+        return tokens[None], tokens[None].index_fill(1, torch.tensor(0), -100)
+
+    data = psgdsim.data.from_torch(lambda rank: [with_prompt(sample) for sample in SAMPLES[rank::2]])
+    with pytest.raises(PsgdsimError, match=r"count=lambda batch: \(batch\[1\] != -100\).sum\(\)"):
+        one_step(
+            tmp_path,
+            {"strategy": "all_reduce", "world_size": 2, "batch_size": 1},
+            model=from_torch(make, loss=token_mean),
+            data=data,
+        )
 
 
 def test_an_evaluation_is_the_mean_over_all_counted_terms(tmp_path):
@@ -81,10 +104,10 @@ def test_a_count_must_count_something(tmp_path):
         from_torch(make, count=count)
 
 
-def test_labels_that_transformers_would_shift_again_get_a_warning(tmp_path):
+def test_labels_that_transformers_would_shift_again_are_refused(tmp_path):
     transformers = pytest.importorskip("transformers")
     config = transformers.GPT2Config(vocab_size=256, n_embd=4, n_layer=1, n_head=1, bos_token_id=0, eos_token_id=0)
     model = from_torch(lambda: transformers.GPT2LMHeadModel(config), loss=lambda net, x: net(x[0], labels=x[1]).loss)
-    data, said = {"kind": "chat", "path": chat_file(tmp_path, 4), "test_share": 0}, []
-    one_step(tmp_path, IN_PARTS | {"data": data, "world_size": 1, "batch_size": 4}, model=model, announce=said.append)
-    assert any("transformers shifts `labels` again" in line for line in said)
+    data = {"kind": "chat", "path": chat_file(tmp_path, 4), "test_share": 0}
+    with pytest.raises(PsgdsimError, match="transformers shifts `labels` again"):
+        one_step(tmp_path, IN_PARTS | {"data": data, "world_size": 1, "batch_size": 4}, model=model)

@@ -16,6 +16,7 @@ import psgdsim
 from psgdsim.data import chat
 from psgdsim.errors import PsgdsimError
 from psgdsim.scenario import from_dict
+from psgdsim.scenario.building.streams import data_spec
 from psgdsim.scenario.experiment import build
 
 torch = pytest.importorskip("torch")
@@ -68,6 +69,16 @@ def _here(inputs, tmp_path, monkeypatch):
 
 def scenario(name, data=TABLE, **keys):
     return RUN | {"model": {"kind": "hugging_face", "name": name, **keys}, "data": data}
+
+
+def test_a_pretrained_model_gets_its_own_tokenizer_unless_the_scenario_asks_for_bytes():
+    untold = {key: value for key, value in TABLE.items() if key != "tokenizer"}
+    assert psgdsim.run(scenario("bert", untold) | {"max_steps": 0}).summary["final"]["test_accuracy"] == 1
+    assert data_spec(from_dict(scenario("bert", TABLE | {"tokenizer": None}))).parameters["tokenizer"] is None
+    config = transformers.BertConfig(vocab_size=1000, **SIZES)
+    transformers.BertForSequenceClassification(config).save_pretrained("bare")
+    with pytest.raises(psgdsim.errors.ScenarioError, match="bare has 1,000 tokens, but no tokenizer"):
+        psgdsim.run(scenario("bare", untold))
 
 
 def test_a_kept_head_answers_by_name_and_is_trained_as_in_peft():

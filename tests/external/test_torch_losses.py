@@ -200,14 +200,16 @@ def test_state_that_a_run_does_not_keep_is_warned_of(run):
     calls = iter(range(1000))
     annealed = linear(lambda net, batch: next(calls) * net(batch[0]).sum())
     assert "two calls with the same parameters, samples and seed differ" in run(annealed).said
-    assert "the loss calls train()" in run(linear(lambda net, batch: scores(net.train(), batch))).said
     normed, told = (
         models.from_torch(lambda: nn.utils.spectral_norm(nn.Linear(4, 2)), loss=scores, state=state)
         for state in ("auto", "recomputed")
     )
     with pytest.raises(ScenarioError, match="training changes the buffers weight_u, weight_v, which this strategy"):
         run(normed, codec={"kind": "cast"})
-    assert "initial values of the buffers weight_u, weight_v" in run(told).said
+    with pytest.raises(ScenarioError, match="weight_u, weight_v and reads them"):
+        run(told)
+    with pytest.raises(ScenarioError, match="training changes the buffers weight_u, weight_v, which this strategy"):
+        run(models.from_torch(lambda: nn.utils.spectral_norm(nn.Linear(4, 2))), codec={"kind": "cast"})
     assert "buffers" not in run(normed).said
 
 
@@ -317,7 +319,6 @@ def test_autocast_works_in_a_loss_and_not_around_a_run(run):
             return scores(net, batch)
 
     plain, inside = (run(linear(loss)).summary["params_sha256"] for loss in (scores, mixed))
-    with torch.autocast("cpu", torch.bfloat16):
-        around, both = (run(linear(loss)) for loss in (scores, mixed))
-    assert around.summary["params_sha256"] == plain != inside == both.summary["params_sha256"]
-    assert "torch.autocast around a run has no effect" in around.said
+    assert plain != inside
+    with torch.autocast("cpu", torch.bfloat16), pytest.raises(ScenarioError, match="use it in the function for loss="):
+        run(linear(scores))

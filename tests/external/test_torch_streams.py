@@ -21,6 +21,7 @@ from psgdsim.sim.values import fork_pool
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0}
 SOME_CLIENTS = {"kind": "fedavg", "client_fraction": 0.6, "local_steps": 2}
+EQUAL_WEIGHTS = {"data.partition": {"kind": "iid", "weights": "equal"}}
 STRATEGIES = {
     "all_reduce": {"kind": "all_reduce"},
     "asynchronous": {"kind": "parameter_server", "sync": "async"},
@@ -47,8 +48,8 @@ def run(tiny, own, tmp_path, monkeypatch):
     base = {key: value for key, value in tiny.items() if key not in ("model", "data")}
     base |= {"batch_size": own.BATCH, "max_steps": 6, "evaluate": {"every": "2 steps", "max_rows": 40}}
 
-    def run(samples, mode="sim", model=own.model, **changes):
-        return psgdsim.run(base | changes, model=model, data=samples, mode=mode)
+    def run(samples, mode="sim", model=own.model, overrides=(), **changes):
+        return psgdsim.run(base | changes, overrides=overrides, model=model, data=samples, mode=mode)
 
     return run
 
@@ -75,19 +76,26 @@ def test_all_reduce_equals_a_loop_over_each_stream_despite_evaluations(torch, ow
         given = [own.Shuffled(shard) for shard in own.SHARDS]
         make = lambda rank: torch.utils.data.DataLoader(own.Shuffled(own.SHARDS[rank]), 4)  # noqa: E731
     streams = [own.plain(partial(make, rank)) for rank in range(3)]
-    assert_equal(run(from_torch(given)), own.averaged(streams, [dict.fromkeys(range(3), 1)] * 6, [1] * 3))
+    has_lengths = kind in ("loader", "list")
+    result = run(from_torch(given), overrides=() if has_lengths or kind == "endless" else EQUAL_WEIGHTS)
+    assert_equal(result, own.averaged(streams, [dict.fromkeys(range(3), 1)] * 6, own.SIZES if has_lengths else [1] * 3))
+
+
+def test_streams_of_unequal_sizes_need_lengths_or_equal_weights(own, run):
+    with pytest.raises(PsgdsimError, match=r"streams differ in size .* weights: equal"):
+        run(from_torch(own.finite))
 
 
 def test_a_redundant_block_is_read_from_its_stream(own, run):
     result = run(from_torch(own.loader), strategy={"kind": "all_reduce", "redundancy": 2})
     streams = [own.plain(partial(own.loader, rank)) for rank in range(3)]
-    assert_equal(result, own.averaged(streams, [dict.fromkeys(range(3), 1)] * 6, [1] * 3))
+    assert_equal(result, own.averaged(streams, [dict.fromkeys(range(3), 1)] * 6, own.SIZES))
 
 
 def test_local_sgd_equals_a_loop(own, run):
     streams = [own.plain(partial(own.loader, rank)) for rank in range(3)]
     result = run(from_torch(own.loader), strategy={"kind": "local_sgd", "period": 3})
-    assert_equal(result, own.averaged(streams, [dict.fromkeys(range(3), 3)] * 2, [1] * 3))
+    assert_equal(result, own.averaged(streams, [dict.fromkeys(range(3), 3)] * 2, own.SIZES))
 
 
 def test_each_micro_batch_is_a_batch_of_the_stream(own, run):
@@ -137,14 +145,11 @@ def test_many_workers_are_simulated_together(own, run):
 
 def test_epochs_are_passes_and_pairs_need_no_loss(own, run):
     model = psgdsim.models.from_torch(own.net)
-    result = run(from_torch(lambda _: own.loader(1), own.TEST), model=model, max_steps=None, epochs=2)
+    result = run(from_torch(lambda _: own.loader(1), own.TEST), model=model, world_size=1, max_steps=None, epochs=2)
     assert result.summary["steps"] == 2 * len(own.loader(1))
     inputs, targets = own.TEST[:]
     accuracy = (result.module()(inputs).argmax(1) == targets).float().mean().item()
     assert result.summary["final"]["test_accuracy"] == pytest.approx(accuracy)
-    assert result.summary["data"]["warnings"] == [
-        "data: ranks 0 and 1 begin with the same batch; each should have its own data"
-    ]
 
 
 def test_timed_as_keeps_the_values(own, run):
@@ -168,7 +173,7 @@ def test_an_evaluation_is_the_mean_over_the_samples(torch, own, run, kind):
         "generator": lambda: iter(data.DataLoader(own.TEST, 3)),
         "per worker": lambda rank: data.DataLoader(parts[rank], 4),
     }[kind]
-    result = run(from_torch(own.finite, test), max_steps=1, evaluate={"per_worker": kind == "per worker"})
+    result = run(from_torch(own.loader, test), max_steps=1, evaluate={"per_worker": kind == "per worker"})
 
     def mean(samples):
         return own.loss(result.module(), data.default_collate(list(samples))).item()
@@ -382,11 +387,6 @@ class Short:
 def test_faulty_streams_are_refused(own, make, message):
     with pytest.raises(PsgdsimError, match=message):
         opened(make(own))(0, 2)
-
-
-def test_another_batch_size_of_a_generator_gets_a_warning(own):
-    [warning] = from_torch(own.endless).load(0, demand=DataDemand(1, 32, evaluated_rows=8)).source.warnings
-    assert warning.startswith("the first batch seems to have 4 samples, but time and throughput count 32")
 
 
 def test_a_loader_whose_collate_function_draws_can_be_read_again(run, own, torch):

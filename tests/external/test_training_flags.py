@@ -1,4 +1,4 @@
-"""The training flags of flax, equinox and haiku modules are set, or a warning says that they are not."""
+"""The training flags of flax, equinox and haiku modules are set, or the run says that they are not."""
 
 from __future__ import annotations
 
@@ -132,7 +132,8 @@ UNKNOWN = {
 
 @pytest.mark.parametrize("library", UNKNOWN)
 def test_an_unknown_flag_and_its_effects_are_named(library):
-    flag, state, *dropout = plain(UNKNOWN[library], (10,), 10).setup.warnings
+    setup = plain(UNKNOWN[library], (10,), 10).setup
+    [flag], (state, *dropout) = setup.warnings, setup.refusals
     assert "both use fit=False;" in flag
     assert "never changes the state" in state
     assert ["never switches dropout on" in line for line in dropout] == [True] * (library != "haiku")
@@ -145,11 +146,11 @@ def test_a_module_that_trains_gets_no_warning(library):
     assert plain(getattr(library_models, library)("auto"), (3,), 3).setup.warnings == ()
 
 
-def test_a_run_reports_the_warnings(tiny, tmp_path):
+def test_a_run_whose_layers_never_train_is_refused(tiny, tmp_path):
     models.register_model("unknown_flag_for_test")(lambda: models.in_precision(UNKNOWN["linen"], "mixed"))
     keys = {"model": {"kind": "unknown_flag_for_test"}, "world_size": 1, "max_steps": 0}
-    remarks = psgdsim.run(tiny | keys, out=tmp_path / "run").summary["remarks"]
-    assert sum(line.startswith("model: training ") for line in remarks) == 3
+    with pytest.raises(psgdsim.errors.ScenarioError, match=r"model: training never changes the state .* flag `train`"):
+        psgdsim.run(tiny | keys, out=tmp_path / "run")
 
 
 class NnxWithoutStreams(nnx.Module):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import logging
 
 import jax
 import numpy as np
@@ -120,11 +119,11 @@ def test_a_schedule_has_no_end_and_takes_steps_in_any_order():
     np.testing.assert_allclose(jax.vmap(factor)(np.array([3000, 1, 7])), [3000, 1, 7], rtol=1e-6)
 
 
-def test_a_scheduler_that_ends_keeps_its_last_rate_with_a_warning(caplog):
-    factor = translate(whole(optim.SGD), lambda opt: schedulers.LambdaLR(opt, lambda n: [1, 2, 3][n])).schedule.factor
-    with caplog.at_level(logging.WARNING, "psgdsim"):
-        assert float(jax.jit(factor)(9)) == pytest.approx(3)
-    assert "LambdaLR ends after step 3" in caplog.text
+def test_a_scheduler_that_ends_has_no_later_rates():
+    schedule = translate(whole(optim.SGD), lambda opt: schedulers.LambdaLR(opt, lambda n: [1, 2, 3][n])).schedule
+    schedule.check_length(3)
+    with pytest.raises(ValueError, match="LambdaLR ends after step 3"):
+        schedule.check_length(4)
 
 
 class SGD(optim.SGD):

@@ -67,12 +67,14 @@ def test_the_scores_of_each_site_and_their_total_are_those_of_numpy(tmp_path):
 
 
 def test_a_mean_of_gradients_counts_every_sample_the_same(tmp_path):
-    """With a batch as large as all sites together, a step is one of gradient descent on the pooled rows."""
-    start, path = as_matrix(psgdsim.run(scenario(max_steps=0)).params), tmp_path / "torgersen" / "train.csv"
-    write_rows(path, read_rows(path)[:40])  # 134 + 99 + 40 rows are three batches of 91
-    inputs, classes = map(np.concatenate, zip(*PlainFedAvg(tmp_path).train, strict=True))
-    expected = start - 0.1 * inputs.T @ (probabilities(start, inputs) - np.eye(3)[classes]) / len(classes)
-    run = psgdsim.run(scenario(strategy=ALL_REDUCE, batch_size=91, max_steps=1))
+    """The sites have batches of one size, and each batch's gradient counts by its site's samples."""
+    start, sites = as_matrix(psgdsim.run(scenario(max_steps=0)).params), PlainFedAvg(tmp_path).train
+    run = psgdsim.run(scenario(strategy=ALL_REDUCE, batch_size=16, max_steps=1))
+    blocks, gradients = build(run.scenario).task.blocks(3), []
+    for rank, site in enumerate(sites):
+        inputs, classes = (rows[blocks.ids(1, rank) - blocks.shard(rank)[0]] for rows in site)
+        gradients.append(inputs.T @ (probabilities(start, inputs) - np.eye(3)[classes]) / 16)
+    expected = start - 0.1 * np.average(gradients, axis=0, weights=[len(classes) for _, classes in sites])
     np.testing.assert_allclose(as_matrix(run.params), expected, atol=1e-6)
 
 

@@ -58,26 +58,29 @@ def adam(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    transform = with_clip_and_decay(lambda _: optax.adam(1.0, b1=b1, b2=b2, eps=eps), clip_norm, weight_decay)
+
+    def direction(arrays: Arrays) -> optax.GradientTransformation:
+        return optax.chain(arrays.scale_by_adam(b1, b2, eps), optax.scale(-1.0))
+
+    transform = with_clip_and_decay(direction, clip_norm, weight_decay)
     return Optimizer(learning_rate, in_float32(transform), schedule, is_like_adam=True)
 
 
 @register_optimizer("adamw")
-@also_called(unlike={"weight_decay": "0.01 in PyTorch"})
 def adamw(
     *,
     learning_rate: LearningRate = 1e-3,
     b1: Decay = 0.9,
     b2: Decay = 0.999,
     eps: Positive = 1e-8,
-    weight_decay: NonNegative = 1e-4,
+    weight_decay: NonNegative = 0.01,
     no_decay: Literal["vectors"] | tuple[str, ...] = (),
     clip_norm: Positive | None = None,
     schedule: LearningRateSchedule | None = None,
 ) -> Optimizer:
     """Apply weight decay beside the gradient instead of in it: AdamW.
 
-    The learning rate multiplies both.
+    The learning rate multiplies both. It equals `torch.optim.AdamW`.
 
     Source: Loshchilov and Hutter, "Decoupled Weight Decay Regularization", ICLR 2019, arXiv 1711.05101.
 
@@ -86,7 +89,7 @@ def adamw(
         b1: decay rate of the running mean of gradients.
         b2: decay rate of the running mean of squared gradients.
         eps: added to the denominator for numerical stability.
-        weight_decay: share of the parameters that a step at learning rate 1 removes. PyTorch's default is 0.01.
+        weight_decay: share of the parameters that a step at learning rate 1 removes.
         no_decay: arrays without weight decay: `vectors` for biases and normalisation scales, as GPT-2 is trained, or
             patterns of names as in `trainable`, such as `bias`.
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
@@ -95,7 +98,7 @@ def adamw(
 
     def direction(arrays: Arrays) -> optax.GradientTransformation:
         mask = partial(_decay_mask, no_decay) if no_decay else None
-        return optax.chain(optax.scale_by_adam(b1, b2, eps), arrays.decay(weight_decay, mask), optax.scale(-1.0))
+        return optax.chain(arrays.scale_by_adam(b1, b2, eps), arrays.decay(weight_decay, mask), optax.scale(-1.0))
 
     transform = in_float32(with_clip_and_decay(direction, clip_norm))
     return Optimizer(learning_rate, transform, schedule, is_structured=bool(no_decay), is_like_adam=True)
@@ -139,7 +142,7 @@ def lamb(
     """
 
     def direction(arrays: Arrays) -> optax.GradientTransformation:
-        adamw_steps = optax.scale_by_adam(b1, b2, eps), arrays.decay(weight_decay)
+        adamw_steps = arrays.scale_by_adam(b1, b2, eps), arrays.decay(weight_decay)
         return optax.chain(*adamw_steps, optax.scale_by_trust_ratio(), optax.scale(-1.0))
 
     return Optimizer(learning_rate, in_float32(with_clip_and_decay(direction, clip_norm)), schedule, is_structured=True)

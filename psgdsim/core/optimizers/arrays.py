@@ -11,7 +11,7 @@ from pydantic import BeforeValidator, Field, Strict
 from psgdsim.base.arrays import trees
 from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.lazy import optax
+from psgdsim.base.lazy import jnp, optax
 from psgdsim.base.parts.settings import NonNegative, Settings
 from psgdsim.base.types import Array, Params, PyTree, SgdSettings
 from psgdsim.models.tuning import Patterns, is_match, match_patterns
@@ -49,10 +49,31 @@ class Arrays:
     Args:
         layout: the model's layout.
         groups: the optimizer's key `groups`.
+        may_be_unused: whether steps may skip arrays, each of which then counts its own steps, as in PyTorch.
     """
 
     layout: Layout = field(default_factory=Layout)
     groups: Sequence[Group] = ()
+    may_be_unused: bool = field(default=False, kw_only=True)
+
+    def scale_by_adam(self, b1: float, b2: float, eps: float) -> optax.GradientTransformation:
+        """Return optax's `scale_by_adam`; with `may_be_unused`, the state of named arrays has a count for each."""
+        adam = optax.scale_by_adam(b1, b2, eps)
+
+        def init(params: Params) -> Any:
+            state = adam.init(params)
+            return state._replace(count={name: jnp.int32(0) for name in params}) if isinstance(params, dict) else state
+
+        def update(gradient: Params, state: Any, _params: Params = None) -> tuple[Any, Any]:
+            if not isinstance(gradient, dict):
+                return adam.update(gradient, state)  # type: ignore[no-any-return]
+            directions, after = {}, state._make({} for _ in state)
+            for name, leaf in gradient.items():
+                directions[name], own = adam.update(leaf, state._make(part[name] for part in state))
+                after.count[name], after.mu[name], after.nu[name] = own
+            return directions, after
+
+        return optax.GradientTransformation(init, update) if self.may_be_unused else adam
 
     def decay(self, weight_decay: float, mask: Callable[[Params], Any] | None = None) -> optax.GradientTransformation:
         """Return the transformation that adds `weight decay * array` to each array's update.

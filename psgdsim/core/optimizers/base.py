@@ -8,7 +8,7 @@ differ only in the learning rate share the transformation.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Any
 
 from pydantic import Field
@@ -32,10 +32,12 @@ class LearningRateSchedule:
             rate.
         per_array: a jittable `(step, direction) -> direction` that scales each array further, if the arrays' learning
             rates follow different curves.
+        check_length: `(steps of a run)`, raises `ValueError` if the schedule has no rate for one of them.
     """
 
     factor: Callable[[jax.Array | int], jax.Array | float]
     per_array: Callable[[jax.Array | int, PyTree], PyTree] | None = None
+    check_length: Callable[[float], None] | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True)

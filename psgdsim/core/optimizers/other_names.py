@@ -58,7 +58,7 @@ OPTIMIZER_ALIASES: Final = FamilyAliases(
     {
         "nesterov nag nesterov_sgd": PartPreset("momentum", {"nesterov": True}),
         "adamw_torch adamw_torch_fused adamw_hf": PartPreset(
-            "adamw", defaults={"weight_decay": 0.0, "no_decay": "vectors"}
+            "adamw", defaults={"weight_decay": 0.0, "no_decay": "vectors", "clip_norm": 1.0}
         ),
         "lars": RejectedAlias("psgdsim lacks LARS; LAMB is its successor for large batches", "{kind: lamb}"),
         "nadam radam adamax amsgrad adan lbfgs shampoo soap sophia yogi": RejectedAlias(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -9,7 +10,6 @@ from typing import Any, Final
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.lazy import jax, jnp, np, optax
-from psgdsim.base.output.log import warn
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.optimizers.adaptive import adadelta, adagrad, adam, adamw, rmsprop
 from psgdsim.core.optimizers.arrays import Arrays, PerArray
@@ -21,6 +21,9 @@ ParamGroup = Mapping[str, Any]
 UNSUPPORTED_OPTIONS: Final = ("amsgrad", "dampening", "differentiable", "maximize")
 """Options that must be off."""
 
+MAX_CHECKED_STEPS: Final = 10_000
+"""A scheduler that declares no end is tried for at most this many steps before a run."""
+
 FROZEN_GROUP: Final = -1
 """The group of parameters that the optimizer does not hold."""
 
@@ -29,10 +32,6 @@ def translate_optimizer(
     optimizer: Any, scheduler: Any, names: Mapping[int, str], clip_norm: float | None = None
 ) -> Optimizer:
     """Return the psgdsim optimizer that makes the same steps as a PyTorch optimizer.
-
-    Note:
-        PyTorch skips a parameter that the loss does not use. Here such a parameter's gradient is 0, so decay and
-        momentum apply.
 
     Args:
         optimizer: a `torch.optim.Optimizer` that has made no step.
@@ -160,7 +159,8 @@ def _per_group_transform(
 ) -> optax.GradientTransformation:
     parts = {str(FROZEN_GROUP): optax.set_to_zero()}
     for index, (rule, share) in enumerate(zip(rules, shares, strict=True)):
-        parts[str(index)] = optax.chain(rule.for_layout(arrays.layout), optax.scale(share))
+        assert isinstance(rule.transform, PerArray)
+        parts[str(index)] = optax.chain(rule.transform.make(arrays), optax.scale(share))
     return optax.partition(parts, lambda tree: jax.tree.map(str, _label_groups(group_of, tree)))
 
 
@@ -175,7 +175,6 @@ class _LearningRateTable:
         self._groups, self._scheduler = optimizer.param_groups, scheduler
         self._options = self._read_options()
         self._table = [self._read_rates()]
-        self._has_ended = False
         self.num_groups = len(self._groups)
         optimizer._opt_called = True  # noqa: SLF001 - or the scheduler warns that it steps before the optimizer
         self._step_scheduler()  # refuses most schedulers that set other options, before a run starts
@@ -183,10 +182,19 @@ class _LearningRateTable:
     def __call__(self, steps: Array) -> np.ndarray:
         """Return the rates of steps, which count from 1, with the groups along a new last axis."""
         steps = np.asarray(steps)
-        while len(self._table) < steps.max() and not self._has_ended:
-            self._step_scheduler()
-        rows = [self._table[step - 1] for step in steps.clip(1, len(self._table)).ravel()]
+        self.extend_to(steps.max())
+        rows = [self._table[step - 1] for step in steps.clip(1).ravel()]
         return np.array(rows, np.float32).reshape(*steps.shape, self.num_groups)
+
+    def check_length(self, num_steps: float) -> None:
+        """Raise `ValueError` if the scheduler ends too early; for a run without a limit, if it says that it ends."""
+        declared = getattr(self._scheduler, "total_steps", 0)
+        self.extend_to(min(num_steps, max(MAX_CHECKED_STEPS if num_steps < math.inf else 0, declared + 2)))
+
+    def extend_to(self, num_steps: float) -> None:
+        """Step the scheduler until the table has the rates of this many steps."""
+        while len(self._table) < num_steps:
+            self._step_scheduler()
 
     def _step_scheduler(self) -> None:
         name = type(self._scheduler).__name__
@@ -195,12 +203,10 @@ class _LearningRateTable:
         except Exception as error:
             if len(self._table) == 1:
                 raise ValueError(f"{name}: expected step() to work without arguments; got {error!r}") from error
-            warn(
-                "changed-schedule",
-                f"{name} ends after step {len(self._table)} ({error}); later steps keep its last rate",
-            )
-            self._has_ended = True
-            return
+            raise ValueError(
+                f"{name} ends after step {len(self._table)} ({error}): expected a scheduler that lasts as long as the "
+                f"run. Lengthen it, or write max_steps: {len(self._table)}"
+            ) from error
         for before, now in zip(self._options, self._read_options(), strict=True):
             if changed := [key for key in before if now[key] != before[key]]:
                 raise ValueError(f"{name}: expected it to set only learning rates; it also sets {changed[0]}")
@@ -239,4 +245,5 @@ def _schedule_from_table(table: _LearningRateTable, rate: float, group_of: Mappi
         shares = jnp.where(rates.max() > 0, rates / rates.max(), 0.0)
         return jax.tree.map(lambda group, leaf: shares[group] * leaf, _label_groups(group_of, direction), direction)
 
-    return LearningRateSchedule(lambda step: rates_at(step).max() / rate, per_array if table.num_groups > 1 else None)
+    scale_groups = per_array if table.num_groups > 1 else None
+    return LearningRateSchedule(lambda step: rates_at(step).max() / rate, scale_groups, check_length=table.check_length)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import functools
 from collections.abc import Sequence
 from typing import Any
@@ -39,6 +40,10 @@ class SampleOrder:
         [0, 1, 2, 3]
     """
 
+    _weights: tuple[int, ...] | None = None
+    step_factors: tuple[float, ...] | None = None
+    """The factor on the local steps of each block, for a strategy with `Updates(weighting="steps")`; None for 1."""
+
     def __init__(self, shards: Sequence[np.ndarray], rows: Sequence[int], seed: int) -> None:
         if len(shards) != len(rows):
             raise ValueError(f"expected rows for each of the {len(shards)} blocks; got {len(rows)} counts")
@@ -69,6 +74,17 @@ class SampleOrder:
     def rows(self) -> tuple[int, ...]:
         """The number of samples that one step takes from each block."""
         return self._rows
+
+    @property
+    def weights(self) -> tuple[int, ...]:
+        """The weight of each block in a mean over workers: `rows`, unless `Updates(weighting="mean")` needs others."""
+        return self._weights or self.rows
+
+    def with_weights(self, weights: tuple[int, ...] | None, step_factors: tuple[float, ...] | None) -> SampleOrder:
+        """Return the same order with other `weights` and `step_factors`."""
+        order = copy.copy(self)
+        order._weights, order.step_factors = weights, step_factors  # noqa: SLF001 (the same class)
+        return order
 
     def shard(self, block: int) -> np.ndarray:
         """Return the sample ids of a block, int32, not in order of use; do not modify the array."""
@@ -180,19 +196,3 @@ def split_rows(total: int, parts: int) -> tuple[int, ...]:
         raise ValueError(f"expected a total of at least 0 and at least 1 part; got {total} and {parts}")
     size, extra = divmod(total, parts)
     return (size + 1,) * extra + (size,) * (parts - extra)
-
-
-def apportion_rows(total: int, sizes: Sequence[int]) -> tuple[int, ...]:
-    """Split a number of rows in proportion to sizes, at least one for each.
-
-    Example:
-        >>> apportion_rows(10, [1, 100, 299]), apportion_rows(400, [1, 100, 299])
-        ((1, 2, 7), (1, 100, 299))
-    """
-    exact = [total * size / sum(sizes) for size in sizes]
-    counts = [max(1, int(share)) for share in exact]
-    while (missing := total - sum(counts)) != 0:  # at most once for each part
-        step = 1 if missing > 0 else -1
-        part = max(range(len(sizes)), key=lambda i: step * (exact[i] - counts[i]) if counts[i] + step else -total)
-        counts[part] += step
-    return tuple(counts)

@@ -27,7 +27,7 @@ def iid() -> Partition:
         check_enough_rows(targets, num_blocks)
         return _split_evenly(generator.permutation(len(targets)), num_blocks)
 
-    return Partition(split, needs_labels=False)
+    return Partition(split, needs_labels=False, is_even=True)
 
 
 @register_partition("contiguous")
@@ -38,7 +38,7 @@ def contiguous() -> Partition:
         check_enough_rows(targets, num_blocks)
         return _split_evenly(np.arange(len(targets)), num_blocks)
 
-    return Partition(split, needs_labels=False)
+    return Partition(split, needs_labels=False, is_even=True)
 
 
 @register_partition("by_group")
@@ -109,7 +109,7 @@ def label_shards(shards_per_block: Annotated[int, Field(ge=1, le=1_000_000)] = 2
         dealt = generator.permutation(num_shards).reshape(num_blocks, shards_per_block)
         return [np.sort(np.concatenate([shards[shard] for shard in hand])) for hand in dealt]
 
-    return Partition(split)
+    return Partition(split, is_even=True)
 
 
 @register_partition("dirichlet")
@@ -150,7 +150,7 @@ def dirichlet(alpha: Annotated[float, Field(ge=1e-6, le=1e6)]) -> Partition:
             taken += counts
         return blocks
 
-    return Partition(split)
+    return Partition(split, is_even=True)
 
 
 @register_partition("dirichlet_per_class")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 from pydantic import Field
 
@@ -12,9 +12,7 @@ from psgdsim.data.blocks.partition import check_enough_rows
 
 
 @register_partition("quantity_skew")
-def quantity_skew(
-    alpha: Annotated[float, Field(ge=1e-6, le=1e6)], weighted: Literal["ranks", "rows"] = "ranks"
-) -> Partition:
+def quantity_skew(alpha: Annotated[float, Field(ge=1e-6, le=1e6)]) -> Partition:
     """Shuffle the samples and divide them into blocks of unequal sizes.
 
     The shares of the blocks are drawn from a symmetric Dirichlet distribution; each block has at least one sample.
@@ -24,9 +22,6 @@ def quantity_skew(
 
     Args:
         alpha: concentration; near 0 one block has almost all samples, for large values all have the same number.
-        weighted: `ranks`, a step uses the same number of samples from each block, so samples of small blocks count
-            more; `rows`, a step uses samples in proportion to the block sizes, so all samples count the same, as in
-            `fedavg`.
     """
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
@@ -37,4 +32,4 @@ def quantity_skew(
         parts = np.split(generator.permutation(num_rows), ends[:-1])
         return [np.sort(part).astype(np.int32) for part in parts]
 
-    return Partition(split, has_rates=weighted == "rows", needs_labels=False, skews_sizes=True)
+    return Partition(split, needs_labels=False)

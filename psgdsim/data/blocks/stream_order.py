@@ -63,10 +63,18 @@ class StreamOrder(SampleOrder):
         return np.broadcast_to(np.int32(WHOLE_SHARD_ID), self.batch_size if length is None else length.samples)
 
     def ids(self, step: int, block: Any) -> Any:
-        """Return the ids of one step, as in `SampleOrder`; a batch that is not full has as many as the others."""
+        """Return the ids of one step, as in `SampleOrder`; fewer for a short batch, unless it is a micro-batch."""
         if type(block) is PerRank:
+            if self._is_ragged:
+                return PerRank([self.ids(step, worker) for worker in block.items])
             return PerRank(self._step_ids(np.full(len(block.items), step), np.array(block.items)))
-        return self.span(step, 1, block)[0]
+        ids = self.span(step, 1, block)[0]
+        return ids[: self._batch_size_at(block, step - 1)] if self._is_ragged else ids
+
+    @functools.cached_property
+    def _is_ragged(self) -> bool:
+        has_short = any(length and length.last_batch_size < self.batch_size for length in self.lengths)
+        return has_short and self._accumulation == 1
 
     def span(self, step: int, num: int, block: int) -> Any:
         """Return the ids of `num` steps, as in `SampleOrder`."""

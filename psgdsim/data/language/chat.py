@@ -13,6 +13,7 @@ from psgdsim.base.parts.settings import DataPath
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.language.chat_reading import Request, TokenizedChats, read_chats
 from psgdsim.data.language.chat_rows import Columns
+from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER, named_tokenizer
 from psgdsim.data.memory import within_memory
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import some_rows
@@ -24,7 +25,7 @@ MAX_LOADED_NBYTES: Final = 2**28
 @register_dataset("chat", gives_way=True)
 def chat(
     path: DataPath,
-    tokenizer: DataPath | None = None,
+    tokenizer: DataPath | None = AUTO_TOKENIZER,
     length: Annotated[int, Field(ge=2, le=65536)] = 512,
     test_share: Annotated[float, Field(ge=0, lt=1)] = 0.1,
     *,
@@ -49,6 +50,7 @@ def chat(
     Args:
         path: the file, or a folder of them; those named `test`, or else `validation`, are for testing.
         tokenizer: a model's name on the Hugging Face hub, its folder, or its `tokenizer.json`; null for bytes.
+            `auto` is the tokenizer of a pretrained model, and otherwise bytes.
         length: the most tokens per sample; the end of a longer one is cut off.
         test_share: share of the rows that is for testing, unless the data has a test split.
         messages: the column with the conversations; null to guess.
@@ -62,6 +64,7 @@ def chat(
         quoting: as in `table`.
         stream: whether to read samples only when a step needs them; null if the inputs would take more than 256 MiB.
     """
+    tokenizer = named_tokenizer(tokenizer)
     if messages is not None and (prompt or completion):
         raise ValueError("messages: expected either this column, or prompt and completion; got both")
     prompts = (prompt,) if isinstance(prompt, str) else prompt or ()

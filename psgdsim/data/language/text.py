@@ -24,6 +24,7 @@ from psgdsim.base.tables.reading import read_texts
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.blocks.partition import NUM_PSEUDO_CLASSES
 from psgdsim.data.language.messages import content_to_text, parse_messages
+from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER, named_tokenizer
 from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.memory import within_memory
 from psgdsim.data.reading.files import is_documentation, list_data_files
@@ -52,7 +53,7 @@ def text(
     context: Annotated[int, Field(ge=1, le=65536)] = 64,
     test_share: Annotated[float, Field(ge=0, lt=1)] = 0.1,
     column: ColumnName | None = None,
-    tokenizer: DataPath | None = None,
+    tokenizer: DataPath | None = AUTO_TOKENIZER,
     *,
     stream: bool | None = None,
     test_path: DataPath | None = None,
@@ -76,6 +77,7 @@ def text(
         column: where `path` is a table, such as a Parquet file or a folder that Hugging Face's `datasets` has saved,
             the column with the texts.
         tokenizer: a model's name on the Hugging Face hub, its folder, or its `tokenizer.json`; null for bytes.
+            `auto` is the tokenizer of a pretrained model, and otherwise bytes.
         stream: whether to read rows only when a step needs them; null if they would take more than 1 GiB.
         test_path: the file or folder to test with; null for a split in `path`, or else `test_share`.
         header: with `column`, whether the first row of a CSV file holds the titles; null to guess.
@@ -84,6 +86,7 @@ def text(
             (the byte 0 without a tokenizer), or the token itself.
         raw_cells: with `column`, whether to read lists and objects with their syntax, instead of the texts in them.
     """
+    tokenizer = named_tokenizer(tokenizer)
     if path is None and test_path is not None:
         raise ValueError("test_path: expected a path to train on, too")
 

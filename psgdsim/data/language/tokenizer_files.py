@@ -21,6 +21,15 @@ _FINGERPRINT_GLOBS: Final = ("*token*.json", "config.json", "vocab*", "merges.tx
 _HUB_NAME: Final = re.compile(r"(\w[\w.-]*/)?\w[\w.-]*(?<!\.json)")
 
 
+AUTO_TOKENIZER: Final = "auto"
+"""Stands for the tokenizer of the scenario's model."""
+
+
+def named_tokenizer(tokenizer: str | None) -> str | None:
+    """Return the key `tokenizer`; `auto` means bytes unless a scenario has replaced it with its model's."""
+    return None if tokenizer == AUTO_TOKENIZER else tokenizer
+
+
 def load_tokenizer(name: str, source: DataProvenance) -> Any:
     """Return a `tokenizers.Tokenizer` without padding, truncation or randomness.
 

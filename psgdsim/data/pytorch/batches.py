@@ -45,6 +45,18 @@ def guess_size(batch: Any) -> int | None:
     return next(filter(None, map(guess_size, parts)), None)
 
 
+def has_axis_of(batch: Any, size: int) -> bool:
+    """Return whether a batch may have this many samples, although its first tensor has another length.
+
+    They may be along a second axis, as for recurrent layers, or show only in the labels, as for packed sequences.
+    """
+    if not isinstance(batch, Mapping | list | tuple):
+        shape = tuple(getattr(batch, "shape", ()))
+        is_sequence = len(shape) > 2 or "int" in str(getattr(batch, "dtype", ""))
+        return size in shape[: 1 + is_sequence]
+    return any(has_axis_of(part, size) for part in (batch.values() if isinstance(batch, Mapping) else batch))
+
+
 def guess_nbytes(batch: Any, depth: int = 6) -> int:
     """Estimate the memory of a batch; the size of a long list is extrapolated from the first item."""
     if isinstance(nbytes := getattr(batch, "nbytes", None), int | np.integer):

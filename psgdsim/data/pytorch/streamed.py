@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psgdsim.base.arrays.tensors import is_tensor
 from psgdsim.base.errors import DatasetError, format_value
@@ -18,6 +18,7 @@ from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.base.user_code.signatures import num_required_args
 from psgdsim.data.base import DataDemand
 from psgdsim.data.blocks.stream_order import FIRST_TRAIN_ID, StreamDataset, StreamLength, StreamOrder
+from psgdsim.data.pytorch.batches import has_axis_of
 from psgdsim.data.pytorch.cursors import SeekableStream, StreamEntryCache
 from psgdsim.data.pytorch.feeds import BatchFeed, Collate, DataLoaderFeed, IterableFeed, RoundRobinFeed
 from psgdsim.data.pytorch.samples import (
@@ -32,6 +33,12 @@ from psgdsim.data.pytorch.stream_summary import StreamReader
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import MAX_STREAMED_EVAL_ROWS, BatchSlots
+
+MAX_SIZE_ERROR: Final = 0.1
+"""The share by which the mean size of a stream's batches may differ from `batch_size`, which sets their time."""
+
+NUM_COMPARED: Final = 3
+"""Two ranks have the same stream if this many first batches are equal."""
 
 
 def is_stream(train: Any) -> bool:
@@ -112,7 +119,7 @@ class _StreamDatasetBuilder:
         train_batches, test_batches = self._first_batches(train), self._first_batches(test)
         if not train_batches:
             raise DatasetError("data: train: expected a stream with at least one batch; got none")
-        self._check_sizes(train, train_batches[0])
+        self._check_sizes(train, train_batches)
         self._check_first_batches(train, train_batches)
         self._record_notes(order, train, train_batches)
         self.train_streams = [share.stream for share in train]
@@ -125,7 +132,8 @@ class _StreamDatasetBuilder:
         reader = TorchSampleReader(_make_batch_reader(order, (train, train_batches), (test, test_batches)))
         arrays = slots[0], slots[0], slots[1], slots[1]
         num_outputs = self._arguments.num_outputs or 0
-        return StreamDataset(*arrays, num_outputs, source=self._source, test_groups=owners, reader=reader, order=order)
+        groups = np.repeat([batch.worker for batch in train_batches], self._batch_size)
+        return StreamDataset(*arrays, num_outputs, groups, self._source, test_groups=owners, reader=reader, order=order)
 
     # --- the streams ------------------------------------------------------------------------------------------
 
@@ -256,8 +264,8 @@ class _StreamDatasetBuilder:
 
     # --- checks -----------------------------------------------------------------------------------------------
 
-    def _check_sizes(self, shares: Sequence[_StreamShare], first: _EvaluationBatch) -> None:
-        """Raise if a `DataLoader` contradicts `batch_size`; warn if the first batch seems to."""
+    def _check_sizes(self, shares: Sequence[_StreamShare], batches: Sequence[_EvaluationBatch]) -> None:
+        """Refuse a `DataLoader` that contradicts `batch_size`, and other streams whose batches do on average."""
         expected, factor = self._batch_size, self._demand.accumulation
         for stream, _ in shares:
             if (size := stream.feed.batch_size) not in (None, expected):
@@ -265,16 +273,21 @@ class _StreamDatasetBuilder:
                     f"data: {stream.name}: expected batches of {expected} samples, as the scenario says; got a "
                     f"DataLoader with {size}. Set batch_size: {(size or 0) * factor}, or change the DataLoader"
                 )
-        feed = shares[first.worker].stream.feed
-        if feed.batch_size is None and not isinstance(feed, RoundRobinFeed) and first.size not in (None, expected):
-            self._source.warn(
-                "batch-size-mismatch",
-                f"the first batch seems to have {first.size} samples, but time and throughput count {expected} for "
-                "each: correct batch_size, or use a DataLoader if the stream yields single samples",
+        first = shares[batches[0].worker]
+        if first.stream.feed.batch_size is not None or isinstance(first.stream.feed, RoundRobinFeed):
+            return
+        last_positions = {batch.worker: batch.position for batch in batches}
+        full = [batch for batch in batches if batch.position < last_positions[batch.worker]]  # a last one may be short
+        sizes = [batch.size or expected for batch in full] or [max(batch.size or expected for batch in batches)]
+        mean = sum(sizes) / len(sizes)
+        if abs(mean - expected) > MAX_SIZE_ERROR * expected and not has_axis_of(first.batch(0), expected):
+            self._source.refusals.append(
+                f"{first.stream.name}: expected batches of {expected} samples, as the scenario says; got {mean:.3g}. "
+                f"Set batch_size: {max(1, round(mean)) * factor}, or use a DataLoader for a stream of single samples"
             )
 
     def _check_first_batches(self, shares: Sequence[_StreamShare], batches: Sequence[_EvaluationBatch]) -> None:
-        """Refuse a stream that cannot be read twice, and warn if workers have the same one."""
+        """Refuse a stream that cannot be read twice, and workers that have the same one."""
         first = shares[batches[0].worker]
         digest = content_digest(first.batch(0))
         if content_digest(first.stream.reread_first_batch()) != digest:
@@ -283,10 +296,19 @@ class _StreamDatasetBuilder:
                 "evaluations, other processes and resumed runs open it again. Create its iterator and its state in "
                 "the function or in __iter__, and draw from a seeded generator or the global ones"
             )
-        has_second = len(batches) > 1 and batches[1].position == 0
-        if has_second and content_digest(shares[batches[1].worker].batch(0)) == digest:
-            ranks = f"{batches[0].worker} and {batches[1].worker}"
-            self._source.warn("same-batches", f"ranks {ranks} begin with the same batch; each should have its own data")
+        if len(batches) > 1 and batches[1].position == 0:
+            ranks = batches[0].worker, batches[1].worker
+            positions = [batch.position for batch in batches if batch.worker == ranks[1]][:NUM_COMPARED]
+            digests = (
+                {content_digest(shares[rank].batch(position)) for rank in ranks}
+                for position in positions
+                if first.stream.is_in_first_pass(position)
+            )
+            if all(len(pair) == 1 for pair in digests):
+                self._source.refusals.append(
+                    f"ranks {ranks[0]} and {ranks[1]} begin with the same batches, so they would learn as one: "
+                    "expected other samples for each. Divide the data by the rank, or give each rank its own seed"
+                )
 
     def _record_notes(
         self, order: StreamOrder, train: Sequence[_StreamShare], evaluated: Sequence[_EvaluationBatch]
@@ -297,8 +319,11 @@ class _StreamDatasetBuilder:
                 "give the training loss, and are an epoch for evaluate.every"
             )
         feed = train[0].stream.feed
-        if self._arguments.drop_last and not isinstance(feed, RoundRobinFeed):
-            self._source.warn("no-effect", "drop_last has no effect on streams of batches; give it to the DataLoader")
+        are_full = all(length and length.last_batch_size == self._batch_size for length in order.lengths)
+        if self._arguments.drop_last and not (are_full or isinstance(feed, RoundRobinFeed)):
+            self._source.refusals.append(
+                "drop_last cannot act on streams of batches; give it to the DataLoader instead"
+            )
         if self._demand.is_site and isinstance(feed, DataLoaderFeed) and (sizes := feed.resampled_sizes()):
             self._source.warn(
                 "unequal-weights",

@@ -11,6 +11,7 @@ from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import ColumnName, DataPath, Label, Scale
 from psgdsim.data.base import DataDemand, DatasetPart, register_dataset
 from psgdsim.data.labels import check_distinct
+from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER, named_tokenizer
 from psgdsim.data.memory import within_memory
 from psgdsim.data.summaries import dataset_or_reader
 from psgdsim.data.tabular.encoding import TableOptions, TableReader
@@ -36,7 +37,7 @@ def table(
     header: bool | None = None,
     standardize: bool = True,
     text: ColumnName | None = None,
-    tokenizer: DataPath | None = None,
+    tokenizer: DataPath | None = AUTO_TOKENIZER,
     length: Annotated[int, Field(ge=1, le=65536)] = 128,
     quoting: bool | None = None,
     classes: tuple[Label, ...] = (),
@@ -72,7 +73,7 @@ def table(
         standardize: scale numbers to mean 0 and variance 1; `false` leaves them as they are.
         text: a column of sentences or documents; its tokens are the only input, for `hugging_face` or `transformer`.
         tokenizer: with `text`: a model's name on the Hugging Face hub, its folder, or its `tokenizer.json`; null for
-            bytes.
+            bytes. `auto` is the tokenizer of a pretrained model, and otherwise bytes.
         length: with `text`: tokens per sample; longer texts are cut, and shorter ones padded with -1.
         quoting: whether quotes enclose the cells of a CSV file; `false` makes them text. Null guesses if tabs separate
             the cells.
@@ -81,6 +82,7 @@ def table(
         scales: the mean and the standard deviation to scale a column with, such as `{age: [50, 20]}`; other columns
             have those of their training rows.
     """
+    tokenizer = named_tokenizer(tokenizer)
     _check_text(text, tokenizer, window, (target, group, *leave_out))
     if header is None and text is not None and not text.isdigit():  # the name of a column can only come from a header
         header = True

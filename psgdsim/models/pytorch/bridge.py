@@ -34,7 +34,7 @@ class JaxTorchBridge:
 
     def __init__(self, network: TorchNetwork, host: HostExecutor) -> None:
         self.trained = {name: to_numpy(parameter) for name, parameter in network.trained.items()}
-        self.state = {name: to_numpy(network.tensor(name).float()) for name in network.state}
+        self.state = {name: to_numpy(network.from_module(name).float()) for name in network.state}
         trained, state = jax.tree.map(
             lambda array: abstract_array(array.shape, array.dtype), (self.trained, self.state)
         )

@@ -7,7 +7,7 @@ import functools
 import importlib.util
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
@@ -16,7 +16,6 @@ from psgdsim.base import rng
 from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.libraries.extras import install_command
-from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.system.platforms import IS_LINUX
 from psgdsim.base.system.processes import allow_loader_processes
 from psgdsim.base.types import Params
@@ -43,11 +42,12 @@ NUM_TIME_CONSTANTS: Final = 10
 """The number of time constants over which a running mean is recomputed."""
 
 
-class _UserCode(NamedTuple):
+class UserCode(NamedTuple):
     """The arguments of `from_torch` that any kind of network can have."""
 
-    optimizer: MakeOptimizer | None
-    aggregate: AggregateFn | None
+    optimizer: MakeOptimizer | None = None
+    aggregate: AggregateFn | None = None
+    accepts_initial_buffers: bool = False
 
 
 def unprepared(prepare: Callable[[Model, ModelContext], Model], predict: Predict, state: StateMode) -> Model:
@@ -67,9 +67,7 @@ def prepare_model(
     problem: ModelContext,
     create: Callable[[ModelContext], TorchNetwork],
     fit: Callable[[Model, TorchNetwork], Model] = lambda model, _: model,
-    optimizer: MakeOptimizer | None = None,
-    *,
-    aggregate: AggregateFn | None = None,
+    code: UserCode | None = None,
 ) -> Model:
     """Create a model's network and return the completed model; `fit` may choose another loss.
 
@@ -82,7 +80,7 @@ def prepare_model(
         raise ValueError(f"needs PyTorch: {install_command('torch')}")
     allow_loader_processes()
     devices.keep_autocast_dtypes()
-    build = functools.partial(_build_model, model, problem, create, fit, _UserCode(optimizer, aggregate))
+    build = functools.partial(_build_model, model, problem, create, fit, code or UserCode())
     return cpu_redirect.build_on_cpu_if_possible(build) if is_only_checking() else build()
 
 
@@ -91,7 +89,7 @@ def _build_model(
     problem: ModelContext,
     create: Callable[[ModelContext], TorchNetwork],
     fit: Callable[[Model, TorchNetwork], Model],
-    code: _UserCode,
+    code: UserCode,
 ) -> Model:
     try:
         with torch_scope(rng.derive(problem.seed, "init", 0) % 2**32, devices.usable_accelerator()):
@@ -105,6 +103,7 @@ def _build_model(
                 _check_outputs(model, network)
             if code.optimizer is not None:
                 network.warnings += create_optimizers(code.optimizer, network.module, 1.0).mode_warnings()
+        network.refusals += _find_refusals(model, network, code)
         host = _make_executor(network)
     except PsgdsimError:
         raise
@@ -117,7 +116,7 @@ def _build_model(
     return _with_user_training(_bind_network(model, network, host), network, host, code)
 
 
-def _with_user_training(model: Model, network: TorchNetwork, host: HostExecutor, code: _UserCode) -> Model:
+def _with_user_training(model: Model, network: TorchNetwork, host: HostExecutor, code: UserCode) -> Model:
     """Return the model with the user's training code attached."""
     optimizer = code.optimizer
 
@@ -208,7 +207,7 @@ def _bind_network(model: Model, network: TorchNetwork, host: HostExecutor) -> Mo
         info = replace(info, direct=make_direct_calls(host))
     layout = model.facts.layout if model.facts.layout.outputs else infer_layout(network.module, network.trained)
     state_batches = _state_batches(network.module, model.facts.state_batches)
-    warnings = (*model.setup.warnings, *network.warnings, *_setup_warnings(model, network))
+    warnings = (*model.setup.warnings, *network.warnings)
     return replace(
         model,
         init=lambda *_: dict(initial),
@@ -216,7 +215,7 @@ def _bind_network(model: Model, network: TorchNetwork, host: HostExecutor) -> Mo
         noisy_apply=lambda params, inputs, key: run(params, inputs, key)[0],
         stateful_apply=run if network.state else None,
         facts=replace(model.facts, state_batches=state_batches, layout=layout),
-        setup=replace(model.setup, prepare=None, prepared=info, warnings=warnings),
+        setup=replace(model.setup, prepare=None, prepared=info, warnings=warnings, refusals=tuple(network.refusals)),
     )
 
 
@@ -238,21 +237,20 @@ def _refuse_outputs(params: Params, inputs: Any, key: Any) -> tuple[Any, Any]:  
     raise ScenarioError("a model with loss= or collate_fn has no outputs that psgdsim sees; return metrics from loss=")
 
 
-def _setup_warnings(model: Model, network: TorchNetwork) -> list[Diagnostic]:
-    messages = []
+def _find_refusals(model: Model, network: TorchNetwork, code: UserCode) -> Iterator[str]:
     if torch.is_autocast_enabled(network.device.type):
-        advice = "torch.autocast around a run has no effect; use it in the function for loss="
-        messages.append(Diagnostic("no-effect", advice, "model"))
+        yield "torch.autocast around a run does not reach its steps; use it in the function for loss="
     buffers = network.learnt_buffers()
-    if buffers and not model.has_shared_state:
-        messages.append(
-            Diagnostic(
-                "frozen-state",
-                f"every step starts from the initial values of the buffers {format_names(buffers, 3)}, because this "
-                "strategy or codec does not keep them; from_torch(state='shared') does",
-            )
+    if model.has_shared_state or not buffers:
+        return
+    start = f"training changes the buffers {format_names(buffers, 3)}"
+    if not code.accepts_initial_buffers:
+        yield (
+            f"{start}, which this strategy or codec does not keep: give from_torch state='shared' to send them anyway, "
+            "or state='recomputed' if training does not read them"
         )
-    return messages
+    elif trial_passes.reads_own_buffers(network):
+        yield f"{start} and reads them, but state='recomputed' resets them in each step: expected state='shared'"
 
 
 def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelInfo:
@@ -276,9 +274,9 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
         with device_context(), torch_scope(0, network.device), network.use_tensors({}):
             return count_multiplications(network.module, network.trained, lambda: network.probe(is_training=False))
 
-    def run_trial(trial: Callable[[TorchNetwork], Any]) -> Any:
+    def optional_parameters() -> list[str]:
         with device_context():
-            return trial(network)
+            return trial_passes.optional_parameters(network)
 
     trained, total = (sum(param.numel() for param in group.values()) for group in (network.trained, network.parameters))
     notes = (*network.notes, _device_line(network, host))
@@ -291,8 +289,7 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
         frozen=network.frozen_arrays,
         classes=network.classes,
         formats_with_units=network.formats_with_units,
-        unused_parameters=functools.partial(run_trial, trial_passes.unused_parameters),
-        has_random_passes=functools.partial(run_trial, trial_passes.has_random_passes),
+        optional_parameters=optional_parameters,
     )
 
 

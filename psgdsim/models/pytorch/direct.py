@@ -18,7 +18,7 @@ from psgdsim.models.base import DirectCalls, split_state
 from psgdsim.models.host import HostCall, HostExecutor, read_only
 from psgdsim.models.pytorch.devices import reseed
 from psgdsim.models.pytorch.network import TorchNetwork
-from psgdsim.models.pytorch.tensors import Tensor, Tensors, cast_like, torch
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
 GRADIENT: Final = "gradient of samples"
 STEPS: Final = "steps"
@@ -39,7 +39,7 @@ def compute_gradient(network: TorchNetwork, tensors: Tensors) -> Tensors:
 
 
 def _cpu_float32(network: TorchNetwork, name: str) -> Tensor:
-    return network.tensor(name).detach().to("cpu", torch.float32)
+    return network.from_module(name).to("cpu", torch.float32)
 
 
 def run_sgd_steps(network: TorchNetwork, tensors: Tensors) -> Tensors:
@@ -61,8 +61,8 @@ def run_sgd_steps(network: TorchNetwork, tensors: Tensors) -> Tensors:
             name: old - (old - _cpu_float32(network, name)) for name, old in state.items()
         }  # as `Task.apply` rounds
         for name in network.state:
-            original = network.original_data[name]
-            network.tensor(name).data = cast_like(state.get(name, original), original).clone()
+            value = network.to_module(name, state[name]) if name in state else network.original_data[name]
+            network.tensor(name).data = value.clone()
     results = {_MOMENTUM_PREFIX + name: array for name, array in momenta.items()}
     return results | network.trained | state | {".losses": torch.stack(losses)}
 
@@ -70,7 +70,9 @@ def run_sgd_steps(network: TorchNetwork, tensors: Tensors) -> Tensors:
 def _apply_sgd_update(parameters: Tensors, grads: Tensors, momenta: Tensors, rate: float, descent: SgdSettings) -> None:
     """Apply optax's SGD step; each multiply-add is rounded once, as in XLA."""
     for name, parameter in parameters.items():
-        grad = torch.zeros_like(parameter) if grads[name] is None else grads[name].to_dense()
+        if grads[name] is None:
+            continue
+        grad = grads[name].to_dense()
         if descent.weight_decay:
             grad = grad.add(parameter.data, alpha=descent.weight_decay)
         if descent.momentum:

@@ -8,16 +8,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.lazy import np
-from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
 if TYPE_CHECKING:
     from psgdsim.models.pytorch.network import TorchNetwork
 
-DOUBLE_SHIFT_WARNING: Final = Diagnostic(
-    "loss-convention",
-    "the targets are the next tokens already, but transformers shifts `labels` again; use "
-    "cross_entropy(net(batch[0]).logits.transpose(1, 2), batch[1])",
+DOUBLE_SHIFT: Final = (
+    "loss: the targets are the next tokens already, but transformers shifts `labels` again; write "
+    "cross_entropy(net(batch[0]).logits.transpose(1, 2), batch[1])"
 )
 
 
@@ -48,16 +46,16 @@ def masked_logits(network: TorchNetwork, inputs: Tensor, mask: Tensor, *, is_tra
 
 
 @contextlib.contextmanager
-def warn_of_double_shift(network: TorchNetwork) -> Iterator[None]:
-    """Warn if a block passes already shifted labels to a causal `transformers` model, which shifts again."""
+def refuse_double_shift(network: TorchNetwork) -> Iterator[None]:
+    """Record a refusal if a block passes shifted labels to a causal `transformers` model, which shifts again."""
     inputs, targets = network.problem.inputs, network.problem.targets
 
     def check_labels(_module: Any, _arguments: Any, keywords: dict[str, Any]) -> None:
         labels = keywords.get("labels")
-        if torch.is_tensor(labels) and "shift_labels" not in keywords and DOUBLE_SHIFT_WARNING not in network.warnings:
+        if torch.is_tensor(labels) and "shift_labels" not in keywords and DOUBLE_SHIFT not in network.refusals:
             are_next_tokens = np.array_equal(to_numpy(labels).clip(min=-1), targets)
             if are_next_tokens:
-                network.warnings.append(DOUBLE_SHIFT_WARNING)
+                network.refusals.append(DOUBLE_SHIFT)
 
     with contextlib.ExitStack() as hooks:
         is_next_token = network.problem.reader is None and inputs.shape == targets.shape

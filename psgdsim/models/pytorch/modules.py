@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from types import FunctionType
 from typing import Any, cast
 
@@ -16,7 +15,7 @@ from psgdsim.models import layers
 from psgdsim.models.base import Model, ModelContext, StateMode
 from psgdsim.models.modules import Predict
 from psgdsim.models.pytorch import losses
-from psgdsim.models.pytorch.building import prepare_model, unprepared
+from psgdsim.models.pytorch.building import UserCode, prepare_model, unprepared
 from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.server import AggregateFn
@@ -26,7 +25,6 @@ from psgdsim.models.pytorch.user_loss import EvaluateFn, LossFn, UserLossNetwork
 from psgdsim.models.pytorch.user_optimizer import MakeOptimizer
 from psgdsim.models.pytorch.user_training import UserTrainingNetwork
 from psgdsim.models.pytorch.worker import TrainFn, copy_module
-from psgdsim.models.tuning import format_names
 
 
 @remembers_call
@@ -81,7 +79,8 @@ def from_torch(
             `clip_norm` applies.
         goals: `min` or `max` by metric name, if the guess from a name is wrong.
         count: `(batch) -> number` of the terms that `loss` is a mean over, such as tokens, if that number varies
-            between samples. All terms then have the same weight, for any number of workers and micro-batches.
+            between samples. All terms then have the same weight, for any number of workers and micro-batches. A mean
+            over the targets other than -100 is found without it.
         device: PyTorch's device, such as `cpu` or `cuda:1`; None for the best available device, except `mps`.
     """
     if hasattr(make, "state_dict") and not isinstance(make, type):
@@ -103,7 +102,7 @@ def from_torch(
             *arguments, evaluate=evaluate, changing=changing, train=train, has_loss=loss is not None
         )
 
-    def create(model: Model, problem: ModelContext) -> TorchNetwork:
+    def create(problem: ModelContext) -> TorchNetwork:
         if train is not None and problem.no_round_reason is not None:
             raise ValueError(f"train= makes a worker's whole round, but {problem.no_round_reason}")
         if not (has_own_loss or problem.has_batches):
@@ -111,16 +110,11 @@ def from_torch(
         module, warnings = _create_module(make, problem)
         network = with_batches(module, problem)
         network.warnings += warnings
-        if state == "auto" and not model.has_shared_state and (buffers := network.learnt_buffers()):
-            raise ValueError(
-                f"training changes the buffers {format_names(buffers, 3)}, which this strategy or codec does not keep: "
-                "give from_torch state='shared' to send them anyway, or state='recomputed' if training does not read "
-                "them"
-            )
         return network
 
     def prepare(model: Model, problem: ModelContext) -> Model:
-        return prepare_model(model, problem, partial(create, model), _choose_loss, optimizer, aggregate=aggregate)
+        code = UserCode(optimizer, aggregate, accepts_initial_buffers=state == "recomputed")
+        return prepare_model(model, problem, create, _choose_loss, code)
 
     model = unprepared(prepare, predict, cast(StateMode, state) if isinstance(state, str) else "shared")
     used_keys = _used_optimizer_keys(train, optimizer)

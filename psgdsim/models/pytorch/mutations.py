@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import copy
+import functools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from psgdsim.base.lazy import np
 from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
@@ -102,6 +105,51 @@ class MutationWatcher:
             return not _are_equal(tensor.data.to(data), data)
         is_whole = data.numel() < 2 * NUM_WATCHED and data.is_contiguous()
         return self._counts_writes and not is_whole and _write_count(tensor) != self._versions[name]
+
+
+class PlainAttributes:
+    """A copy of the numbers, texts and arrays that a module's layers have beside their parameters and buffers."""
+
+    def __init__(self, module: Any) -> None:
+        self._saved = [
+            (f"{path}.{name}".lstrip("."), vars(layer), name, copy.deepcopy(value))
+            for path, layer in module.named_modules()
+            for name, value in vars(layer).items()
+            if name not in _torch_attributes() and _is_plain(value)
+        ]
+
+    def restore(self) -> list[str]:
+        """Undo all changes, and return the names of the changed attributes."""
+        changed = [entry for entry in self._saved if not _is_same(entry[1].get(entry[2]), entry[3])]
+        for _, attributes, name, value in changed:
+            attributes[name] = value
+        return [path for path, *_ in changed]
+
+
+@functools.cache
+def _torch_attributes() -> frozenset[str]:
+    return frozenset(vars(torch.nn.Module()))
+
+
+def _is_plain(value: Any) -> bool:
+    if type(value) in (list, tuple, dict):
+        return all(map(_is_plain, value.values() if isinstance(value, dict) else value))
+    if isinstance(value, torch.Tensor):
+        return _is_dense(value) and not value.requires_grad and not isinstance(value, torch.nn.Parameter)
+    return value is None or isinstance(value, int | float | str | np.generic | np.ndarray)
+
+
+def _is_same(now: Any, before: Any) -> bool:
+    """Return whether a value still equals the copy of a plain one."""
+    if type(now) is not type(before):
+        return False
+    if isinstance(before, dict):
+        return now.keys() == before.keys() and all(_is_same(now[key], before[key]) for key in before)
+    if isinstance(before, list | tuple):
+        return len(now) == len(before) and all(map(_is_same, now, before))
+    if isinstance(before, torch.Tensor):
+        return now.shape == before.shape and _are_equal(now, before)
+    return bool(np.array_equal(now, before, equal_nan=np.asarray(before).dtype.kind == "f"))
 
 
 def _write_count(tensor: Tensor) -> int:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base import rng
 from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
@@ -23,6 +24,12 @@ from psgdsim.models.tuning import Lora, Tuning, dotted_name, format_names, match
 
 _RANDOM_FACTORS: Final = (".lora_a", ".lora_A.weight", ".lora_embedding_B")
 """The randomly initialized factor of an adapter; in peft's embedding adapters, that factor is B."""
+
+_LARGE_COUNT: Final = 2**20
+"""An integer buffer that starts below this has room for 15 million steps in float32."""
+
+_CHANGE_SUFFIX: Final = ".+"
+"""Ends the name of a state array that is the change of a buffer; see `TorchNetwork.origins`."""
 
 
 class TorchNetwork:
@@ -43,6 +50,9 @@ class TorchNetwork:
         loss_fn: `(outputs, targets) -> mean loss`, if PyTorch computes the loss.
         notes: notes for the user, one line each.
         warnings: the signs that the module is not computed as meant.
+        refusals: as in `Setup`.
+        origins: the initial values of large integer buffers, by their names in `state`. The state is float32, in which
+            a large count would stand still, so it has only the change since then.
         round_fn: the user's code for a worker's local steps, if the steps run as one call.
         original_data: within `use_tensors`, the original data of the replaced tensors.
         not_repeatable_message: the message for the user if two equal calls differ.
@@ -66,6 +76,8 @@ class TorchNetwork:
         module.zero_grad()
         self.notes: list[str] = []
         self.warnings: list[str] = []
+        self.refusals: list[str] = []
+        self.origins: Tensors = {}
         self.loss_fn: Any = None
         self.round_fn: RoundFn | None = None
         self.original_data: Tensors = {}
@@ -99,6 +111,18 @@ class TorchNetwork:
     def probe(self, *, is_training: bool) -> Tensor:
         """Make a forward pass on the problem's samples."""
         return self.outputs(to_tensor(self.problem.inputs), is_training=is_training)
+
+    def trial_pass(self, number: int) -> Tensor:
+        """Make a training pass, on other samples than `probe` unless `number` is 0 or the samples stay at sites."""
+        if not number or self.problem.first_trial_id:
+            return self.probe(is_training=True)
+        ids = self.trial_ids(number)
+        return self.outputs(to_tensor(self.problem.train_rows[0][ids]), is_training=True)
+
+    def trial_ids(self, number: int) -> np.ndarray:
+        """Return as many training samples as the problem has, and others for each number."""
+        generator = rng.stream(0, "trial", number)
+        return generator.integers(len(self.problem.train_rows[0]), size=len(self.problem.inputs))
 
     def loss(self, inputs: Tensor | None, targets: Tensor | None, ids: Tensor | None) -> Tensor:
         """Return the mean training loss of a batch; the arguments are as in `Model.train_loss`."""
@@ -187,14 +211,34 @@ class TorchNetwork:
         if tuning.weights not in (None, weights.ZEROS):
             frozen = self.parameters.keys() - self.trained  # a module may have loaded them itself
             self._load_weights(tuning, [*named, *adapters, *frozen, *self.optional_weights()])
+        self.state = [self._count_from_origin(name) for name in self.state]
+
+    def _count_from_origin(self, name: str) -> str:
+        """Keep the origin of a large integer buffer, and return the buffer's name in `state`."""
+        tensor = self.tensor(name)
+        if tensor.dtype not in (torch.int32, torch.int64) or not (tensor.abs() >= _LARGE_COUNT).any():
+            return name
+        self.origins[name + _CHANGE_SUFFIX] = tensor.detach().clone()
+        return name + _CHANGE_SUFFIX
+
+    def _with_whole_counts(self, arrays: dict[str, Any], inherited: Mapping[str, Any]) -> dict[str, Any]:
+        """Add the changes that a run has saved to the origins of their buffers."""
+        whole = {name: array for name, array in arrays.items() if not name.endswith(_CHANGE_SUFFIX)}
+        for name in arrays.keys() - whole.keys():
+            buffer = name.removeprefix(f"{STATE_KEY}.").removesuffix(_CHANGE_SUFFIX)
+            origin = whole.get(buffer, inherited.get(buffer, to_numpy(self.tensor(buffer))))
+            whole[buffer] = origin + np.rint(arrays[name]).astype(np.int64)
+        return whole
 
     def _load_weights(self, tuning: Tuning, optional: list[str]) -> None:
         state_names = (name.partition("/")[2] for name in self.state)
         buffers = [name for name in (*self._state_dict_names, *state_names) if name not in self._tied]
         shapes = {name: tuple(self.tensor(name).shape) for name in (*self.parameters, *buffers)}
-        arrays, notes = weights.load(
-            str(tuning.weights), shapes, [*optional, *buffers], self.translate, tuning.inherited
-        )
+
+        def translate(arrays: dict[str, Any], shapes: weights.Shapes, folder: Path) -> dict[str, Any]:
+            return self.translate(self._with_whole_counts(arrays, tuning.inherited), shapes, folder)
+
+        arrays, notes = weights.load(str(tuning.weights), shapes, [*optional, *buffers], translate, tuning.inherited)
         bases = set(self._tied.values()) - arrays.keys() - self.trained.keys() - set(self.optional_weights())
         if bases and any(".lora_" in name for name in arrays):
             self.warnings.append(
@@ -210,8 +254,7 @@ class TorchNetwork:
     def assign(self, arrays: Mapping[str, Any]) -> None:
         """Replace parameters and buffers permanently."""
         for name, array in arrays.items():
-            tensor = self.tensor(name)
-            tensor.data = cast_like(to_tensor(array), tensor)
+            self.tensor(name).data = self.to_module(name, to_tensor(array))
         self.loaded += arrays
 
     @functools.cached_property
@@ -221,9 +264,19 @@ class TorchNetwork:
 
     def tensor(self, name: str) -> Tensor:
         """Return a parameter or a buffer; a module may have replaced a buffer since the last call."""
-        name = name.removeprefix(f"{STATE_KEY}/")
+        name = _module_name(name)
         name = self._tied.get(name, name)
         return self.parameters[name] if name in self.parameters else getattr(*self._owners[name])
+
+    def to_module(self, name: str, value: Tensor) -> Tensor:
+        """Return the value of a parameter or of a state array as the module holds it."""
+        cast = cast_like(value, self.tensor(name))
+        return self.origins[name] + cast if name in self.origins else cast
+
+    def from_module(self, name: str) -> Tensor:
+        """Return the module's tensor as the value of a parameter or of a state array."""
+        tensor = self.tensor(name).detach()
+        return tensor - self.origins[name] if name in self.origins else tensor
 
     @functools.cached_property
     def constants(self) -> list[str]:
@@ -235,6 +288,7 @@ class TorchNetwork:
     def frozen_arrays(self) -> dict[str, Any]:
         """Return the arrays that training does not change."""
         tensors = {name: self.tensor(name) for name in self.constants}
+        tensors |= {_module_name(name): origin for name, origin in self.origins.items()}
         return {name: to_numpy(tensor) for name, tensor in tensors.items() if tensor.layout == torch.strided}
 
     def _save_state_dict(self, path: Path) -> None:
@@ -296,11 +350,11 @@ class TorchNetwork:
     def learnt_buffers(self) -> list[str]:
         """Return the state that training itself may read: all but the running means of a normalisation."""
         means = ("running_mean", "running_var", "num_batches_tracked")
-        return [name.removeprefix(f"{STATE_KEY}/") for name in self.state if not name.endswith(means)]
+        return [name for name in map(_module_name, self.state) if not name.endswith(means)]
 
     def current_state(self) -> Tensors:
         """Return the buffers that training changes."""
-        return {name: self.tensor(name).detach() for name in self.state}
+        return {name: self.from_module(name) for name in self.state}
 
     @contextlib.contextmanager
     def forbid_mutation(self, *, may_train: bool = False) -> Iterator[None]:
@@ -331,13 +385,18 @@ class TorchNetwork:
         originals = self.original_data = {name: self.tensor(name).data for name in (*self.trained, *self.state)}
         try:
             for name, data in originals.items():
-                value = cast_like(arrays.get(name, data), data)
+                value = self.to_module(name, arrays[name]) if name in arrays else data
                 is_shared = name in arrays and name in self.trained and not is_changed
                 self.tensor(name).data = value if is_shared else value.clone()
             yield
         finally:
             for name, data in originals.items():
                 self.tensor(name).data = data
+
+
+def _module_name(name: str) -> str:
+    """Return the name that a parameter or a state array has in the module."""
+    return name.removeprefix(f"{STATE_KEY}/").removesuffix(_CHANGE_SUFFIX)
 
 
 @functools.cache

@@ -18,7 +18,7 @@ from psgdsim.models.base import RoundContext, RoundReport, UserRound
 from psgdsim.models.host import HostCall, HostExecutor, read_only
 from psgdsim.models.pytorch import worker_state
 from psgdsim.models.pytorch.network import TorchNetwork
-from psgdsim.models.pytorch.tensors import Tensors, cast_like, to_scalar_tensor, torch
+from psgdsim.models.pytorch.tensors import Tensors, to_scalar_tensor, torch
 from psgdsim.models.pytorch.worker import Batches, Worker, frozen_copy, lend_module
 
 ROUND: Final = "round"
@@ -59,8 +59,8 @@ def run_round(network: TorchNetwork, tensors: Tensors) -> dict[str, Any]:
 
 def _start_module_copy(network: TorchNetwork, tensors: Tensors, initial: Tensors) -> Any:
     """Return a frozen copy of the module with the call's `tensors`; missing ones come from `initial`."""
-    before = {id(network.tensor(name)): cast_like(tensors.get(name, data), data) for name, data in initial.items()}
-    return frozen_copy(network.module, before)
+    before = initial | {name: network.to_module(name, tensors[name]) for name in initial.keys() & tensors.keys()}
+    return frozen_copy(network.module, {id(network.tensor(name)): data for name, data in before.items()})
 
 
 def _to_dict(result: Any, *, is_replying: bool) -> dict[Any, Any]:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import contextlib
+import copy
+import functools
 import math
-from collections.abc import Callable, Iterator, Mapping
+import operator
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.lazy import np
-from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.losses import IGNORE_INDEX
-from psgdsim.models.pytorch.tensors import to_scalar_tensor, torch
+from psgdsim.models.pytorch.tensors import Tensor, to_scalar_tensor, torch
 
 if TYPE_CHECKING:
     from psgdsim.models.pytorch.user_loss import UserLossNetwork
@@ -24,10 +27,21 @@ NUM_COUNTED: Final = 1024
 
 _PROBE_BATCH_SIZE: Final = 8
 
-UNCOUNTED_WARNING: Final = (
-    "the batches have targets of -100. If the loss is a mean over the others, the number of workers and micro-batches "
-    "changes what is learnt, as in DDP; from_torch(count=lambda batch: ({} != -100).sum()) gives each the same weight"
+_NUM_TESTED_BATCHES: Final = 8
+
+_MAX_MISFIT: Final = 0.1
+"""A loss is a mean over targets if it is this much nearer to that than to a mean over samples."""
+
+_GUESS_NOTE: Final = "guessed that the loss is a mean over tokens, so that workers are weighted by those"
+
+UNKNOWN_TERMS: Final = (
+    "the batches have targets of -100, but no trial shows what the loss is a mean over, by which workers must be "
+    "weighted. If it is these targets, give from_torch count=lambda batch: ({0} != -100).sum(); if it is the samples, "
+    "count=lambda batch: len({0})"
 )
+
+_Path = tuple[Any, ...]
+"""The keys that lead from a batch to one of its tensors."""
 
 
 class LossTermCounter(NamedTuple):
@@ -67,28 +81,104 @@ def _count_targets(batch: Any) -> Any:
 
 
 def _guess_count_fn(network: UserLossNetwork, *, has_own_loss: bool) -> CountFn | None:
-    """Guess the count function of psgdsim's loss; a user's loss is never reweighted, only warned about."""
+    """Return the count of the targets other than -100, if the loss is a mean over those."""
     if not network.problem.has_batches or (has_own_loss and not network.problem.is_divided):
         return None
     if has_own_loss:
-        network.warnings += [
-            Diagnostic("loss-convention", UNCOUNTED_WARNING.format(path))
-            for path in _paths_with_ignored(network.batch(*network.samples))
-        ][:1]
-        return None
+        return _find_count_of_user_loss(network)
     batch = network.batch(*network.read_rows(_probe_batches(network)[0]))
     is_pair = isinstance(batch, tuple | list) and len(batch) == 2 and isinstance(batch[1], torch.Tensor)
-    return _count_targets if is_pair and any(_paths_with_ignored(batch[1])) else None
+    return _count_targets if is_pair and any(_paths_with_ignored(batch[1], (1,))) else None
 
 
-def _paths_with_ignored(part: Any, path: str = "batch") -> Iterator[str]:
-    """Yield the paths, such as `batch[1]`, of the tensors that contain the ignored target -100."""
+class _TargetCount(NamedTuple):
+    """Counts the targets other than -100 in one tensor of a batch; a causal model's shift drops the first column."""
+
+    path: _Path
+    is_shifted: bool
+
+    def per_sample(self, batch: Any) -> Tensor:
+        targets = _part_at(batch, self.path)
+        return (targets != IGNORE_INDEX).reshape(len(targets), -1)[:, int(self.is_shifted) :].sum(1)
+
+    def __call__(self, batch: Any) -> Tensor:
+        return self.per_sample(batch).sum()
+
+
+def _find_count_of_user_loss(network: UserLossNetwork) -> CountFn | None:
+    """Try which targets the user's loss is a mean over; record a refusal if that matters and cannot be found."""
+    problem = network.problem
+    parts = _probe_batches(network)
+    parts = parts[:: math.ceil(len(parts) / _NUM_TESTED_BATCHES)]
+    if network.needs_full_batches:
+        parts = [np.resize(ids, network.rows) for ids in parts]
+    readers = [functools.partial(network.batch, *network.read_rows(ids)) for ids in parts]
+    paths = list(dict.fromkeys(path for read in readers for path in _paths_with_ignored(read(), ())))
+    if not paths:
+        return None
+    counts = [_TargetCount(path, is_shifted) for path in paths for is_shifted in (False, True)]
+    if problem.first_trial_id:  # sites count the targets of pairs, and a made-up batch shows nothing else
+        counts = [count for count in counts if count.path == (1,)]
+    elif all(len({int(num) for read in readers for num in count.per_sample(read())}) == 1 for count in counts):
+        return None
+    for read in readers:
+        if misfits := {count: misfit for count in counts if (misfit := _misfit(network, read, count)) is not None}:
+            best = min(misfits, key=misfits.__getitem__)
+            if misfits[best] > _MAX_MISFIT:
+                return None
+            network.notes.append(_GUESS_NOTE)
+            return best
+    network.refusals.append(UNKNOWN_TERMS.format("batch" + "".join(f"[{key!r}]" for key in paths[0])))
+    return None
+
+
+def _misfit(network: UserLossNetwork, read: Callable[[], Any], count: _TargetCount) -> float | None:
+    """Return how far a batch's loss is from the mean of two parts' losses, weighted by their targets.
+
+    One part keeps the targets of one sample, and the other part those of the rest. The unit is the distance to the mean
+    that is weighted by samples. None if the two means are too close to tell, or the loss fails.
+    """
+    nums = to_numpy(count.per_sample(read()))
+    is_alone = np.arange(len(nums)) == np.where(nums > 0, abs(nums - nums.mean()), -1).argmax()
+    weights = [nums[is_alone].sum(), nums[~is_alone].sum()]
+
+    def loss_without(rows: np.ndarray) -> Tensor:
+        batch = copy.deepcopy(read())
+        holder, key = _part_at(batch, count.path[:-1]), count.path[-1]
+        if isinstance(holder, MutableMapping | list):  # the inputs may be the same tensor
+            holder[key] = holder[key].clone()
+        holder[key][torch.from_numpy(rows)] = IGNORE_INDEX
+        with torch_scope(0, network.device):
+            return network.evaluated_batch_loss(batch)
+
+    if not all(weights):
+        return None
+    try:
+        whole, *parts = map(loss_without, (np.zeros_like(is_alone), ~is_alone, is_alone))
+    except Exception:  # user code can raise anything
+        return None
+    losses = [float(part) for part in parts]
+    by_targets, by_samples = (np.average(losses, weights=each) for each in (weights, [1, len(nums) - 1]))
+    if not np.isfinite(by_targets):  # each sample has a mean of its own
+        return math.inf if whole.isfinite() else None
+    error, gap = abs(float(whole) - by_targets), abs(by_samples - by_targets)
+    rounding = 20 * torch.finfo(whole.dtype).eps * abs(float(whole))
+    return None if max(error, gap) <= rounding else float(error / max(gap, rounding))
+
+
+def _part_at(batch: Any, path: _Path) -> Any:
+    return functools.reduce(operator.getitem, path, batch)
+
+
+def _paths_with_ignored(part: Any, path: _Path) -> Iterator[_Path]:
+    """Yield the paths of the tensors in a container that have the ignored target -100."""
     if isinstance(part, torch.Tensor):
-        if part.dtype == torch.int64 and part.layout == torch.strided and not part.is_meta and IGNORE_INDEX in part:
+        is_labels = part.dtype == torch.int64 and part.layout == torch.strided and not part.is_meta and part.ndim
+        if path and is_labels and IGNORE_INDEX in part:
             yield path
     elif isinstance(part, Mapping | list | tuple):
         for key, child in part.items() if isinstance(part, Mapping) else enumerate(part):
-            yield from _paths_with_ignored(child, f"{path}[{key!r}]")
+            yield from _paths_with_ignored(child, (*path, key))
 
 
 def _probe_batches(network: UserLossNetwork) -> list[np.ndarray]:
@@ -109,7 +199,7 @@ def _is_mean_of_targets(network: UserLossNetwork) -> bool:
     extremes = [counts.argmin(), counts.argmax()]
     with contextlib.suppress(Exception), torch_scope(0, network.device):  # the loss may take only full batches
         *separate, both = (network.evaluated_loss(ids[subset]) for subset in (extremes[:1], extremes[1:], extremes))
-        if abs(both - np.average(separate, weights=counts[extremes])) < 0.1 * abs(both - np.mean(separate)):
-            network.notes.append("guessed that the loss is a mean over tokens, so that workers are weighted by those")
+        if abs(both - np.average(separate, weights=counts[extremes])) < _MAX_MISFIT * abs(both - np.mean(separate)):
+            network.notes.append(_GUESS_NOTE)
             return True
     return False

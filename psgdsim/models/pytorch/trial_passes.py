@@ -1,34 +1,45 @@
-"""Facts about a PyTorch module that only a forward pass shows; warnings ask for them when they need them."""
+"""Facts about a PyTorch module that only forward passes show; they are found when they are needed."""
 
 from __future__ import annotations
 
+from typing import Final
+
 from psgdsim.base.lazy import np
-from psgdsim.models.pytorch.devices import torch_scope
+from psgdsim.models.pytorch.devices import reseed, torch_scope
 from psgdsim.models.pytorch.network import TorchNetwork
-from psgdsim.models.pytorch.tensors import torch
+from psgdsim.models.pytorch.tensors import Tensor, torch
+
+NUM_PASSES: Final = 4
+"""The training passes, with other seeds and samples, that are compared to find branches."""
 
 
-def unused_parameters(network: TorchNetwork) -> list[str]:
-    """Return the trained parameters that a training pass does not use, without the memory for a gradient."""
+def optional_parameters(network: TorchNetwork) -> list[str]:
+    """Return the trained parameters that may get no gradient: the unused ones, or all if the passes take branches."""
     with torch_scope(0, network.device), network.use_tensors({}), torch.enable_grad():
-        pending = [network.probe(is_training=True).grad_fn]
-    seen, used = set(), set()
+        first, *others = (_unused_parameters(network, network.trial_pass(number)) for number in range(NUM_PASSES))
+    return first if all(unused == first for unused in others) else [*network.trained]
+
+
+def _unused_parameters(network: TorchNetwork, result: Tensor) -> list[str]:
+    """Return the trained parameters that a result does not depend on, without the memory for a gradient."""
+    pending, seen, used = [result.grad_fn], set(), set()
     while pending:
         if (operation := pending.pop()) is None or operation in seen:
             continue
         if "Checkpoint" in operation.name():  # reentrant checkpointing hides its parameters until the backward pass
-            return []
+            return [name for name, gradient in network.gradient(result.sum()).items() if gradient is None]
         seen.add(operation)
         used.add(id(getattr(operation, "variable", None)))
         pending += [source for source, _ in operation.next_functions]
     return [name for name, parameter in network.trained.items() if id(parameter) not in used]
 
 
-def has_random_passes(network: TorchNetwork) -> bool:
-    """Whether the result of a training pass depends on the seed, as with dropout."""
+def reads_own_buffers(network: TorchNetwork) -> bool:
+    """Return whether a training pass gives another result once an earlier pass has changed the buffers."""
 
-    def result(seed: int) -> np.ndarray:
-        with torch_scope(seed, network.device), network.use_tensors({}), torch.no_grad():
-            return np.asarray(network.probe(is_training=True).detach().float().cpu())
+    def result() -> np.ndarray:
+        reseed(0, network.device)
+        return np.asarray(network.probe(is_training=True).detach().float().cpu())
 
-    return not np.array_equal(result(0), result(1), equal_nan=True)
+    with torch_scope(0, network.device), network.use_tensors({}), torch.no_grad():
+        return not np.allclose(result(), result(), equal_nan=True)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+import contextlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cached_property, partial
 from typing import Any, Final
 
 import msgspec
@@ -19,7 +20,7 @@ from psgdsim.base.user_code.purity import PurityRule
 from psgdsim.models.base import ClientReply, ServerContext, ServerStep
 from psgdsim.models.pytorch import worker_state
 from psgdsim.models.pytorch.devices import torch_scope
-from psgdsim.models.pytorch.mutations import swap_data
+from psgdsim.models.pytorch.mutations import PlainAttributes, swap_data
 from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.server import AggregateFn, ClientUpdate, Reply, Server
 from psgdsim.models.pytorch.tensors import Tensors, cast_like, to_scalar_tensor, to_tensor, torch
@@ -62,7 +63,7 @@ class TorchServerRule:
             read_ranks: set[int] = set()
             frozen = {name: network.tensor(name).data for name in network.constants}
             with network.use_tensors(start, is_changed=True), swap_data([*map(network.tensor, frozen)], torch.clone):
-                with lend_module(network.module):
+                with lend_module(network.module), self._forbid_new_attributes():
                     values = self._aggregate(network.module, self._to_replies(replies, read_ranks.add), server)
                     state = worker_state.pack_state(server.state, "server.state")
                     broadcast = worker_state.pack_state(server.broadcast, "server.broadcast")
@@ -71,6 +72,29 @@ class TorchServerRule:
                 self._check_unchanged(frozen, "is frozen")
                 params = self._read_params(start, replies)
             return ServerStep(params, state, broadcast, _encode_metrics(values), np.array(bool(read_ranks)))
+
+    @contextlib.contextmanager
+    def _forbid_new_attributes(self) -> Iterator[None]:
+        """Refuse a change to a plain attribute of the module, which no message and no checkpoint would carry."""
+        attributes = PlainAttributes(self._network.module)
+        try:
+            yield
+        finally:
+            changed = attributes.restore()
+        if changed and (own := [name for name in changed if name not in self._set_by_forward]):
+            raise PsgdsimError(
+                f"it changes the module's attribute {own[0]!r}, which reaches no client and is not saved. Put the "
+                "value into server.broadcast, or register it as a buffer and name that in from_torch(state=[...])"
+            )
+
+    @cached_property
+    def _set_by_forward(self) -> list[str]:
+        """The attributes that a pass of the module sets itself, such as its last activations."""
+        attributes, buffers = PlainAttributes(self._network.module), [*self._network.module.buffers()]
+        with swap_data(buffers, torch.clone), torch.no_grad():
+            for is_training in (False, True):
+                self._network.probe(is_training=is_training)
+        return attributes.restore()
 
     def _unpack(self, packed: Any) -> dict[Any, Any]:
         return worker_state.unpack_state(np.asarray(packed), self._network.device)
@@ -88,15 +112,13 @@ class TorchServerRule:
         constants = {name: initial.get(id(tensor), tensor.data) for name, tensor in unsent.items()}
         saved = [name for name in module.state_dict() if name in tensors]
 
-        def by_module_name(arrays: Params, others: Tensors) -> Tensors:
-            return others | {name: cast_like(to_tensor(arrays[sent]), tensors[name]) for name, sent in names.items()}
-
         def received(params: Params) -> Tensors:
-            whole = by_module_name(params, constants)
+            whole = constants | {name: network.to_module(sent, to_tensor(params[sent])) for name, sent in names.items()}
             return {name: whole[name] for name in saved}
 
         def to_reply(reply: ClientReply) -> Reply:
-            changes = by_module_name(reply.update, zeros)
+            sent_changes = {name: to_tensor(reply.update[sent]) for name, sent in names.items()}
+            changes = zeros | {name: cast_like(change, tensors[name]) for name, change in sent_changes.items()}
             update = ClientUpdate({name: changes.pop(name) for name, _ in module.named_parameters()}, changes)
             result = self._unpack(reply.result) if reply.result.dtype == np.uint8 else {"loss": float(reply.result)}
             numbers = reply.rank, reply.samples, reply.steps, reply.staleness
@@ -115,7 +137,7 @@ class TorchServerRule:
     def _read_params(self, start: Tensors, replies: Sequence[ClientReply]) -> Params:
         """Return the module's shared tensors; a buffer that is unchanged gets the mean of the replies."""
         network, total = self._network, sum(reply.samples for reply in replies)
-        params = {name: network.tensor(name).detach() for name in start}
+        params = {name: network.from_module(name) for name in start}
         for name in start.keys() & network.state:
             if torch.equal(params[name], cast_like(start[name], params[name])):
                 changes = (reply.samples / total * to_tensor(reply.update[name]) for reply in replies)

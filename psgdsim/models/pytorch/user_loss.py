@@ -11,7 +11,6 @@ from psgdsim.base import rng
 from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.errors import error_location, name_hint
 from psgdsim.base.lazy import np
-from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.types import BROADCAST, WORKER_STATE
 from psgdsim.base.user_code.signatures import takes_argument
 from psgdsim.models.base import TERMS_KEY, ModelContext, UserLoss
@@ -19,7 +18,7 @@ from psgdsim.models.host import HostCall, HostExecutor, read_only
 from psgdsim.models.pytorch import devices
 from psgdsim.models.pytorch.calls import EVAL_ROWS_PER_CALL, SPLIT_SCORES
 from psgdsim.models.pytorch.losses import IGNORE_INDEX
-from psgdsim.models.pytorch.masks import scale_gradient, warn_of_double_shift
+from psgdsim.models.pytorch.masks import refuse_double_shift, scale_gradient
 from psgdsim.models.pytorch.mutations import swap_data
 from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, to_scalar_tensor, to_tensor, torch
@@ -74,7 +73,7 @@ class UserLossNetwork(TorchNetwork):
         self.goals = dict(goals)
         self.rows = len(problem.inputs)
         self.samples = to_tensor(problem.inputs), to_tensor(problem.targets)
-        self._needs_gradients = self._needs_training = self.needs_full_batches = False
+        self._needs_gradients = self._needs_training = self._calls_train = self.needs_full_batches = False
         self.reports_loss = True
         self.term_counter: LossTermCounter | None = None
         super().__init__(module, problem, device, changing)
@@ -106,16 +105,15 @@ class UserLossNetwork(TorchNetwork):
         return [tensor for tensor in self.module.buffers() if not _is_lazy(tensor)]
 
     def _probe_loss(self) -> list[str]:
-        with warn_of_double_shift(self):
+        with refuse_double_shift(self):
             names = self._probe_eval_modes()
         if any(tensor.grad is not None for tensor in self.module.parameters()):
             raise ValueError("loss: expected it to return the loss; remove its call of backward()")
+        if self.module.training and not self._needs_training:
+            self._calls_train = True
+            names = self._probe_eval_modes()
         if self._needs_training:
             self.notes.append("the loss fails in eval mode, so evaluations have dropout and batch statistics")
-        elif self.module.training:
-            self.warnings.append(
-                Diagnostic("training-flags", "the loss calls train(), so evaluations have dropout and batch statistics")
-            )
         if self.problem.drop_last and self.rows > 1:
             try:
                 self._evaluate_batch(*(tensor[1:] for tensor in self.samples))
@@ -148,6 +146,12 @@ class UserLossNetwork(TorchNetwork):
         """Return the loss on the problem's samples."""
         with torch.set_grad_enabled(self._needs_gradients or torch.is_grad_enabled()):
             return self._call_loss(*self.samples, is_training=is_training or self._needs_training)["loss"]
+
+    def trial_pass(self, number: int) -> Tensor:
+        """Return the training loss, on other samples than `probe` unless `number` is 0 or the samples stay at sites."""
+        is_first = not number or self.problem.first_trial_id
+        rows = self.samples if is_first else self.read_rows(self.trial_ids(number))
+        return self._call_loss(*rows, is_training=True)["loss"]
 
     def try_training(self) -> None:
         """Raise `ValueError` unless the loss depends on a trained parameter."""
@@ -221,13 +225,12 @@ class UserLossNetwork(TorchNetwork):
         return ["loss", *self.goals] if self.reports_loss else [*self.goals]
 
     def _call_loss(self, inputs: Tensor, targets: Tensor, *, is_training: bool, has_metrics: bool = False) -> Tensors:
-        self.set_mode(is_training=is_training)
         batch = self.batch(inputs, targets)
         # The loss may take its labels out of the batch.
         count = {}
         if self.term_counter is not None:
             count[_COUNT] = torch.tensor(self.term_counter.count_batch(batch), dtype=torch.float64)
-        results = self._loss(self.module, batch)
+        results = self.loss_of_batch(batch, is_training=is_training)
         if not isinstance(results, Mapping | torch.Tensor) or (isinstance(results, Mapping) and "loss" not in results):
             got = f"the keys {[*results]}" if isinstance(results, Mapping) else f"a {type(results).__name__}"
             raise ValueError(f"loss: expected it to return a tensor, or a dict with 'loss' and metrics; got {got}")
@@ -235,6 +238,24 @@ class UserLossNetwork(TorchNetwork):
         return {
             name: to_scalar_tensor("loss", name, values[name]) for name in (values if has_metrics else ["loss"])
         } | count
+
+    def loss_of_batch(self, batch: Any, *, is_training: bool) -> Any:
+        """Call the user's loss; an evaluation stays in eval mode even if the loss calls `train()`."""
+        self.set_mode(is_training=is_training)
+        if is_training or not self._calls_train:
+            return self._loss(self.module, batch)
+        vars(self.module)["train"] = lambda mode=True: self.module  # noqa: ARG005
+        try:
+            return self._loss(self.module, batch)
+        finally:
+            del vars(self.module)["train"]
+
+    def evaluated_batch_loss(self, batch: Any) -> Tensor:
+        """Return the loss of a batch in an evaluation."""
+        buffers = self._non_lazy_buffers() if self._needs_training else []
+        with torch.set_grad_enabled(self._needs_gradients), swap_data(buffers, torch.clone):
+            results = self.loss_of_batch(batch, is_training=self._needs_training)
+        return (results["loss"] if isinstance(results, Mapping) else results).detach()
 
     def batch(self, inputs: Tensor, targets: Tensor) -> Any:
         """Convert rows of the data to the batch that the user's code gets."""

@@ -46,7 +46,20 @@ def upgrade_scenario(data: Mapping[str, Any], file: Path) -> dict[str, Any]:
     scenario = without_retired_keys(data)
     if _has_unnamed_outputs(scenario, file):
         scenario["model"] = {**scenario["model"], "head": "as_is"}
+    if _is_of_run(file) and isinstance(samples := scenario.get("data"), dict) and "partition" in samples:
+        scenario["data"] = {**samples, "partition": _without_weighted(samples["partition"])}
     return scenario
+
+
+def _without_weighted(partition: Any) -> Any:
+    """Drop the key of `quantity_skew` whose old default, `ranks`, would now give federated clients equal weights."""
+    if not isinstance(partition, dict) or partition.get("kind") != "quantity_skew":
+        return partition
+    return {key: value for key, value in partition.items() if key != "weighted"}
+
+
+def _is_of_run(file: Path) -> bool:
+    return file.name == "scenario.yaml" and file.with_name("fingerprint.json").exists()
 
 
 def upgrade_stored_scenario(data: Mapping[str, Any], file: Path) -> dict[str, Any]:
@@ -63,8 +76,7 @@ def _has_unnamed_outputs(scenario: Mapping[str, Any], file: Path) -> bool:
     if not (isinstance(model, dict) and isinstance(data, dict)):
         return False
     is_classifier = model.get("kind") == "hugging_face" and data.get("kind") not in ("text", "chat")
-    is_of_run = file.name == "scenario.yaml" and file.with_name("fingerprint.json").exists()
-    return is_classifier and is_of_run and "head" not in model
+    return is_classifier and _is_of_run(file) and "head" not in model
 
 
 def rebuild_obstacle(folder: Path, weights: object) -> str | None:

@@ -48,8 +48,19 @@ _RENAMED_KEYS: Final = {
 
 def program_state(saved: Mapping[str, Any], like: Any) -> Any:
     """Return the program's state in a real rank's saved entries; `like` is the program's initial state."""
-    state = _with_positions(saved.get("step", 0), saved["state"], like)
+    state = _with_adam_counts(_with_positions(saved.get("step", 0), saved["state"], like), like)
     return _fit(saved[RELEASE_KEY], state, like) if RELEASE_KEY in saved else state
+
+
+def _with_adam_counts(state: Any, like: Any) -> Any:
+    """Give each array Adam's count of steps; up to 0.28, a PyTorch model with unused parameters had one for all."""
+    if not container_base(state):
+        return state
+    if getattr(like, "_fields", None) != ("count", "mu", "nu"):
+        return map_children(_with_adam_counts, state, like)
+    count, *moments = state
+    is_shared = isinstance(like.count, dict) and not isinstance(count, dict)
+    return (dict.fromkeys(like.count, count), *moments) if is_shared else state
 
 
 def _with_positions(step: int, state: Any, like: Any) -> Any:

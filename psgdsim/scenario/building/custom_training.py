@@ -9,6 +9,7 @@ from psgdsim.base.errors import ScenarioError, StrategyError
 from psgdsim.base.lazy import jnp, optax
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.optimizers.pytorch import translate_optimizer
+from psgdsim.core.optimizers.unused import skipping_unused
 from psgdsim.core.task import Task
 from psgdsim.data.base import Dataset
 from psgdsim.models.base import Model, split_state
@@ -70,8 +71,10 @@ def build_optimizer(scenario: Scenario, model: Model, dataset: Dataset) -> Optim
         return Optimizer(written.learning_rate, _state_holder, clip_norm=clip_norm)
     if model.own_round is not None:
         return Optimizer(written.learning_rate, _state_holder, written.schedule)
-    if prepared is None or prepared.optimizer is None:
+    if prepared is None:
         return written
+    if prepared.optimizer is None:
+        return skipping_unused(written, prepared.optional_parameters)
     try:
         optimizer = translate_optimizer(*prepared.optimizer(written.learning_rate), clip_norm)
         for _, message in optimizer_conflicts(scenario, optimizer, "the model's"):
@@ -80,7 +83,7 @@ def build_optimizer(scenario: Scenario, model: Model, dataset: Dataset) -> Optim
         reason = (custom_round_obstacle(scenario, dataset) or "").partition(";")[0]
         why = f"it is translated, because {reason}. The scenario's `optimizer` has more kinds, such as lion and muon"
         raise ScenarioError(f"scenario {scenario.name!r}: model: optimizer: {error}; {why}") from None
-    return optimizer
+    return skipping_unused(optimizer, prepared.optional_parameters)
 
 
 def _state_holder() -> optax.GradientTransformation:

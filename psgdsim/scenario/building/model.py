@@ -30,7 +30,6 @@ from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.building.custom_training import custom_round_obstacle
 from psgdsim.scenario.building.earlier_run import with_earlier_run
 from psgdsim.scenario.building.initial_metadata import align_dataset, initial_metadata_of
-from psgdsim.scenario.building.site_rules import site_partition
 from psgdsim.scenario.building.sites import SiteAccess, load_sites
 from psgdsim.scenario.building.streams import check_streams, data_demand, data_spec
 from psgdsim.scenario.checks import evaluation_conflicts, resolve_auto_state
@@ -67,10 +66,14 @@ def inherited_metadata(scenario: Scenario) -> ModelMetadata:
 
 def build_partition(scenario: Scenario, dataset: Dataset) -> Partition:
     """Return the scenario's partition; per-worker data, or user groups under privacy, replace the default."""
+    requested: Partition = scenario.data.partition.build(scenario.seed)
+    return replace(_partition_for_data(scenario, dataset, requested), has_equal_weights=requested.has_equal_weights)
+
+
+def _partition_for_data(scenario: Scenario, dataset: Dataset, requested: Partition) -> Partition:
     if dataset.sites:
-        return site_partition(scenario, dataset)
+        return per_worker()
     spec = scenario.data.partition
-    requested: Partition = spec.build(scenario.seed)
     if spec.kind == "iid" and dataset.source is not None and _needs_group_partition(scenario, dataset):
         dataset.source.guess("each group stays on one client, as strategy.privacy needs (partition: by_group)")
         return by_group()

@@ -43,8 +43,6 @@ def _mechanism_problems(scenario: Scenario, budget: PrivacyBudget, task: Task) -
         )
     if task.model.stateful_apply is not None and not task.model.has_shared_state:
         yield "model: its running means would be recomputed from all clients' samples; use group or layer normalisation"
-    if task.partition.has_rates:
-        yield "data.partition: each client's batch would depend on the other clients' sizes; remove its key weighted"
     for i, spec in enumerate(scenario.faults):
         if spec.build().sees_honest_updates:
             yield f"faults.{i}: its attackers see the honest updates before the noise; remove its attack"

@@ -3,26 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 
-from psgdsim.base.errors import ScenarioError, format_list
+from psgdsim.base.errors import ScenarioError
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.core.task import Task
-from psgdsim.data.base import Dataset, Partition
-from psgdsim.data.blocks.partition import per_worker
 from psgdsim.data.blocks.stream_order import StreamDataset
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.site_keys import shared_blocks_message
 from psgdsim.strategies.base import Strategy
-
-
-def site_partition(scenario: Scenario, dataset: Dataset) -> Partition:
-    """Return the partition that gives each site its own samples; a weighted mean then counts all samples the same."""
-    strategy = scenario.strategy.build()
-    is_weighted = strategy.updates.is_weighted and not strategy.steps.has_epochs
-    is_unequal = len({site.num_train for site in dataset.sites}) > 1
-    has_rates = is_weighted and is_unequal and scenario.data.partition.kind == "iid"
-    return replace(per_worker(), has_rates=has_rates and not isinstance(dataset, StreamDataset))
 
 
 def check_site_task(scenario: Scenario, strategy: Strategy, task: Task) -> None:
@@ -45,22 +33,13 @@ def check_site_task(scenario: Scenario, strategy: Strategy, task: Task) -> None:
             raise ScenarioError(f"{start}{key}: {name} cannot be merged from the sites' sums; use {other}")
 
 
-def site_notes(strategy: Strategy, kind: str, task: Task) -> Iterator[str]:
-    """Yield how the sites are weighted, and which metrics have no total."""
-    sites = task.dataset.sites
+def site_notes(task: Task) -> Iterator[str]:
+    """Yield how sites of unknown sizes are weighted, and which metrics have no total."""
     if isinstance(task.dataset, StreamDataset) and task.dataset.order.num_samples is None:
-        yield Diagnostic(
-            "unequal-weights",
-            "data: all sites count the same, whatever their sizes, because a site's stream has no length; of such a "
-            "stream, only the samples that evaluations read are counted",
+        yield (
+            "data: all sites count the same, in training and in train_loss, because a site's stream has no length; of "
+            "such a stream, only the samples that evaluations read are counted"
         )
-    elif task.partition.has_rates:
-        rows = format_list(task.rows(len(sites)))
-        yield f"data: the sites' batches have {rows} samples, so that each site counts by its size"
-    elif not strategy.steps.has_epochs and len({site.num_train for site in sites}) > 1:
-        reason = "streams have fixed batches" if isinstance(task.dataset, StreamDataset) else "of partition by_group"
-        reason = reason if strategy.updates.is_weighted else f"{kind} has no weights"
-        yield Diagnostic("unequal-weights", f"data: all sites count the same, whatever their sizes, because {reason}")
     for name in task.measures.unmerged:
         each = (
             f"; worker_evals.csv has each site's, and {name}_mean their mean"

@@ -6,6 +6,7 @@ from typing import Final
 
 from psgdsim.base.user_code.sources import is_users, module_path, source_files, top_level_name
 from psgdsim.scenario.building.model import model_files
+from psgdsim.scenario.building.streams import model_tokenizer_files
 from psgdsim.scenario.file_digests import FilesByName, find_files, name_input_files
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.reading.user_parts import all_part_specs, unlisted_modules
@@ -34,7 +35,7 @@ def data_files(scenario: Scenario, *, has_sites: bool = True) -> dict[str, Files
     if data.sites:
         names = [name for name in names if name not in data.sample_paths()]
         names += [path for site in data.sites if has_sites for path in data.at_site(site).sample_paths()]
-    paths = {name: find_files(name) for name in names}
+    paths = {name: find_files(name) for name in (*names, *map(str, model_tokenizer_files(scenario)))}
     return paths | {name: name_input_files(name, files) for name, files in model_files(scenario).items()}
 
 

@@ -106,8 +106,6 @@ def _likely_cause(experiment: Experiment, outcome: Outcome, *, has_risen: bool) 
             f"a sum over {experiment.world_size} workers in bfloat16 rounds most of each term away; use float32 or "
             "float16, or strategy.algorithm=halving_doubling"
         )
-    if has_batches_of_one(experiment):
-        return "batch normalisation of a single sample; raise the batch size"
     codec = "" if task.codec.is_identity else f", or codec {scenario.codec.kind!r} drops too much"
     return f"optimizer.learning_rate ({rate:g}) is too {'high' if has_risen else 'low or too high'}{codec}"
 
@@ -118,11 +116,3 @@ def _adds_in_bfloat16(experiment: Experiment, outcome: Outcome) -> bool:
         return False
     like = jax.eval_shape(lambda model: model, outcome.models[0])
     return any(leaf.dtype.name == "bfloat16" for _, leaf in trees.named_leaves(payload_shapes(codec, like)))
-
-
-def has_batches_of_one(experiment: Experiment) -> bool:
-    """Whether a model with running statistics gets a single sample per batch on some worker."""
-    task, strategy = experiment.task, experiment.strategy
-    if task.model.stateful_apply is None:
-        return False
-    return bool(min(task.rows(strategy.steps.num_blocks(experiment.world_size))) < 2 * task.accumulation)

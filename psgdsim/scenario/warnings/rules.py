@@ -36,7 +36,7 @@ from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings import own_code, recovery
 from psgdsim.scenario.warnings.idle_keys import changed_key_warnings, changed_keys, idle_key_warnings
-from psgdsim.scenario.warnings.learning import has_batches_of_one, no_learning_warning
+from psgdsim.scenario.warnings.learning import no_learning_warning
 from psgdsim.scenario.warnings.long_links import long_link_warning
 from psgdsim.scenario.warnings.lossy_gossip import lossy_gossip_warning
 from psgdsim.scenario.warnings.missing_sites import missing_sites_warning
@@ -169,26 +169,6 @@ def _nested_feedback_pairs(spec: PartSpec, path: str, outer: str | None) -> Iter
         yield from _nested_feedback_pairs(inner, f"{path}.{name}", outer)
 
 
-def _unequal_weights(experiment: Experiment) -> str | None:
-    """Warn that some strategies weight unequal blocks by sample count, and other strategies equally."""
-    spec = experiment.scenario.data.partition
-    partition = spec.build()
-    if not partition.skews_sizes or experiment.world_size == 1 or experiment.strategy.steps.has_epochs:
-        return None
-    kind = experiment.scenario.strategy.kind
-    has_key = "weighted" in spec.parameters
-    if not partition.has_rates:
-        fix = "set data.partition.weighted=rows" if has_key else "let it return Partition(has_rates=True)"
-        return (
-            f"data.partition: with {spec.kind}, {kind} gives every worker the same weight, but fedavg weights by "
-            f"rows; to compare them, {fix}"
-        )
-    if not experiment.strategy.updates.is_weighted:
-        path = "data.partition.weighted" if has_key else "data.partition"
-        return f"{path}: {kind} has no weights: every worker counts the same, however few rows it has"
-    return None
-
-
 def kind_needing_matrices(scenario: Scenario) -> str | None:
     """Return the kind of a part that is designed for matrices, if the model has no values and declares no width."""
     facts = scenario.model.build().facts
@@ -242,26 +222,6 @@ def _state_not_averaged(experiment: Experiment) -> str | None:
     return (
         f"model: its state is shared, but strategy {experiment.scenario.strategy.kind!r} does not just average it, so "
         "evaluations may be wrong or NaN: use state recomputed"
-    )
-
-
-def _batches_of_one(experiment: Experiment) -> str | None:
-    if not has_batches_of_one(experiment):
-        return None
-    return (
-        "batch_size: a worker has one sample per batch, and the model has running statistics; batch normalisation of a "
-        "dense layer then gives 0 for every sample and nothing is learnt: raise the batch size, or use layer norm"
-    )
-
-
-def _clients_without_a_batch(experiment: Experiment) -> str | None:
-    sizes = experiment.strategy.steps.batches(experiment.task, experiment.world_size)
-    num = sum(not batches for batches in sizes)
-    if not num:
-        return None
-    return (
-        f"drop_last: {num} of {len(sizes)} clients have fewer samples than one batch, and never train; lower "
-        "batch_size to include them"
     )
 
 
@@ -350,12 +310,9 @@ CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
     _momentum_twice: "momentum-twice",
     _feedback_twice: "feedback-twice",
     unscaled_compute_warning: "unscaled-compute",
-    _unequal_weights: "unequal-weights",
     _vectors_for_matrices: "weak-compression",
     _negligible_compression: "weak-compression",
     _state_not_averaged: "state-not-averaged",
-    _batches_of_one: "batch-of-one",
-    _clients_without_a_batch: "idle-clients",
     _buckets_without_stages: "no-overlap",
     _numbered_state_is_averaged: "personal-models",
     slow_broadcast_warning: "slow-broadcast",
@@ -637,7 +594,6 @@ CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     _estimated_codec_time: "assumed-codec-time",
     _guessed_redundancy: "undeclared-redundancy",
     _reset_programs: "lost-state",
-    **own_code.CHECKS_AFTER,
     **recovery.CHECKS_AFTER,
 }
 """Checks after a successful run, with their codes. Each returns a warning or None."""

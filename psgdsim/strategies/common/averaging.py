@@ -160,10 +160,10 @@ class Reducer:
             task: the task, which provides the codec.
             like: a pytree with the shapes of the values to average.
             name: the prefix of the message tags.
-            rows: the sample count of each worker; None for the split of `split_rows`. Only `broadcast` skips the
+            rows: the weight of each worker; None for `SampleOrder.weights`. Only `broadcast` skips the
                 message of a worker without samples.
         """
-        rows = task.rows(node.world_size) if rows is None else rows
+        rows = task.blocks(node.world_size).weights if rows is None else rows
         if self.resolve_auto(node.world_size, task.codec).algorithm == "broadcast":
             return _BroadcastAverager(node, task, name, rows, await node.compute(task.init_codec, like))
         coder = self._make_coder(node, task, task.uplink, rows)

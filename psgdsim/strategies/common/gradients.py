@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from psgdsim.base.arrays.per_rank import pick
 from psgdsim.base.types import Array, Params
 from psgdsim.core.node import Node
-from psgdsim.core.task import Task
+from psgdsim.core.task import Task, TrainState
 from psgdsim.data.blocks.assignment import Assignment
 from psgdsim.data.blocks.order import split_rows
 
@@ -96,3 +96,16 @@ async def local_gradient(
     if task.on_nonfinite is not None:
         gradient = await node.compute(task.uplink.guard, gradient, node.rank, step)
     return loss, gradient
+
+
+async def apply_locally(node: Node, task: Task, state: TrainState, gradient: Params) -> Any:
+    """Return the state after a step with a worker's own gradient, which has its block's factor."""
+    if task.step_factors is None:
+        return await node.compute(task.apply, state, gradient)
+    return await node.compute(task.apply_scaled, state, gradient, step_factor(node, task))
+
+
+def step_factor(node: Node, task: Task) -> Any:
+    """Return the factor on a worker's local steps."""
+    factors = task.blocks(node.world_size).step_factors
+    return 1.0 if factors is None else pick(factors, node.rank)

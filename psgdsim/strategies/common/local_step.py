@@ -16,7 +16,7 @@ from psgdsim.base.types import Array
 from psgdsim.core.node import MAX_CHAINED, Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.fusing import can_fuse
-from psgdsim.strategies.common.gradients import local_gradient
+from psgdsim.strategies.common.gradients import apply_locally, local_gradient
 from psgdsim.strategies.common.ops import placeholder_kernel
 
 MAX_FUSED_BATCH: Final = 1024
@@ -38,9 +38,10 @@ async def local_step(node: Node, task: Task, state: TrainState, ids: Array, step
 
 async def begin_local_step(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, FinishStep]:
     """Like `local_step`, for a program that does something else between the gradient and the update."""
-    if not (can_fuse(node, task) and len(ids) <= MAX_FUSED_BATCH and task.gains_from_loops):
+    is_plain = task.step_factors is None and len(ids) <= MAX_FUSED_BATCH
+    if not (is_plain and can_fuse(node, task) and task.gains_from_loops):
         loss, gradient = await local_gradient(node, task, state.params, ids, step)
-        return loss, functools.partial(node.compute, task.apply, state, gradient)
+        return loss, functools.partial(apply_locally, node, task, state, gradient)
     kernel = task.training_kernel(_step_loop, _batch_size, wrap=_chained_kernel)
     loss, after = await node.compute(kernel, state, ids, *[draw for [draw] in task.draws(step)])
 

@@ -14,6 +14,7 @@ from psgdsim.base.types import Array
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.models.base import RoundContext, RoundReport
+from psgdsim.strategies.common.gradients import step_factor
 from psgdsim.strategies.common.ops import lr_factor_kernel
 
 BatchRuns = list[tuple[int, int]]
@@ -94,6 +95,9 @@ class OwnRounds:
         self.num_steps = sum(num for _, num in report.taken)
         if not self.is_optimizer:
             await self._charge_batch_time([(rows, num - (i == 0)) for i, (rows, num) in enumerate(report.taken)])
+        if self._task.step_factors is not None:
+            factor = step_factor(node, self._task)
+            params = await node.compute(self._task.weighted_sum, [factor, 1 - factor], [params, state.params])
         return report.values, state._replace(params=params, opt_state=opt_state, step=step)
 
     async def step(self, state: TrainState, step: int, period: int) -> tuple[TrainState, bool]:

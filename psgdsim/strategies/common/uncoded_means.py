@@ -34,8 +34,9 @@ async def world_mean(node: Node, task: Task, tree: PyTree, reducer: Reducer, *, 
 
 
 async def _weighted_vectors(node: Node, task: Task, tree: PyTree, ranks: Sequence[int]) -> Any:
-    rows = task.rows(node.world_size)
-    weighted = await node.compute(task.weighted_sum, [rows[node.rank] / sum(rows[rank] for rank in ranks)], [tree])
+    weights = task.blocks(node.world_size).weights
+    share = weights[node.rank] / sum(weights[rank] for rank in ranks)
+    weighted = await node.compute(task.weighted_sum, [share], [tree])
     return await node.compute(collectives.TO_SUM, weighted)
 
 

@@ -202,6 +202,7 @@ def fedavg(
             is_attackable=True,
             sends_state=control_variates,
             privacy=budget,
+            weighting="equal" if privacy or aggregation or client_weights == "equal" else "mean",
             no_rule_reason=_rule_obstacle(privacy, aggregation),
             keys_of_mean=() if control_variates else ("client_weights",),
         ),
@@ -259,7 +260,7 @@ def _describe(clients: ClientSettings | None, rounds: RoundSettings, task: Task,
 
 def _equal_weights_note(task: Task) -> str:
     """Return the note that a robust rule drops the weights of the mean; empty if the clients have equal shares."""
-    if not (task.partition.skews_sizes or task.dataset.sites):
+    if not task.scored_blocks:
         return ""
     return (
         "strategy: the aggregation weights all clients equally, but the mean weights them by samples; to compare the "

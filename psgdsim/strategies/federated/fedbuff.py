@@ -15,6 +15,7 @@ from psgdsim.base.parts.settings import NonNegative, Share
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
+from psgdsim.data.blocks.weights import correction_factors
 from psgdsim.models.base import ClientReply
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Updates
@@ -45,7 +46,7 @@ def fedbuff(
     on_peer_loss: FailOrDrop = "fail",
     drop_last: bool = False,
     local_steps: LocalSteps | None = None,
-    weighted: bool = False,
+    weighted: bool = True,
 ) -> Strategy:
     """Keep some clients training at all times, and apply their changes whenever a buffer is full: FedBuff.
 
@@ -78,7 +79,7 @@ def fedbuff(
         drop_last: as in `fedavg`.
         local_steps: batches per update, instead of `local_epochs`.
         weighted: whether an update is multiplied by its client's samples over the mean of all clients, as with FLSim's
-            `LinearExampleWeight`.
+            `LinearExampleWeight`; in the paper, all clients count the same.
     """
     check_local_work(local_epochs, local_steps, default_epochs=1)
     clients = ClientSettings(
@@ -87,7 +88,7 @@ def fedbuff(
     clients = replace(clients, drop_last=drop_last, local_steps=local_steps)
     buffer = _BufferSettings(buffer_size, lambda tau: (1 + tau) ** -staleness_decay, max_staleness, server_optimizer)
     strategy = _buffered_strategy(clients, replace(buffer, is_weighted=weighted))
-    updates = Updates(no_rule_reason=None, keys_of_mean=("staleness_decay", "weighted"))
+    updates = replace(strategy.updates, no_rule_reason=None, keys_of_mean=("staleness_decay", "weighted"))
     return replace(strategy, updates=updates, describe=lambda *_: optimizer_note(server_optimizer))
 
 
@@ -106,7 +107,7 @@ def fedasync(
     on_peer_loss: FailOrDrop = "fail",
     drop_last: bool = False,
     local_steps: LocalSteps | None = None,
-    weighted: bool = False,
+    weighted: bool = True,
 ) -> Strategy:
     """Keep some clients training at all times, and mix each model into the server's on arrival: FedAsync.
 
@@ -158,7 +159,7 @@ def _buffered_strategy(clients: ClientSettings, buffer: _BufferSettings) -> Stra
         num_updates=lambda size: size / buffer.size,
         mean_weight=buffer.mean_weight,
     )
-    return replace(strategy, steps=steps)
+    return replace(strategy, steps=steps, updates=Updates(weighting="mean" if buffer.is_weighted else "equal"))
 
 
 @dataclass(frozen=True)
@@ -198,7 +199,7 @@ class _BufferServer(FederatedServer):
     def __init__(self, node: Node, task: Task, clients: ClientSettings, buffer: _BufferSettings) -> None:
         super().__init__(node, task, clients, buffer.optimizer)
         self._buffer = buffer
-        self._mean_samples = sum(self._rows) / node.world_size
+        self._factors = task.block_weights and correction_factors(task.block_weights, [1] * node.world_size)
         self._active: dict[int, TrainRequest] = {}
         self._turns = DataPositions(node.world_size)
         self._staleness: dict[int, int] = {}  # of used updates, until reported to their clients
@@ -240,8 +241,8 @@ class _BufferServer(FederatedServer):
     def _weight(self, reply: ClientReply) -> float:
         buffer = self._buffer
         weight = buffer.weight(reply.staleness) / buffer.size
-        if buffer.is_weighted:
-            weight *= reply.samples / self._mean_samples
+        if self._factors:
+            weight *= self._factors[reply.rank]
         return min(weight, 1.0) if buffer.mixes_models else weight
 
     async def _next_reply(self, number: int) -> tuple[int, TrainRequest, TrainReply]:

@@ -211,7 +211,7 @@ class FedAvgServer(FederatedServer):
         self._aggregator = UpdateAggregator(node, task, rounds.aggregation, attackers)
         self._losses: dict[int, float] = {}
         self._selection_state = None if rounds.selection is None else rounds.selection.new_state()
-        self._weights = [1] * node.world_size if rounds.has_equal_weights else self._rows
+        self._weights = [1] * node.world_size if rounds.has_equal_weights else task.block_weights or self._rows
         self._has_controls = rounds.has_controls
         self._control: Any = None
         self._controls: dict[int, Any] = {}  # per client, to subtract if the client is lost

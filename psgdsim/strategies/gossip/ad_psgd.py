@@ -17,7 +17,7 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Updates
 from psgdsim.strategies.common.async_protocol import SerialJobs
-from psgdsim.strategies.common.gradients import local_gradient
+from psgdsim.strategies.common.gradients import apply_locally, local_gradient
 from psgdsim.strategies.gossip.graphs import MixingGraph, Neighbours
 
 BipartiteName = Literal["ring", "complete", "custom"]
@@ -84,7 +84,7 @@ def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None
         check,
         is_lock_step=False,
         models=Models(is_replicated=False),
-        updates=Updates(is_encoded=False, is_weighted=False, sends_models=True),
+        updates=Updates(is_encoded=False, is_weighted=False, sends_models=True, weighting="steps"),
     )
 
 
@@ -146,7 +146,7 @@ class _GossipWorker:
 
     async def _apply(self, gradient: Params) -> None:
         """Apply a gradient to the model."""
-        self.state = await self._node.compute(self._task.apply, self.state, gradient)
+        self.state = await apply_locally(self._node, self._task, self.state, gradient)
 
     def _adopt_mean(self, mean: Any) -> None:
         """Replace the parameters with a pairwise mean."""

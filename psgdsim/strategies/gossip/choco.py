@@ -17,7 +17,7 @@ from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Steps, Updates
-from psgdsim.strategies.common.gradients import local_gradient
+from psgdsim.strategies.common.gradients import apply_locally, local_gradient
 from psgdsim.strategies.common.ops import ADD_CHANGE, DIFFERENCE
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.gossip.d_psgd import MixTiming, TorusExtent
@@ -82,7 +82,7 @@ def choco_sgd(
             exchanges = [copies.exchange(state.params, step)] if mix == "with_step" else []
             computing = local_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
             *_, (loss, gradient) = await node.gather(*exchanges, computing)
-            state = await node.compute(task.apply, state, gradient)
+            state = await apply_locally(node, task, state, gradient)
             if mix == "after_step":
                 await copies.exchange(state.params, step)
             state = state._replace(params=await copies.consensus_step(state.params))
@@ -94,7 +94,7 @@ def choco_sgd(
         worker,
         check,
         models=Models(is_replicated=False),
-        updates=Updates(is_weighted=False, has_feedback=True),
+        updates=Updates(is_weighted=False, has_feedback=True, weighting="steps"),
         steps=Steps(depends_on_time=False),
         engines=Engines(vectorized=True),
         needs=Needs(idle_keys=mixing_graph.idle_keys),

@@ -23,7 +23,7 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Steps, Updates
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
-from psgdsim.strategies.common.gradients import local_gradient
+from psgdsim.strategies.common.gradients import apply_locally, local_gradient
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, describe_mismatch, saved_as
 from psgdsim.strategies.gossip.graphs import (
@@ -109,11 +109,11 @@ def d_psgd(
             computing = local_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
             if mix == "with_step":
                 mixed, (loss, gradient) = await node.gather(mixer(state.params, step), computing)
-                state = await node.compute(task.apply, state._replace(params=mixed), gradient)
+                state = await apply_locally(node, task, state._replace(params=mixed), gradient)
                 del mixed
             else:
                 loss, gradient = await computing
-                state = await node.compute(task.apply, state, gradient)
+                state = await apply_locally(node, task, state, gradient)
                 state = state._replace(params=await mixer(state.params, step))
             del gradient  # or it would stay in memory beside the next one
             node.record(loss=loss)
@@ -124,7 +124,7 @@ def d_psgd(
         worker,
         check,
         models=Models(is_replicated=False, averages_state=mix == "after_step"),
-        updates=Updates(is_weighted=False, sends_models=True),
+        updates=Updates(is_weighted=False, sends_models=True, weighting="steps"),
         steps=Steps(depends_on_time=False),
         engines=Engines(vectorized=True),
         recovery=Recovery(invariant=_decoder_mismatch),
@@ -244,7 +244,7 @@ def sgp(
             push.send(share, step)
         for step in task.steps():
             loss, gradient = await local_gradient(node, task, estimate, blocks.ids(step, node.rank), step)
-            state = await node.compute(task.apply, state, gradient)
+            state = await apply_locally(node, task, state, gradient)
             params, weight = await push(state.params, weight, step)
             state = state._replace(params=params)
             estimate = await node.compute(DIVIDE, params, weight)
@@ -257,7 +257,7 @@ def sgp(
         worker,
         check,
         models=Models(is_replicated=False),
-        updates=Updates(is_weighted=False, sends_models=True),
+        updates=Updates(is_weighted=False, sends_models=True, weighting="steps"),
         steps=Steps(depends_on_time=False),
         engines=Engines(vectorized=True),
         recovery=Recovery(invariant=functools.partial(_weight_mismatch, cycle)),

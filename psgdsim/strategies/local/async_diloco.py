@@ -100,7 +100,7 @@ def async_diloco(
         check,
         tolerated,
         steps=Steps(period=period, changes_model=every_local_steps(period), between_steps=None, has_own_optimizer=True),
-        updates=Updates(is_encoded=False),
+        updates=Updates(is_encoded=False, weighting="steps"),
         needs=Needs(idle_keys={"momentum_share": "with a momentum_delay of 1"} if momentum_delay == 1 else {}),
     )
 

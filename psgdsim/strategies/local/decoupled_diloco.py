@@ -122,7 +122,7 @@ def decoupled_diloco(
         return step % (period // min(fragments, len(task.backward.leaf_nbytes))) == 0
 
     steps = Steps(period=period, changes_model=changes_model, has_own_optimizer=True)
-    updates = Updates(is_encoded=False, fragments=fragments)
+    updates = Updates(is_encoded=False, fragments=fragments, weighting="mean")
     return single_server_strategy(worker, server, check, tolerated, steps=steps, updates=updates)
 
 
@@ -331,9 +331,9 @@ class _DecoupledServer(Stateful):
         decode = self._model.codings[fragment].decode, payload, decoders[fragment], self._model[fragment]
         change, decoders[fragment] = await node.compute(*decode)
         if number == self._number:
-            self._updates[worker] = _FragmentUpdate(
-                change, steps * self._task.rows(node.world_size)[worker] ** 2, seconds
-            )
+            blocks = self._task.blocks(node.world_size)
+            weight = steps * blocks.rows[worker] * blocks.weights[worker]
+            self._updates[worker] = _FragmentUpdate(change, weight, seconds)
             self._awaited.discard(worker)
         else:
             self._dropped += 1

@@ -184,7 +184,7 @@ class _SparseAverager(Stateful):
 
     def __init__(self, node: Node, task: Task, sparse: _SparseAveraging, like: PyTree, name: str) -> None:
         self._node, self._decay, self._name = node, sparse.decay, name
-        self._rows = list(task.rows(node.world_size))
+        self._rows = list(task.blocks(node.world_size).weights)
         self._extract, self._merge = _compressor_kernels(replace(sparse.compressor, layout=task.model.layout))
         self._like = like  # the same on all ranks, so that a simulation merges once for all of them
         self._residual: Any = None

@@ -88,7 +88,10 @@ def des_loc(
     rounds = LocalRounds(period, "maintain", reducer, inner=inner, inner_periods=tuple(periods.values()))
     program = rounds.program(mean_outer_step)
     strategy = reducer.make_strategy(
-        program, steps=Steps(period=period), models=Models(averages_state=True), updates=Updates(is_encoded=False)
+        program,
+        steps=Steps(period=period),
+        models=Models(averages_state=True),
+        updates=Updates(is_encoded=False, weighting="mean"),
     )
     return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 

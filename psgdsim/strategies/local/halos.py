@@ -109,7 +109,7 @@ def halos(
             between_steps=None,
             has_own_optimizer=True,
         ),
-        updates=Updates(is_encoded=False),
+        updates=Updates(is_encoded=False, weighting="steps"),
     )
     return with_micro_batches(strategy, micro_batches, "micro_batches")
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import math
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final, cast
 
@@ -95,9 +96,9 @@ class _IslandNode(SubgroupNode):
         return state
 
     def _identity_coder(self, members: Node, ranks: range) -> MeanCoder:
-        task, rows = self._task, self._task.rows(self._node.world_size)
+        task, weights = self._task, self._task.blocks(self._node.world_size).weights
         ring = RingInChunks(self._sharding.chunk or math.inf)
-        return SummingCoder(members, task, task.coding(_IDENTITY, "island"), [rows[rank] for rank in ranks], ring)
+        return SummingCoder(members, task, task.coding(_IDENTITY, "island"), [weights[rank] for rank in ranks], ring)
 
     async def _compute_gradients(
         self, models: list[Params], blocks: list[Array], *draws: Any
@@ -116,8 +117,11 @@ class _IslandTask:
 
     def __init__(self, task: Task, node: Node, group: int) -> None:
         self._task, self._order, self._rank = task, task.blocks(node.world_size), node.rank
-        rows = self._order.rows
-        self._rows = [sum(rows[first : first + group]) for first in range(0, len(rows), group)]
+        order = self._order
+        self._rows, self.weights = _sums_by_group(order.rows, group), _sums_by_group(order.weights, group)
+        self.step_factors = order.step_factors and [
+            total / group for total in _sums_by_group(order.step_factors, group)
+        ]
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._task, name)
@@ -130,3 +134,7 @@ class _IslandTask:
 
     def ids(self, step: int, _block: int) -> Any:
         return self._order.ids(step, self._rank)
+
+
+def _sums_by_group(values: Sequence[Any], group: int) -> list[Any]:
+    return [sum(values[first : first + group]) for first in range(0, len(values), group)]

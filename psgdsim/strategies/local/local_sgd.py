@@ -135,6 +135,7 @@ class LocalRounds:
 
         strategy = replace(strategy, recovery=replace(strategy.recovery, invariant=invariant))
         strategy = replace(strategy, steps=replace(strategy.steps, between_steps=self.between_steps))
+        strategy = replace(strategy, updates=replace(strategy.updates, weighting="mean"))
         if self.inner is local_step:
             strategy = replace(strategy, steps=replace(strategy.steps, repeats_from=self.post_local + 1))
         if self.buffers == "average":

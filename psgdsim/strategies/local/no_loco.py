@@ -90,7 +90,7 @@ def no_loco(
         worker,
         check,
         models=Models(is_replicated=False),
-        updates=Updates(is_encoded=False),
+        updates=Updates(is_encoded=False, weighting="mean"),
         steps=Steps(depends_on_time=False, period=period, between_steps=None, has_own_optimizer=True),
     )
     return elastic(with_islands(strategy, shard), on_peer_loss, min_workers, is_local=lambda _, step: step % period > 0)

@@ -107,7 +107,10 @@ def sparta(
                 return
 
     strategy = reducer.make_strategy(
-        Symmetric(worker), check=check, models=Models(is_replicated=False), updates=Updates(is_encoded=False)
+        Symmetric(worker),
+        check=check,
+        models=Models(is_replicated=False),
+        updates=Updates(is_encoded=False, weighting="mean"),
     )
     return elastic(with_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 

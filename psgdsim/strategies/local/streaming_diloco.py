@@ -132,7 +132,7 @@ def streaming_diloco(
             turns=turns if turns.shortest <= period else None,
             has_own_optimizer=True,
         ),
-        updates=Updates(is_in_pieces=True, fragments=fragments),
+        updates=Updates(is_in_pieces=True, fragments=fragments, weighting="mean"),
         recovery=Recovery(invariant=_find_state_mismatch),
         choose=lambda _, codec: {"algorithm": _resolve_algorithm(reducer, codec).algorithm},
     )
@@ -215,8 +215,8 @@ class _StreamingModel(Stateful):
 
     def _make_averager(self, name: str, layout: Layout) -> BackgroundAverager:
         node, task = self._node, self._task
-        coding, rows = task.coding(task.codec, f"{UPLINK}, {name}", layout), task.rows(node.world_size)
-        return BackgroundAverager(node, self._reducer.background_coder(node, task, coding, rows), name)
+        coding, weights = task.coding(task.codec, f"{UPLINK}, {name}", layout), task.blocks(node.world_size).weights
+        return BackgroundAverager(node, self._reducer.background_coder(node, task, coding, weights), name)
 
     async def end_step(self, params: Params, step: int, period: int, delay: int, *, is_last: bool) -> Any:
         """Begin and end the due exchanges (all are due in the last step); return the worker's parameters."""

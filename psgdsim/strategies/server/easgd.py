@@ -80,7 +80,7 @@ def easgd(period: Period = 10, beta: Positive = 0.9, sync: EasgdSyncMode = "asyn
     async def server(node: Node, task: Task) -> None:
         await _EasgdServer(node, task, period, beta / node.world_size, is_waiting=sync == "bsp").run()
 
-    updates = Updates(is_weighted=False, sends_models=True)
+    updates = Updates(is_weighted=False, sends_models=True, weighting="steps")
     # The forces cancel out, so the workers' updates are spread over their models and the centre.
     changes_model = None if sync == "bsp" else every_local_steps(period)
     steps = Steps(

@@ -235,6 +235,7 @@ def parameter_server(
         updates=Updates(
             is_in_pieces=servers > 1,
             is_weighted=sync in ("bsp", *RESTARTING_MODES),
+            weighting="gradients" if aggregation is None else "equal",
             is_attackable=sync in MODES_BY_SETTING["aggregation"],
         ),
         engines=Engines(

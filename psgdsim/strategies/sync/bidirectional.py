@@ -44,7 +44,7 @@ def bidirectional(downlink: Codec | None = None, aggregation: Aggregation | None
         program.check,
         server=program.run,
         num_servers=1,
-        updates=Updates(has_downlink_feedback=False, is_attackable=True),
+        updates=Updates(has_downlink_feedback=False, is_attackable=True, weighting="equal" if aggregation else None),
         steps=Steps(depends_on_time=False),
     )
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-import numpy as np
 import optax
 import pytest
 
@@ -14,7 +13,6 @@ from psgdsim.base.parts.registry import REQUIRED
 from psgdsim.codecs import Codec, CodecFacts, register_codec
 from psgdsim.codecs.base import codecs as codec_registry
 from psgdsim.core.compute_times.base import ComputeTime, register_compute_time, resolved_before_run
-from psgdsim.data import Partition, register_partition
 from psgdsim.errors import ScenarioError
 from psgdsim.models import Model, register_model
 from psgdsim.models.sized import sized
@@ -66,14 +64,6 @@ def declared_federation() -> Strategy:
 @register_model("declared_vectors")
 def declared_vectors() -> Model:
     return sized(10_000)
-
-
-@register_partition("declared_unequal")
-def declared_unequal(*, skews_sizes: bool = True) -> Partition:
-    def split(targets, num_blocks, _generator):
-        return np.split(np.arange(len(targets)), 10 * np.arange(1, num_blocks))
-
-    return Partition(split, skews_sizes=skews_sizes)
 
 
 @register_compute_time("declared_stopwatch")
@@ -200,14 +190,6 @@ def test_a_users_federated_strategy_is_planned_against_federated_methods(tiny):
     own = from_dict({**tiny, "strategy": {"kind": "declared_federation"}})
     built_in = from_dict({**tiny, "strategy": {"kind": "fedavg", "local_epochs": 1, "client_fraction": 1.0}})
     assert shortlist_entries(own) == shortlist_entries(built_in)
-
-
-def test_custom_unequal_partition_with_equal_weights_gets_a_warning(tiny):
-    def with_partition(**keys):
-        return said({**tiny, "data": {**tiny["data"], "partition": {"kind": "declared_unequal", **keys}}})
-
-    assert "with declared_unequal, all_reduce gives every worker the same weight" in with_partition()
-    assert "same weight" not in with_partition(skews_sizes=False)
 
 
 def test_a_users_measured_time_is_refused_with_timed_as(tiny):

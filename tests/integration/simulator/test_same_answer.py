@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
+from dataclasses import replace
 
 import jax
 import jax.numpy as jnp
@@ -14,11 +16,11 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.cli import main
 from psgdsim.codecs.sparse_packing import num_kept
 from psgdsim.core import optimizers
+from psgdsim.models.layers import classifier
 from psgdsim.runs import dry_run
 from psgdsim.scenario import dump, from_dict
 from psgdsim.scenario.catalogue import catalogue_rows
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies.federated.fedopt import fed_adam
 from psgdsim.strategies.federated.server import RoundSettings
@@ -223,10 +225,21 @@ def test_a_run_that_learns_gets_no_warning(tiny, tmp_path):
     assert "remarks" not in psgdsim.run(tiny | {"max_steps": 30}, out=tmp_path / "run").summary
 
 
-@pytest.mark.parametrize(("batch_size", "is_warned"), [(1, True), (2, False)])
-def test_batch_normalisation_of_one_sample_gets_a_warning(tiny, batch_size, is_warned):
-    scenario = tiny | {"model": {"kind": "resnet", "norm": "batch"}, "batch_size": batch_size}
-    assert any("one sample per batch" in line for line in warnings_before(build(from_dict(scenario)))) == is_warned
+@pytest.mark.parametrize(("has_positions", "batch_size"), [(False, 1), (False, 2), (True, 1)])
+def test_batch_normalisation_of_one_value_is_refused(tiny, tmp_path, has_positions, batch_size):
+    def init(key, _shape, _num_outputs):
+        return {"weight": jax.random.normal(key, (8, 10)), "state": {"mean": jax.numpy.zeros(10)}}
+
+    def train(params, inputs, _key=None):
+        rows = inputs.reshape(-1, 8, 8) @ params["weight"]
+        rows = rows if has_positions else rows[:, 3:4]
+        return jax.nn.relu(rows - rows.mean((0, 1))).mean(1), {"mean": rows.mean((0, 1))}
+
+    model = replace(classifier(init, lambda *arguments: train(*arguments)[0]), stateful_apply=train)
+    scenario = {key: value for key, value in tiny.items() if key != "model"} | {"batch_size": batch_size}
+    is_refused = batch_size == 1 and not has_positions
+    with pytest.raises(ScenarioError, match="write `batch_size: 2`") if is_refused else nullcontext():
+        psgdsim.run(scenario, model=model, out=tmp_path / "run")
 
 
 @pytest.mark.parametrize(("key", "family"), [("data", "datasets"), ("model", "models"), ("strategy", "strategies")])

@@ -105,26 +105,16 @@ def test_a_data_set_can_drop_last_batches(tiny, tmp_path, changes):
     ],
     ids=["fedavg", "scaffold", "fedbuff", "fedasync"],
 )
-def test_clients_without_a_full_batch_are_never_drawn(tiny, tmp_path, strategy):
-    said = []
+def test_clients_without_a_full_batch_are_refused(tiny, tmp_path, strategy):
     scenario = tiny | UNEQUAL | {"strategy": strategy | {"drop_last": True}}
-    run = psgdsim.run(scenario, out=tmp_path / "run", announce=said.append)
-    assert any("3 of 4 clients have fewer samples than one batch" in line for line in said)
-    assert set(run.steps["rank"]) == {0, 4}
-    assert all(np.isfinite(array).all() for array in run.params.values())
+    with pytest.raises(ScenarioError, match=r"3 of 4 clients have fewer samples than one batch.*remove drop_last"):
+        psgdsim.run(scenario, out=tmp_path / "run")
 
 
 def test_a_robust_rule_counts_only_the_clients_that_train(tiny):
     strategy = FEDAVG | {"drop_last": True, "aggregation": {"kind": "trimmed_mean", "faulty": 1}}
     with pytest.raises(ScenarioError, match="at least 3 workers at a time; got 1"):
         build(from_dict(tiny | UNEQUAL | {"strategy": strategy}))
-
-
-def test_losing_the_only_client_with_a_batch_ends_the_run(tiny, tmp_path):
-    strategy = {"kind": "fedbuff", "buffer_size": 1, "drop_last": True, "on_peer_loss": "drop"}
-    faults = [{"kind": "crash", "rank": 0, "at": "4 ms"}]
-    with pytest.raises(psgdsim.errors.PsgdsimError, match="rank 0"):
-        psgdsim.run(tiny | UNEQUAL | {"max_steps": 9, "strategy": strategy, "faults": faults}, out=tmp_path / "run")
 
 
 def test_dropout_leaves_the_times_of_buckets_as_they_are(tiny, tmp_path):

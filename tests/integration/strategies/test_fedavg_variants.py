@@ -84,8 +84,8 @@ def test_a_weighted_asynchronous_update_counts_by_its_clients_samples(strategy, 
     data = {"kind": "digits", "partition": {"kind": "quantity_skew", "alpha": 1.0}}
     model = {"kind": "softmax_regression", "weights": "zeros"}
     one_update = tiny | {"data": data, "model": model, "strategy": strategy | {"local_steps": 1}, "max_steps": 1}
-    plain = psgdsim.run(one_update, quiet=True)
-    weighted = psgdsim.run(one_update, overrides={"strategy.weighted": True}, quiet=True)
+    weighted = psgdsim.run(one_update, quiet=True)
+    plain = psgdsim.run(one_update, overrides={"strategy.weighted": False}, quiet=True)
     blocks = build(plain.scenario).task.blocks(3)
     sizes = np.array([len(blocks.shard(client)) for client in range(3)])
     factor = sizes[int(plain.steps["rank"].min())] / sizes.mean()

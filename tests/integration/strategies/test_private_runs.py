@@ -156,10 +156,12 @@ def test_initial_weights_that_are_not_private_must_be_called_public(tmp_path, pr
     check_privacy(public, build(public).in_real_mode().task)
 
 
-def test_batches_that_follow_the_clients_sizes_are_refused(tmp_path):
-    data = SCENARIO["data"] | {"partition": {"kind": "quantity_skew", "alpha": 1, "weighted": "rows"}}
-    with pytest.raises(ScenarioError, match="would depend on the other clients' sizes"):
-        psgdsim.run(scenario(data=data), out=tmp_path / "run")
+def test_no_batch_and_no_weight_follows_the_clients_sizes():
+    data = SCENARIO["data"] | {"partition": {"kind": "quantity_skew", "alpha": 1}}
+    experiment = build(from_dict(scenario(data=data)))
+    task = experiment.task
+    assert len(set(task.blocks(experiment.world_size).weights)) == 1
+    assert task.block_weights is task.step_factors is task.model.setup.batch_weight is None
 
 
 def test_a_simulated_restart_counts_its_repeated_rounds(tmp_path):

@@ -71,7 +71,7 @@ SAME = [
         "strategy: {kind: local_sgd, H: 4} | eval_every: 2 rounds | checkpoint: 1 round",
         "strategy: {kind: local_sgd, period: 4} | evaluate: {every: 8 steps} | checkpoint: {every: 4 steps}",
     ),
-    ("optimizer: adamw_torch | weight_decay: 0.1", "optimizer: {kind: adamw, weight_decay: 0.1, no_decay: vectors}"),
+    ("optimizer: adamw_torch", "optimizer: {kind: adamw, weight_decay: 0, no_decay: vectors, clip_norm: 1}"),
     ("-max_steps | rounds: 5 | strategy: fedavg", "max_steps: 5 | strategy: {kind: fedavg}"),
     (
         "-max_steps | rounds: 5 | strategy: {kind: DiLoCo, inner_steps: 7}",
@@ -231,19 +231,6 @@ def test_aliases_are_reported_and_written_in_canonical_form(tmp_path) -> None:
         "2 rounds means max_steps: 2",
     ]
     assert "strategy:\n  kind: fedavg\n  proximal: 0.01\n" in written
-
-
-@pytest.mark.parametrize(
-    ("typed", "is_said"),
-    [("optimizer: AdamW", True), ("optimizer: AdamW | weight_decay: 0.1", False), ("optimizer: {kind: adamw}", False)],
-)
-def test_default_differing_from_pytorch_is_noted_only_for_alias_spellings(
-    typed: str, tmp_path, *, is_said: bool
-) -> None:
-    (path := tmp_path / "s.yaml").write_text(text(typed))
-    read_as_written(source := SourceWithObjects(path, {}))
-    note = "the default weight_decay of adamw is 0.0001 here, but 0.01 in PyTorch"
-    assert (note in source.interpretations) == is_said
 
 
 def test_a_users_part_keeps_its_name_and_its_keys() -> None:

@@ -1,4 +1,4 @@
-"""A scenario in the words of transformers' Trainer is told that its gradients are not clipped."""
+"""The optimizers of transformers' Trainer clip their gradients to 1, as they do there."""
 
 from __future__ import annotations
 
@@ -6,22 +6,16 @@ import pytest
 from builders.scenarios import small_scenario
 
 from psgdsim.scenario import read
-from psgdsim.scenario.reading.objects import SourceWithObjects
-from psgdsim.scenario.trainer_names import CLIPPING_NOTE
 
 
 @pytest.mark.parametrize(
-    ("changes", "overrides", "is_noted"),
+    ("changes", "clip_norm"),
     [
-        ({"optimizer": "adamw_torch"}, [], True),
-        ({"lr_scheduler_type": "constant"}, [], True),
-        ({}, ["per_device_train_batch_size=8"], True),
-        ({"optimizer": "adamw_torch", "max_grad_norm": 1}, [], False),
-        ({"optimizer": "adamw_torch", "max_grad_norm": None}, [], False),
-        ({"optimizer": "AdamW"}, [], False),
+        ({"optimizer": "adamw_torch"}, 1),
+        ({"optimizer": "adamw_torch", "max_grad_norm": 5}, 5),
+        ({"optimizer": "adamw_torch", "max_grad_norm": None}, None),
+        ({"optimizer": "AdamW"}, None),
     ],
 )
-def test_a_name_of_trainer_without_clipping_gets_a_note(changes, overrides, is_noted):
-    source = SourceWithObjects(small_scenario(**changes), {})
-    read(source, overrides)
-    assert (CLIPPING_NOTE in source.interpretations) == is_noted
+def test_an_optimizer_of_trainer_clips_unless_the_scenario_says_otherwise(changes, clip_norm):
+    assert read(small_scenario(**changes)).optimizer.parameters["clip_norm"] == clip_norm

@@ -134,24 +134,6 @@ def test_unused_codec_gets_a_warning(strategy, changes, expected, tiny, tmp_path
     assert all(line.startswith(start) for line, start in zip(found, expected, strict=True))
 
 
-@pytest.mark.parametrize(
-    ("kind", "weighted", "said"),
-    [
-        ("fedavg", "ranks", None),
-        ("local_sgd", "ranks", "local_sgd gives every worker the same weight, but fedavg weights by rows"),
-        ("local_sgd", "rows", None),
-        ("d_psgd", "rows", "d_psgd has no weights"),
-        ("asgd", "rows", "asgd has no weights"),
-    ],
-)
-def test_unequal_partition_warning_depends_on_strategy_and_weighting(kind, weighted, said, tiny):
-    tiny["strategy"] = {"kind": kind}
-    tiny["world_size"] = 2
-    tiny["data"]["partition"] = {"kind": "quantity_skew", "alpha": 1.0, "weighted": weighted}
-    lines = list(warnings.warnings_before(build(from_dict(tiny))))
-    assert (said is None and not lines) or (len(lines) == 1 and said in lines[0])
-
-
 @pytest.mark.parametrize(("other", "is_said"), [("core", False), ("CORE", True), ("core.", True), ("core2", False)])
 def test_nearly_identical_node_names_get_a_warning(other, is_said, tiny, tmp_path):
     path = tmp_path / "edges.csv"

@@ -33,7 +33,7 @@ from psgdsim.models.pytorch.hugging_face.loading import (
 from psgdsim.models.pytorch.hugging_face.tasks import auxiliary_loss, move_padding_left
 from psgdsim.models.pytorch.hugging_face.tokenizer import padding_side_of
 from psgdsim.models.pytorch.network import TorchNetwork
-from psgdsim.models.pytorch.tensors import Tensor, Tensors, cast_like, to_tensor, torch
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, to_tensor, torch
 from psgdsim.models.tuning import Lora, Tuning, format_names
 
 
@@ -213,7 +213,7 @@ class PretrainedNetwork(TorchNetwork):
             {
                 name: new
                 for name, new in arrays.items()
-                if not torch.equal(cast_like(to_tensor(new), current[name]), current[name])
+                if not torch.equal(self.to_module(name, to_tensor(new)), current[name])
             }
         )
 

@@ -63,7 +63,7 @@ class RowTimer:
 def _large_model_settings(experiment: Experiment) -> dict[str, Any]:
     """Return keys that replace `timed_as` by the large model; the data may be too small for many workers."""
     large = experiment.large
-    if large is None or large.tuning or experiment.task.partition.has_rates or experiment.task.optimizer.groups:
+    if large is None or large.tuning or experiment.task.optimizer.groups:
         return {}
     shape = {name: getattr(large, name) for name in ("parameters", "dtype", "layers", "width")}
     codec = {} if large.codec is None else {"codec": large.codec.document()}

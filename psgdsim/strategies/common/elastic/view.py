@@ -146,7 +146,9 @@ class _ViewSampleOrder:
 
     def __init__(self, order: SampleOrder, members: Sequence[int]) -> None:
         self._order, self._members, rows = order, members, order.rows
-        self.rows = tuple(rows[rank] for rank in members)
+        self.rows = _of_members(rows, members)
+        self.weights = _of_members(order.weights, members) if order.weights is not rows else self.rows
+        self.step_factors = order.step_factors and _of_members(order.step_factors, members)
         self.num_shards, self.num_samples = order.num_shards, order.num_samples
 
     def shard(self, block: int) -> np.ndarray:
@@ -157,6 +159,10 @@ class _ViewSampleOrder:
 
     def span(self, step: int, num: int, block: int) -> np.ndarray:
         return self._order.span(step, num, self._members[block])
+
+
+def _of_members(values: Sequence[Any], members: Sequence[int]) -> tuple[Any, ...]:
+    return tuple(values[rank] for rank in members)
 
 
 _ORDER_CACHE: Final[WeakValueDictionary[tuple[int, int], _ViewSampleOrder]] = WeakValueDictionary()
