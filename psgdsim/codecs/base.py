@@ -27,7 +27,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import flatten_util, jax, np
@@ -40,6 +40,9 @@ from psgdsim.codecs.other_names import CODEC_ALIASES
 State = Any
 
 T = TypeVar("T", bound=type)
+
+DEFAULT_MOMENTUM: Final = 0.9
+"""The momentum of a codec beside an optimizer that has none."""
 
 
 class Carried(NamedTuple):
@@ -130,15 +133,17 @@ class CodecFacts:
     A factory declares only the properties that it adds. psgdsim queries inner codecs, passed as parameters, separately.
 
     Args:
-        has_feedback: whether the codec adds the compression error to the next update. A run warns if the strategy or an
-            outer codec does so too.
+        has_feedback: whether the codec adds the compression error to the next update. A run drops an
+            `error_feedback` around or inside the codec, and refuses any other second feedback.
         sends_differences: whether the codec encodes the difference from the receiver's copy, which already includes the
-            compression error. A run warns if an inner codec has feedback.
+            compression error, so that an inner codec must have no feedback.
         needs_matrices: whether the codec compresses vectors much less than matrices. A run warns if the model has few.
         rank_key: the factory's parameter that sets the rank of a low-rank approximation; `timed_as.scale_rank`
             multiplies this parameter.
         suits_state: whether the codec keeps variances positive, or can be configured to, so that a model may have
             `state: shared`.
+        momentum: whether the codec sends a decaying `sum` or a running `mean` of the updates; None for neither. A run
+            refuses a second momentum. If the factory's parameter `momentum` is null, it gets the optimizer's.
     """
 
     has_feedback: bool = False
@@ -146,6 +151,7 @@ class CodecFacts:
     needs_matrices: bool = False
     rank_key: str | None = None
     suits_state: bool = False
+    momentum: Literal["sum", "mean"] | None = None
 
 
 @dataclass(frozen=True)

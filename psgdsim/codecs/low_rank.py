@@ -12,6 +12,7 @@ from psgdsim.base.types import Payload, PyTree
 from psgdsim.base.xla.jit import traced_once
 from psgdsim.base.xla.products import matmul
 from psgdsim.codecs.base import Codec, Reduction, leafwise, register_codec
+from psgdsim.codecs.feedback import error_feedback as with_feedback
 
 _DEPENDENCE_TOLERANCE: Final = 1e-5
 """A column counts as linearly dependent if orthogonalisation leaves at most this fraction of its norm."""
@@ -21,11 +22,12 @@ _DEPENDENCE_TOLERANCE: Final = 1e-5
 @also_called(
     keys={
         "r matrix_approximation_rank": "rank",
+        "use_error_feedback ef": "error_feedback",
         "start_powerSGD_iter": RejectedAlias("psgdsim compresses from the first step on; remove it"),
         "warm_start": accept_only(True, RejectedAlias("each step starts from the last one's factor; remove it")),
     },
 )
-def power_sgd(rank: Count = 2) -> Codec:
+def power_sgd(rank: Count = 2, *, error_feedback: bool | None = None) -> Codec:
     """Send each matrix as the product of two thin ones, found by one step of the power method: PowerSGD.
 
     An array of two or more dimensions becomes an n x m matrix M, with a column for each of its m outputs. From the
@@ -37,7 +39,7 @@ def power_sgd(rank: Count = 2) -> Codec:
 
     Wire size: 32 r (n + m) bits per matrix with r = min(rank, n, m); 32 bits per unchanged value.
 
-    Error: exact where the rank of M is at most r; ||P Q^T - M|| <= ||M||. Biased: use it in `error_feedback`.
+    Error: exact where the rank of M is at most r; ||P Q^T - M|| <= ||M||. Biased, so a run adds error feedback.
 
     Source: Vogels, Karimireddy and Jaggi, "PowerSGD: Practical Low-Rank Gradient Compression for Distributed
     Optimization", NeurIPS 2019, arXiv 1905.13727.
@@ -48,6 +50,8 @@ def power_sgd(rank: Count = 2) -> Codec:
 
     Args:
         rank: columns of P and Q, r.
+        error_feedback: whether to carry the error over, as the paper and PyTorch's hook do. With null, a run does so
+            unless the strategy or an outer codec has error feedback, or the outer codec is your own.
     """
 
     def init(like: jax.Array) -> Any:
@@ -71,7 +75,8 @@ def power_sgd(rank: Count = 2) -> Codec:
         return matmul(payload["left"], payload["right"].T).reshape(like.shape), state
 
     matrix_codec = Codec(init, encode, decode, reduction=_reduction(rank), is_structured=True, is_oriented=True)
-    return leafwise(matrix_codec).declaring(needs_matrices=True, rank_key="rank")
+    codec = leafwise(matrix_codec).declaring(needs_matrices=True, rank_key="rank")
+    return with_feedback(codec) if error_feedback else codec
 
 
 def _num_columns(like: PyTree, rank: int) -> int:

@@ -12,7 +12,7 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Decay, Positive, Share
 from psgdsim.base.types import Payload, PyTree
-from psgdsim.codecs.base import Codec, carry_over, flat, has_momentum, register_codec
+from psgdsim.codecs.base import DEFAULT_MOMENTUM, Codec, carry_over, flat, has_momentum, register_codec
 from psgdsim.codecs.indices import IndexCoding
 from psgdsim.codecs.other_names import RATIO_ALIASES, REJECTED_FEEDBACK_KEYS
 from psgdsim.codecs.selection import dynamic_top_k_indices
@@ -56,11 +56,11 @@ class _RunningMean(NamedTuple):
 
 
 @register_codec("worker_momentum")
-def worker_momentum(codec: Codec, momentum: Decay = 0.9) -> Codec:
+def worker_momentum(codec: Codec, momentum: Decay | None = None) -> Codec:
     """Send a running mean of the sender's own gradients instead of the latest one.
 
     For each gradient g: `u <- m u + (1 - m) g`, send `C(u)`; values that C drops are lost. With `sign`, the messages
-    are the votes of Signum. Use an optimizer without momentum of its own.
+    are the votes of Signum.
 
     Wire size: that of the inner codec.
 
@@ -69,8 +69,10 @@ def worker_momentum(codec: Codec, momentum: Decay = 0.9) -> Codec:
 
     Args:
         codec: the codec of the running mean.
-        momentum: share of the running mean that is kept per gradient, m.
+        momentum: share of the running mean that is kept per gradient, m; null for the optimizer's, which then has
+            none, or else for 0.9. The learning rate of `momentum` is then divided by 1 - m, to keep its step size.
     """
+    kept = DEFAULT_MOMENTUM if momentum is None else momentum
 
     def init(like: PyTree) -> _RunningMean:
         return _RunningMean(jax.tree.map(jax.numpy.zeros_like, like), codec.init(like))
@@ -79,7 +81,7 @@ def worker_momentum(codec: Codec, momentum: Decay = 0.9) -> Codec:
         if state[0] is None:
             payload, encoder = codec.encode(update, state[1], key)
             return payload, _RunningMean(None, encoder)
-        mean = jax.tree.map(lambda u, g: momentum * u + (1 - momentum) * g, state[0], update)
+        mean = jax.tree.map(lambda u, g: kept * u + (1 - kept) * g, state[0], update)
         payload, encoder = codec.encode(mean, state[1], key)
         return payload, _RunningMean(mean, encoder)
 
@@ -87,13 +89,14 @@ def worker_momentum(codec: Codec, momentum: Decay = 0.9) -> Codec:
         update, decoder = codec.decode(payload, state[1], like)
         return update, _RunningMean(state[0], decoder)
 
-    return replace(codec, init=init, encode=encode, decode=decode, is_identity=False, reduction=None)
+    facts = replace(codec.facts, momentum="mean" if kept else None)
+    return replace(codec, init=init, encode=encode, decode=decode, is_identity=False, reduction=None, facts=facts)
 
 
 @register_codec("momentum_correction")
 def momentum_correction(
     codec: Codec,
-    momentum: Decay = 0.9,
+    momentum: Decay | None = None,
     masking: bool = False,  # noqa: FBT001 - parameters of parts are given by name
     nesterov: bool = False,  # noqa: FBT001
 ) -> Codec:
@@ -101,8 +104,7 @@ def momentum_correction(
 
     For each gradient g: `u <- m u + g` (momentum), `v <- v + u`, send `C(v)`, then `v <- v - decode(C(v))`. With
     `nesterov`: u <- m (u + g) and v <- v + u + g. With `masking`, u is set to 0 wherever a value was sent. The decoded
-    updates plus v equal the sum of all u. Use an optimizer without momentum of its own. With `momentum: 0` this is
-    `error_feedback`.
+    updates plus v equal the sum of all u. With `momentum: 0` this is `error_feedback`.
 
     Wire size: that of the inner codec.
 
@@ -113,10 +115,11 @@ def momentum_correction(
 
     Args:
         codec: the lossy codec.
-        momentum: momentum factor, m.
+        momentum: momentum factor, m, as in `dgc`.
         masking: whether to reset the momentum of values that were sent (momentum factor masking).
         nesterov: whether to use Nesterov's momentum.
     """
+    kept = DEFAULT_MOMENTUM if momentum is None else momentum
 
     def init(like: PyTree) -> MomentumState:
         zeros = jax.tree.map(jnp.zeros_like, like)
@@ -126,10 +129,10 @@ def momentum_correction(
         if state.velocity is None:
             velocity, waiting = None, jax.tree.map(lambda v, g: v + g, state.waiting, update)
         elif nesterov:
-            velocity = jax.tree.map(lambda u, g: momentum * (u + g), state.velocity, update)
+            velocity = jax.tree.map(lambda u, g: kept * (u + g), state.velocity, update)
             waiting = jax.tree.map(lambda v, u, g: v + (u + g), state.waiting, velocity, update)
         else:
-            velocity = jax.tree.map(lambda u, g: momentum * u + g, state.velocity, update)
+            velocity = jax.tree.map(lambda u, g: kept * u + g, state.velocity, update)
             waiting = jax.tree.map(lambda v, u: v + u, state.waiting, velocity)
         payload, encoder = codec.encode(waiting, state.encoder, key)
         sent, echo = codec.decode(payload, state.echo, waiting)
@@ -141,7 +144,7 @@ def momentum_correction(
         update, decoder = codec.decode(payload, state.encoder, like)
         return update, state._replace(encoder=decoder)
 
-    facts = replace(codec.facts, has_feedback=True, suits_state=False)
+    facts = replace(codec.facts, has_feedback=True, suits_state=False, momentum="sum" if kept else None)
     return replace(codec, init=init, encode=encode, decode=decode, is_identity=False, reduction=None, facts=facts)
 
 
@@ -149,7 +152,7 @@ def momentum_correction(
 @also_called("deep_gradient_compression", RATIO_ALIASES | REJECTED_FEEDBACK_KEYS)
 def dgc(
     ratio: Share = 0.001,
-    momentum: Decay = 0.9,
+    momentum: Decay | None = None,
     masking: bool = True,  # noqa: FBT001 - parameters of parts are given by name
     nesterov: bool = False,  # noqa: FBT001
     clip: Positive | None = None,
@@ -164,8 +167,7 @@ def dgc(
     - send the k largest values of v and set v to 0 there; with `masking`, set u to 0 there, too.
 
     A warm-up sends 25 %, 6.25 %, 1.5625 % and 0.4 % of the values for a quarter of its steps each, but never less than
-    `ratio`. Use an optimizer without momentum of its own. With `momentum: 0`, no clip and no warm-up this is
-    `error_feedback` of `top_k`.
+    `ratio`. With `momentum: 0`, no clip and no warm-up this is `error_feedback` of `top_k`.
 
     Wire size: that of `top_k`.
 
@@ -177,7 +179,9 @@ def dgc(
 
     Args:
         ratio: share of the values that is sent, k/D.
-        momentum: momentum factor, m.
+        momentum: momentum factor, m; null for the optimizer's, which then has none, or else for 0.9. The optimizer's
+            `weight_decay` and `clip_norm` are then divided by 1 - m, because they meet a sum of gradients. After local
+            steps, null is 0 if the optimizer or the strategy has a momentum.
         masking: whether to reset the momentum of values that were sent (momentum factor masking).
         nesterov: whether to use Nesterov's momentum.
         clip: largest norm of a gradient; null for no limit. For N ranks and a bound B on the norm of their mean, the

@@ -66,7 +66,7 @@ CODEC_ALIASES: Final = FamilyAliases(
         "int8 8bit": PartPreset("block_quantize", {"bits": 8}),
         "int4 4bit": PartPreset("block_quantize", {"bits": 4}),
         "ef_sign_sgd ef_sign": PartPreset("error_feedback", {"codec.kind": "scaled_sign"}),
-        "power_sgd_hook": RejectedAlias("PyTorch's hook has error feedback", "{kind: power_sgd, error_feedback: true}"),
+        "power_sgd_hook": PartPreset("power_sgd", defaults={"rank": 1}),
         "ef_top_k": RejectedAlias("error feedback is an option of any codec", "{kind: top_k, error_feedback: true}"),
         "sparse sparsify sparsification": RejectedAlias(
             "choose top_k, random_k or threshold", "{kind: top_k, ratio: 0.01}"

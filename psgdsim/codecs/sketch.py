@@ -9,7 +9,7 @@ from pydantic import Field
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Share
-from psgdsim.codecs.base import Codec, Reduction, flat, has_momentum, register_codec
+from psgdsim.codecs.base import DEFAULT_MOMENTUM, Codec, Reduction, flat, has_momentum, register_codec
 from psgdsim.codecs.noise import hash_word
 from psgdsim.codecs.other_names import REJECTED_FEEDBACK_KEYS
 from psgdsim.codecs.selection import top_k_indices
@@ -74,7 +74,9 @@ def _row_numbers(rows: int) -> Any:
 
 
 @register_codec("count_sketch")
-def count_sketch(rows: SketchRows = 5, columns: SketchColumns = 1000, ratio: Share = 0.01, seed: Seed = 0) -> Codec:
+def count_sketch(
+    rows: SketchRows = 5, columns: SketchColumns = 1000, ratio: Share = 0.01, seed: Seed | None = None
+) -> Codec:
     """Send a count sketch, and decode the largest values from the sum of all ranks' sketches.
 
     The update, one vector of D values, is added into r rows of c buckets: bucket S[j, h_j(i)] gets s_j(i) x_i, with
@@ -93,9 +95,9 @@ def count_sketch(rows: SketchRows = 5, columns: SketchColumns = 1000, ratio: Sha
         rows: estimates per value, r.
         columns: buckets per row, c.
         ratio: share of the values that is decoded, k/D.
-        seed: seed of the hash functions.
+        seed: seed of the hash functions; null for the scenario's.
     """
-    sketch = Sketch(rows, columns, ratio, seed)
+    sketch = Sketch(rows, columns, ratio, seed or 0)
 
     def encode(update: jax.Array, state: Any, _key: jax.Array) -> tuple[jax.Array, Any]:
         return sketch.project(update), state
@@ -126,8 +128,8 @@ def fetch_sgd(
     rows: SketchRows = 5,
     columns: SketchColumns = 1000,
     ratio: Share = 0.01,
-    momentum: Annotated[float, Field(ge=0, lt=1)] = 0.9,
-    seed: Seed = 0,
+    momentum: Annotated[float, Field(ge=0, lt=1)] | None = None,
+    seed: Seed | None = None,
 ) -> Codec:
     """Send count sketches, with momentum and error feedback inside the sketches: FetchSGD.
 
@@ -137,7 +139,7 @@ def fetch_sgd(
     - set to 0 all buckets of U and E that a value of d hashes to.
 
     In an all-reduce every rank acts as the paper's server. A parameter server decodes each worker's sketch
-    separately and keeps U and E for each. Use an optimizer without momentum of its own.
+    separately and keeps U and E for each.
 
     Wire size: 32 r c bits.
 
@@ -153,10 +155,11 @@ def fetch_sgd(
         rows: estimates per value, r.
         columns: buckets per row, c.
         ratio: share of the values that is decoded, k/D.
-        momentum: momentum factor, m.
-        seed: seed of the hash functions.
+        momentum: momentum factor, m, as in `dgc`.
+        seed: seed of the hash functions; null for the scenario's.
     """
-    sketch = Sketch(rows, columns, ratio, seed)
+    sketch = Sketch(rows, columns, ratio, seed or 0)
+    kept = DEFAULT_MOMENTUM if momentum is None else momentum
 
     def init(like: jax.Array) -> tuple[Any, Any]:
         zeros = jnp.zeros((rows, columns), like.dtype)
@@ -166,7 +169,7 @@ def fetch_sgd(
         return sketch.project(update), state
 
     def decode(payload: jax.Array, state: tuple[Any, Any], like: jax.Array) -> tuple[jax.Array, tuple[Any, Any]]:
-        velocity = payload if state[0] is None else momentum * state[0] + payload
+        velocity = payload if state[0] is None else kept * state[0] + payload
         error = state[1] + velocity
         decoded = sketch.recover_top_k(error, like)
         is_untouched = sketch.project(decoded) == 0
@@ -180,4 +183,5 @@ def fetch_sgd(
     def finish(update: jax.Array, state: Any, totals: Any, _world_size: Any) -> tuple[jax.Array, Any]:
         return decode(totals[0], state, update)
 
-    return flat(Codec(init, encode, decode, reduction=Reduction((add_up,), finish))).declaring(has_feedback=True)
+    codec = flat(Codec(init, encode, decode, reduction=Reduction((add_up,), finish)))
+    return codec.declaring(has_feedback=True, momentum="sum" if kept else None)

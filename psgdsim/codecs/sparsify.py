@@ -86,7 +86,7 @@ def random_k(
     ratio: Share = DEFAULT_RATIO,
     scaled: bool = False,  # noqa: FBT001 - parameters of parts are given by name
     shared: bool = True,  # noqa: FBT001
-    seed: Annotated[int, Field(ge=0, lt=2**32)] = 0,
+    seed: Annotated[int, Field(ge=0, lt=2**32)] | None = None,
     k: Count | None = None,
 ) -> Codec:
     """Send the values at k random indices.
@@ -105,7 +105,7 @@ def random_k(
         ratio: share of the values that is sent, k/D.
         scaled: whether to multiply the values by D/k, which makes the codec unbiased.
         shared: whether all ranks send the values at the same indices.
-        seed: seed of the indices with `shared`.
+        seed: seed of the indices with `shared`; null for the scenario's.
         k: number of values that is sent, instead of `ratio`; all of them if D is smaller.
     """
     count = _counter(ratio, k)
@@ -117,7 +117,7 @@ def random_k(
     def places(key: jax.Array, size: int) -> jax.Array:
         return random_indices(key, size, count(size))
 
-    return flat(_shared_places(sent, places, seed) if shared else _own_places(sent, places))
+    return flat(_shared_places(sent, places, seed or 0) if shared else _own_places(sent, places))
 
 
 GatherValues = Callable[[Any, Any], Any]

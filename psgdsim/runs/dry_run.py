@@ -8,10 +8,10 @@ from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.building.schedule import check_length
 from psgdsim.scenario.building.training_checks import check_training
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.refusals import check_new_experiment
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import iter_specs
 from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
-from psgdsim.scenario.warnings.lossy_gossip import lossy_gossip_kind
 from psgdsim.scenario.warnings.slow_broadcast import broadcast_may_be_slow
 
 
@@ -30,8 +30,9 @@ def is_needed(scenario: Scenario) -> bool:
         and not (scenario.target or evaluate.metrics or evaluate.per_worker or evaluate.keep_best)
         and not (strategy.check_task or strategy.needs.plain_ring or scenario.plugins or scenario.timed_as)
         and not scenario.strategy.parameters.get("drop_last")
-        and not (lossy_gossip_kind(scenario) or (strategy.steps.epochs and scenario.epochs))
+        and not (strategy.steps.epochs and scenario.epochs)
         and not any(spec.part.family == "schedule" and spec.kind != "constant" for spec in iter_specs(parts))
+        and not (strategy.updates.fragments > 1 or strategy.updates.island > 1)
         and all(spec.build().outages is None for spec in scenario.faults)
         and all(spec.part.is_built_in for spec in parts)
         and not (scenario.codec.build().is_structured or scenario.optimizer.build().is_structured)
@@ -50,6 +51,7 @@ def dry_run(scenario: Scenario) -> Experiment:
     experiment = build(scenario, is_timed=False)
     if experiment.task.model.is_opaque and scenario.compute.build().flop_rate is not None:
         build(scenario)  # it refuses unless the operations follow from the model's size
+    check_new_experiment(experiment)
     check_sim_support(experiment)
     check_privacy(scenario, experiment.task)
     check_training(scenario, experiment.strategy, experiment.task)

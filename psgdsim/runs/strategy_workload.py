@@ -47,6 +47,7 @@ from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.relay import relay_warnings
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.user_parts import with_all_plugins
+from psgdsim.scenario.refusals import check_new_experiment, check_new_scenario
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
 from psgdsim.scenario.warnings.ring_latencies import emulated_chunk_warnings
 from psgdsim.scenario.warnings.rules import warnings_before
@@ -73,13 +74,15 @@ class StrategyWorkload(Workload):
         return "waiting for the sites" if self.mode == "real" and self.scenario.data.sites else "reading the data"
 
     def check(self, **_placement: bool) -> None:
-        """Refuse the settings that real mode cannot follow."""
+        """Refuse parts that do not fit together, and the settings that real mode cannot follow."""
+        check_new_scenario(self.scenario)
         if self.mode == "real":
             _refuse_simulation_only(self.scenario)
             check_collectives(self.scenario)
 
     def dry_run(self) -> tuple[str, list[str]]:
         """Load the data and trace the model, unless the scenario file shows that the two are compatible."""
+        check_new_scenario(self.scenario)
         check_memory(self.scenario)
         lines = []
         if (absent := absent_sites(self.scenario)) and self.scenario.real.processes == "manual":
@@ -125,6 +128,8 @@ class StrategyWorkload(Workload):
                 check_training(effective, experiment.strategy, experiment.task)
             check_privacy(effective, experiment.task)
             check_length(effective, experiment.strategy, experiment.task)
+            if start.identity is None:  # a resumed run cannot change its keys
+                check_new_experiment(experiment)
             return experiment
 
         has_agreement = start.agreement is not None and not has_noise(effective)  # a private run saves only a part

@@ -13,6 +13,7 @@ from builders.scenarios import star
 
 import psgdsim
 from psgdsim import data, models
+from psgdsim.base.errors import ScenarioError
 from psgdsim.errors import PsgdsimError
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.report.summary import summary_rows
@@ -195,10 +196,11 @@ def test_fedbuff_gives_the_rule_its_buffers_and_their_staleness(run):
         return {"stalest": max(reply.staleness for reply in replies)}
 
     fast = {"topology": star(None, "1 ms"), "max_steps": 8}
-    ours = run({"aggregate": weighted}, strategy=FEDBUFF | {"staleness_decay": 1.0}, **fast)
+    ours = run({"aggregate": weighted}, strategy=FEDBUFF, **fast)
     assert_close(ours.params, run({}, strategy=FEDBUFF, **fast).params)
     assert np.nanmax(ours.steps["stalest"]) > 0
-    assert "strategy.staleness_decay has no effect with aggregate=" in ours.said
+    with pytest.raises(ScenarioError, match=r"strategy\.staleness_decay has no effect with aggregate="):
+        run({"aggregate": weighted}, strategy=FEDBUFF | {"staleness_decay": 1.0}, **fast)
 
 
 def _with_velocity():

@@ -159,10 +159,11 @@ def test_time_is_charged_for_the_batches_that_are_taken(num, seconds, run):
 
 def test_the_learning_rate_follows_the_schedule_and_other_keys_of_the_optimizer_are_named(run):
     schedule = {"kind": "step_decay", "every_steps": 1, "factor": 0.5}
-    optimizer = {"kind": "sgd", "learning_rate": 0.1, "weight_decay": 0.1, "schedule": schedule}
+    optimizer = {"kind": "sgd", "learning_rate": 0.1, "schedule": schedule}
     result = run({"train": lambda net, batches, worker: {"rate": worker.learning_rate}}, optimizer=optimizer)
     assert result.steps["rate"][result.steps["rank"] == 1].tolist() == [0.1, 0.05, 0.025]
-    assert "optimizer.weight_decay has no effect, because the model brings its own optimizer" in result.said
+    with pytest.raises(ScenarioError, match="weight_decay has no effect, because the model brings its own optimizer"):
+        run({"train": descend}, optimizer=optimizer | {"weight_decay": 0.1})
     assert "has no effect" not in run({"train": descend}, optimizer=None).said
 
 

@@ -108,7 +108,9 @@ def test_codec_rate_overrides_the_device() -> None:
 
 
 def test_power_sgd_reads_a_gradient_twice_and_writes_it_once() -> None:
-    seconds = coding_per_step(SIZED, "codec={kind: power_sgd, rank: 1}", "compute.launch_time=0 s")
+    seconds = coding_per_step(
+        SIZED, "codec={kind: power_sgd, rank: 1, error_feedback: false}", "compute.launch_time=0 s"
+    )
     assert seconds == pytest.approx(3 * 4 * 2**26 / 900e9, rel=0.02)
 
 

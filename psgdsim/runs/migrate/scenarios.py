@@ -48,6 +48,8 @@ def upgrade_scenario(data: Mapping[str, Any], file: Path) -> dict[str, Any]:
         scenario["model"] = {**scenario["model"], "head": "as_is"}
     if _is_of_run(file) and isinstance(samples := scenario.get("data"), dict) and "partition" in samples:
         scenario["data"] = {**samples, "partition": _without_weighted(samples["partition"])}
+    if _is_of_run(file):
+        scenario |= {key: _without_added_feedback(scenario[key]) for key in scenario.keys() & {"codec", "strategy"}}
     return scenario
 
 
@@ -77,6 +79,16 @@ def _has_unnamed_outputs(scenario: Mapping[str, Any], file: Path) -> bool:
         return False
     is_classifier = model.get("kind") == "hugging_face" and data.get("kind") not in ("text", "chat")
     return is_classifier and _is_of_run(file) and "head" not in model
+
+
+def _without_added_feedback(value: Any) -> Any:
+    """Return the specs of a run from before `power_sgd` had error feedback by default; its checkpoints have none."""
+    if isinstance(value, list):
+        return list(map(_without_added_feedback, value))
+    if not isinstance(value, dict) or value.get("kind") == "error_feedback":
+        return value
+    inside = {key: _without_added_feedback(item) for key, item in value.items()}
+    return {"error_feedback": False} | inside if value.get("kind") == "power_sgd" else inside
 
 
 def rebuild_obstacle(folder: Path, weights: object) -> str | None:

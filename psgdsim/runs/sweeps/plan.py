@@ -21,6 +21,7 @@ from psgdsim.runs.reused_run import ReusedRun, values_key
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks
+from psgdsim.scenario.fitting.parts import check_fit
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading.objects import SourceWithObjects
 from psgdsim.scenario.sweep import (
@@ -184,7 +185,9 @@ def _expand_sweep(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> 
 
 def _read_variant(source: ScenarioSource, section: Sweep, setting: Setting) -> SweepVariant:
     overrides = _general_first(as_overrides(section, setting))
-    return SweepVariant(setting, *scenario.read_as_written(source, [*overrides, "sweep=null"]))
+    resolved, written = scenario.read_as_written(source, [*overrides, "sweep=null"])
+    check_fit(resolved)
+    return SweepVariant(setting, resolved, written)
 
 
 def check_seeds(seeds: object) -> None:

@@ -94,7 +94,7 @@ def _state_holder() -> optax.GradientTransformation:
 
 
 def unused_optimizer_keys(scenario: Scenario, model: Model) -> Iterator[str]:
-    """Yield a warning if the scenario's optimizer has settings that the model's own code does not get."""
+    """Yield a message if the scenario's optimizer has settings that the model's own code does not get."""
     used, spec = model.facts.of_optimizer, scenario.optimizer
     if used is None:
         return
@@ -108,7 +108,7 @@ def unused_optimizer_keys(scenario: Scenario, model: Model) -> Iterator[str]:
         )
         yield (
             f"{keys} {'has' if len(idle) == 1 else 'have'} no effect, because the model brings its own optimizer; "
-            f"it gets only {' and '.join(used)}{advice}"
+            f"it gets only {' and '.join(used)}; remove the others{advice}"
         )
 
 

@@ -16,6 +16,7 @@ from psgdsim.data.synthetic import none
 from psgdsim.models.sized import transformer_shape
 from psgdsim.scenario.building.large_tuning import LargeTuning, large_tuning, tuned_sized
 from psgdsim.scenario.codec_facts import has_rank, scale_ranks
+from psgdsim.scenario.fitting.parts import fitted
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec, read_spec
@@ -96,7 +97,7 @@ def large_model(scenario: Scenario, task: Task) -> LargeModel | None:
     large = LargeModel(section.parameters, section.dtype, layers, width, small_size, tuning=large_tuning(task))
     if not (section.scale_rank and has_rank(scenario.codec)):
         return large
-    scaled = scale_ranks(scenario.codec, large.widening(task))
+    scaled = scale_ranks(fitted(scenario).codec, large.widening(task))
     return replace(large, codec=read_spec(FAMILIES["codecs"], scaled.document()))  # validates the new ranks
 
 

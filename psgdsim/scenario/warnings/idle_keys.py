@@ -1,20 +1,18 @@
-"""The keys that a scenario sets, but that have no effect given the other keys."""
+"""The keys of the clock that a scenario sets, but that have no effect given the other keys."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from psgdsim.base.output.diagnostics import Diagnostic, no_effect
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.spec import PartSpec, parameters_model
 from psgdsim.topologies.placement import Loopback
 from psgdsim.topologies.roles import RELAY
 
 
 def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
-    """Yield a warning for each key without effect; not an error, because a sweep or an override may leave such keys."""
+    """Yield a warning for each such key; not an error, because one description of machines serves all methods."""
     strategy, hosts, has_servers = scenario.strategy, scenario.hosts, scenario.num_servers > 0
-    yield from changed_key_warnings(strategy, strategy.build().needs.idle_keys)
     yield from _ring_key_warnings(scenario)
     if not has_servers:
         is_of_machines = bool(hosts.kinds)  # as in a calibration, which serves all strategies
@@ -29,18 +27,6 @@ def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
         yield no_effect("hosts.loopback", "with one rank per host: set hosts.ranks_per_host")
     if hosts.kinds:
         yield from _host_kind_warnings(scenario)
-
-
-def changed_key_warnings(strategy: PartSpec, reasons: Mapping[str, str]) -> Iterator[Diagnostic]:
-    """Yield a warning for each of a strategy's idle parameters that differs from its default."""
-    changed = changed_keys(strategy)  # a user's strategy may wrap another, and so lack a parameter
-    yield from (no_effect(f"strategy.{name}", reason) for name, reason in reasons.items() if name in changed)
-
-
-def changed_keys(spec: PartSpec) -> list[str]:
-    """Return the parameters of a part that differ from their defaults."""
-    fields = parameters_model(spec.part).model_fields
-    return [name for name, value in spec.parameters.items() if name in fields and value != fields[name].default]
 
 
 def _host_kind_warnings(scenario: Scenario) -> Iterator[Diagnostic]:

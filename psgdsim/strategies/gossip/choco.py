@@ -33,7 +33,7 @@ def choco_sgd(
     *,
     dims: Annotated[list[TorusExtent], Field(min_length=1, max_length=8)] | None = None,
     degree: Annotated[int, Field(ge=2)] | None = None,
-    graph_seed: Annotated[int, Field(ge=0)] = 0,
+    graph_seed: Annotated[int, Field(ge=0)] | None = None,
     edges: list[tuple[Rank, Rank]] | None = None,
     weights: list[Share] | None = None,
 ) -> Strategy:
@@ -63,7 +63,7 @@ def choco_sgd(
         edges: as in `d_psgd`.
         weights: as in `d_psgd`.
     """
-    mixing_graph = MixingGraph(graph, dims, degree, graph_seed, edges, weights)
+    mixing_graph = MixingGraph(graph, dims, degree, graph_seed or 0, edges, weights)
 
     @functools.cache
     def mixing(world_size: int) -> GossipGraph:

@@ -50,7 +50,7 @@ def d_psgd(
     mix: MixTiming = "with_step",
     dims: Annotated[list[TorusExtent], Field(min_length=1, max_length=8)] | None = None,
     degree: Annotated[int, Field(ge=2)] | None = None,
-    graph_seed: Annotated[int, Field(ge=0)] = 0,
+    graph_seed: Annotated[int, Field(ge=0)] | None = None,
     edges: list[tuple[Rank, Rank]] | None = None,
     weights: list[Share] | None = None,
     *,
@@ -79,7 +79,7 @@ def d_psgd(
             the step, `x_i <- sum_j W_ij (x_j - eta g_j(x_j))`, which is synchronous SGD on the complete graph.
         dims: ranks along each dimension of a `torus`, such as [4, 4].
         degree: neighbours of each rank in a `random_regular` graph.
-        graph_seed: seed of the `random_regular` graph.
+        graph_seed: seed of the `random_regular` graph; null for the scenario's.
         edges: pairs of ranks for a `custom` graph.
         weights: weights of the edges of a `custom` graph; those of a rank add up to at most 1, and the rest is the
             weight of its own parameters.
@@ -87,7 +87,7 @@ def d_psgd(
             number, they form a ring.
         min_workers: as in `all_reduce`.
     """
-    mixing_graph = MixingGraph(graph, dims, degree, graph_seed, edges, weights)
+    mixing_graph = MixingGraph(graph, dims, degree, graph_seed or 0, edges, weights)
 
     @functools.cache
     def mixing(world_size: int) -> GossipGraph:

@@ -10,6 +10,7 @@ import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.refusals import check_new_experiment
 from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.sim.run import run_sim
 from psgdsim.testing import search_faults
@@ -106,7 +107,8 @@ def test_only_whole_sharded_islands_can_lie():
 
     with pytest.raises(ScenarioError, match=r"faults.0.ranks: expected whole islands .* got rank 2 without rank 3"):
         lying(0, 1, 2, execution="exact")
-    assert any("their models will differ" in line for line in warnings_before(lying(0, 1, 2, execution="batched")))
+    with pytest.raises(ScenarioError, match=r"faults.0.ranks: expected whole islands"):
+        check_new_experiment(lying(0, 1, 2, execution="batched"))
     assert len({report.digest for report in run_sim(lying(2, 3)).reports}) == 1
 
 

@@ -24,6 +24,7 @@ from psgdsim.scenario.codec_facts import declared_facts, scale_ranks
 from psgdsim.scenario.disturbances.change_kinds import latency_trace, link_down
 from psgdsim.scenario.disturbances.changes import NetworkChange, register_change
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.fitting.parts import check_fit, fitted
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.strategies import Strategy, register_strategy
@@ -106,28 +107,25 @@ def test_built_in_codecs_declare_only_what_they_add_themselves():
             keys |= {each.name: 1 for each in part.parameters if each.default is REQUIRED and each.name not in given}
             found[part.name] = declared_facts(read_spec(codec_registry, {"kind": part.name, **keys}))
     assert {kind: facts for kind, facts in found.items() if facts != CodecFacts()} == {
-        **dict.fromkeys(["error_feedback", "momentum_correction", "dgc", "fetch_sgd"], CodecFacts(has_feedback=True)),
+        **dict.fromkeys(["momentum_correction", "dgc", "fetch_sgd"], CodecFacts(has_feedback=True, momentum="sum")),
+        "error_feedback": CodecFacts(has_feedback=True),
+        "worker_momentum": CodecFacts(momentum="mean"),
         **dict.fromkeys(["identity", "cast", "layers"], CodecFacts(suits_state=True)),
         "ef21": CodecFacts(sends_differences=True),
         "power_sgd": CodecFacts(needs_matrices=True, rank_key="rank"),
     }
 
 
-@pytest.mark.parametrize(
-    ("codec", "outer", "inner"),
-    [
-        (wrapper(FEEDBACK, "has_feedback"), "declared_wrapper", "error_feedback"),
-        (wrapper(FEEDBACK, "sends_differences"), "declared_wrapper", "error_feedback"),
-        ({"kind": "ef21", "codec": wrapper(TOP_K, "has_feedback")}, "ef21", "declared_wrapper"),
-        ({"kind": "ef21", "codec": {"kind": "declared_fixed_rank"}}, "ef21", "declared_fixed_rank"),
-    ],
-)
-def test_double_error_feedback_in_a_custom_codec_gets_a_warning(codec, outer, inner, tiny):
-    assert f"acts twice, by codec.kind ({outer}) and by codec.codec.kind ({inner})" in said({**tiny, "codec": codec})
+@pytest.mark.parametrize("fact", ["has_feedback", "sends_differences", None])
+def test_error_feedback_is_dropped_inside_a_custom_codec_that_has_it(fact, tiny):
+    codec = fitted(from_dict({**tiny, "strategy": "all_reduce", "codec": wrapper(FEEDBACK, fact)})).codec
+    assert (codec.parameters["codec"].kind == "error_feedback") == (fact is None)
 
 
-def test_a_wrapper_does_not_count_the_feedback_of_its_inner_codec(tiny):
-    assert "twice" not in said({**tiny, "codec": wrapper(FEEDBACK)})
+@pytest.mark.parametrize("inner", [wrapper(TOP_K, "has_feedback"), {"kind": "declared_fixed_rank"}])
+def test_a_custom_codec_with_error_feedback_is_refused_inside_another(inner, tiny):
+    with pytest.raises(ScenarioError, match=f"inside codec 'ef21', which has it already; got '{inner['kind']}'"):
+        check_fit(from_dict({**tiny, "strategy": "all_reduce", "codec": {"kind": "ef21", "codec": inner}}))
 
 
 def test_a_users_codec_for_matrices_is_warned_of_a_users_model_of_vectors(tiny):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from contextlib import nullcontext
 
 import jax
 import numpy as np
@@ -12,7 +13,7 @@ from builders.loco_runs import NBYTES, SCENARIO, WORKERS, run
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.rules import warnings_before
+from psgdsim.scenario.refusals import check_new_experiment, check_new_scenario
 from psgdsim.strategies.local.async_diloco import RoundLengths
 from psgdsim.strategies.local.chunked_top_k import ChunkedTopK, pack_elias_fano, unpack_elias_fano
 
@@ -39,19 +40,22 @@ def test_invalid_strategy_settings_are_refused(kind, settings, message):
         from_dict({**SCENARIO, "strategy": {"kind": kind, **settings}, "codec": {"kind": "cast"}})
 
 
-@pytest.mark.parametrize("delay", [1, 2])
-def test_a_momentum_share_without_a_delay_is_named(delay):
-    strategy = {"kind": "async_diloco", "momentum_delay": delay, "momentum_share": 0.1}
-    keys = [warning.key for warning in warnings_before(build(from_dict({**SCENARIO, "strategy": strategy})))]
-    assert ("strategy.momentum_share" in keys) is (delay == 1)
+def test_a_momentum_share_without_a_delay_is_refused():
+    def check(delay):
+        strategy = {"kind": "async_diloco", "momentum_delay": delay, "momentum_share": 0.1}
+        check_new_scenario(from_dict({**SCENARIO, "strategy": strategy}))
+
+    check(2)
+    with pytest.raises(ScenarioError, match=r"strategy\.momentum_share has no effect"):
+        check(1)
 
 
 @pytest.mark.parametrize(("hidden", "period", "used"), [([4], 4, 3), ([4], 6, None), ([], 4, None), ([], 3, 2)])
-def test_a_period_that_the_models_fragments_do_not_divide_is_named(hidden, period, used):
+def test_a_period_that_the_models_fragments_do_not_divide_is_refused(hidden, period, used):
     strategy = {"kind": "decoupled_diloco", "period": period, "fragments": 3}
     experiment = build(from_dict({**SCENARIO, "model": {"kind": "mlp", "hidden": hidden}, "strategy": strategy}))
-    said = [line.split(",")[0] for line in warnings_before(experiment) if line.startswith("strategy.period")]
-    assert said == ([f"strategy.period: {period} is rounded down to {used}"] if used else [])
+    with pytest.raises(ScenarioError, match=f"write `strategy.period: {used}`") if used else nullcontext():
+        check_new_experiment(experiment)
 
 
 @pytest.mark.parametrize(("rounded", "steps"), [(math.floor, [8, 8, 4, 2, 1]), (math.ceil, [8, 8, 4, 3, 1])])

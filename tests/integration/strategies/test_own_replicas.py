@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+from contextlib import nullcontext
 
 import jax
 import numpy as np
@@ -11,6 +12,7 @@ import pytest
 
 import psgdsim
 from psgdsim import collectives
+from psgdsim.base.errors import ScenarioError
 from psgdsim.errors import PeerLost, RankFailed, StrategyError
 from psgdsim.node import Kernel
 from psgdsim.strategies import Engines, Models, Recovery, Strategy, register_strategy
@@ -163,7 +165,7 @@ def by_hand() -> Strategy:
     ("strategy", "kind", "is_idle"),
     [("by_hand", "adam", True), ("by_hand", "sgd", False), ("mean_without_a_state", "adam", False)],
 )
-def test_an_optimizer_of_which_only_the_rate_is_used_is_reported(strategy, kind, is_idle, tiny, tmp_path):
+def test_an_optimizer_of_which_only_the_rate_is_used_is_refused(strategy, kind, is_idle, tiny, tmp_path):
     tiny |= {"strategy": {"kind": strategy}, "optimizer": {"kind": kind, "learning_rate": 0.1}}
-    remarks = psgdsim.run(tiny, out=tmp_path / "run").summary.get("remarks", [])
-    assert any("optimizer.kind has no effect" in line for line in remarks) == is_idle
+    with pytest.raises(ScenarioError, match=r"optimizer\.kind has no effect") if is_idle else nullcontext():
+        psgdsim.run(tiny, out=tmp_path / "run")

@@ -18,7 +18,7 @@ from psgdsim.core import privacy
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.rules import warnings_before
+from psgdsim.scenario.refusals import check_new_scenario
 
 NOISE = {"clip": {"quantile": 0.5}, "noise": 2}
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1, "privacy": NOISE}
@@ -66,8 +66,8 @@ def test_a_missing_library_is_named(monkeypatch):
 
 
 def test_a_quorum_has_no_effect():
-    [line] = warnings_before(build(from_dict(scenario({"timeout": "1 s", "quorum": 0.5}))))
-    assert "quorum has no effect" in line
+    with pytest.raises(ScenarioError, match="quorum has no effect"):
+        check_new_scenario(from_dict(scenario({"timeout": "1 s", "quorum": 0.5})))
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ from draws.drawn_parts import schema_of
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.refusals import check_new_experiment
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import FAMILY_KEY
 from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
@@ -106,6 +107,7 @@ class _Run(NamedTuple):
 @cache
 def _run(text: str) -> _Run:
     experiment = build(from_dict(json.loads(text)))
+    check_new_experiment(experiment)
     outcome = run_sim(experiment)
     results = [(each.digest, each.sent_nbytes, each.rows, len(each.events)) for each in outcome.reports]
     warnings = [*warnings_before(experiment), *warnings_after(experiment, outcome)]

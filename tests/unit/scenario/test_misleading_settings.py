@@ -6,14 +6,15 @@ import pytest
 from builders.scenarios import sized_scenario, small_scenario, star
 
 from psgdsim import scenario
+from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario.building.device_memory import worker_memory
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.refusals import check_new_experiment
 from psgdsim.scenario.warnings.ring_latencies import emulated_chunk_warnings
 from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies import Strategy, register_strategy
 
-TOP_K = {"kind": "top_k", "ratio": 0.1}
 SKEWED = {"kind": "quantity_skew", "alpha": 5.0}
 
 
@@ -24,22 +25,6 @@ def said_before(job):
 def said_after(job, overrides=()):
     experiment = build(scenario.read(job, overrides))
     return " ".join(warnings_after(experiment, run_sim(experiment)))
-
-
-@pytest.mark.parametrize(
-    ("strategy", "codec", "kind"),
-    [
-        ("d_psgd", TOP_K, "top_k"),
-        ("sgp", {"kind": "error_feedback", "codec": "scaled_sign"}, "scaled_sign"),
-        ("d_psgd", {"kind": "block_quantize", "bits": 4}, "block_quantize"),
-        ("d_psgd", "block_quantize", None),
-        ("d_psgd", {"kind": "ef21", "codec": TOP_K}, None),
-        ("choco_sgd", TOP_K, None),
-    ],
-)
-def test_gossip_warns_of_a_codec_that_damages_the_parameters(strategy, codec, kind):
-    text = said_before(small_scenario(strategy=strategy, codec=codec))
-    assert (f"so {kind} damages the model" in text) if kind else not text
 
 
 def test_epochs_of_a_federated_run_are_named_as_rounds():
@@ -75,12 +60,13 @@ def steps_by_hand() -> Strategy:
         ({"weight_decay": 0.5}, "optimizer.weight_decay has no effect"),
         ({"weight_decay": 0.5, "clip_norm": 1.0}, "optimizer.weight_decay and optimizer.clip_norm have no effect"),
         ({"groups": [{"params": ["*"], "weight_decay": 0.1}]}, "optimizer.groups has no effect"),
-        ({"weight_decay": 0.0}, ""),
     ],
 )
-def test_keys_of_sgd_that_a_strategy_bypasses_are_named(keys, expected):
+def test_keys_of_sgd_that_a_strategy_bypasses_are_refused(keys, expected):
     job = small_scenario(strategy="steps_by_hand_for_test", optimizer={"kind": "sgd", "learning_rate": 0.1, **keys})
-    assert said_before(job).partition(":")[0] == expected
+    with pytest.raises(ScenarioError, match=expected):
+        check_new_experiment(build(scenario.read(job)))
+    check_new_experiment(build(scenario.read(job | {"optimizer": {"kind": "sgd", "learning_rate": 0.1}})))
 
 
 RING = sized_scenario(

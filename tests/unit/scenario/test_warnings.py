@@ -25,67 +25,12 @@ def test_warning_is_announced_logged_and_stored_in_the_summary(tiny, tmp_path, m
     assert "tiny: mind this" in (tmp_path / "run" / "log.txt").read_text().splitlines()
 
 
-DGC = {"kind": "dgc", "ratio": 0.5}
-TOP_K = {"kind": "top_k", "ratio": 0.5}
-MOMENTUM = {"kind": "momentum", "learning_rate": 0.1}
-SGD = {"kind": "sgd", "learning_rate": 0.1}
-BROADCAST = {"kind": "all_reduce", "algorithm": "broadcast"}
-
-
 def said(scenario):
     """Return what there is to say before a run."""
     return " ".join(warnings.warnings_before(build(from_dict(scenario))))
 
 
-@pytest.mark.parametrize(
-    ("codec", "changes", "places"),
-    [
-        (DGC, {"optimizer": MOMENTUM}, ["codec.momentum (0.9)", "optimizer.momentum (0.9)"]),
-        ({"kind": "layers", "layers": {"default": DGC}}, {"optimizer": MOMENTUM}, ["codec.layers.default.momentum"]),
-        ({"kind": "momentum_correction", "codec": TOP_K}, {"optimizer": {"kind": "adam"}}, ["optimizer.b1 (0.9)"]),
-        (DGC, {"strategy": {"kind": "slow_mo", "algorithm": "broadcast"}}, ["strategy.slow_momentum (0.7)"]),
-    ],
-)
-def test_double_momentum_gets_a_warning(codec, changes, places, tiny):
-    text = said({**tiny, "optimizer": SGD, "strategy": BROADCAST, "codec": codec, **changes})
-    assert "momentum acts twice" in text
-    assert all(place in text for place in places)
-
-
-@pytest.mark.parametrize(
-    ("codec", "optimizer"), [(DGC, SGD), ({**DGC, "momentum": 0.0}, MOMENTUM), (DGC, {**MOMENTUM, "momentum": 0.0})]
-)
-def test_single_momentum_gets_no_warning(codec, optimizer, tiny):
-    assert not said({**tiny, "optimizer": optimizer, "strategy": BROADCAST, "codec": codec})
-
-
-def feedback(codec):
-    """Return a codec with error feedback around it."""
-    return {"kind": "error_feedback", "codec": codec}
-
-
-@pytest.mark.parametrize(
-    ("changes", "places"),
-    [
-        ({"codec": feedback(feedback(TOP_K))}, "codec.kind (error_feedback) and by codec.codec.kind (error_feedback)"),
-        ({"codec": feedback(DGC)}, "codec.kind (error_feedback) and by codec.codec.kind (dgc)"),
-        ({"codec": {"kind": "ef21", "codec": feedback(TOP_K)}}, "codec.kind (ef21) and by codec.codec.kind"),
-        ({"codec": feedback(TOP_K), "strategy": {"kind": "lag"}}, "strategy.kind (lag) and by codec.kind"),
-        (
-            {"strategy": {"kind": "parameter_server", "downlink": feedback(TOP_K)}},
-            "strategy.kind (parameter_server) and by strategy.downlink.kind (error_feedback)",
-        ),
-    ],
-)
-def test_double_error_feedback_gets_a_warning(changes, places, tiny):
-    assert places in said({**tiny, "strategy": BROADCAST, **changes})
-
-
-@pytest.mark.parametrize("codec", [feedback(TOP_K), DGC, {"kind": "ef21", "codec": TOP_K}])
-def test_single_error_feedback_gets_no_warning(codec, tiny):
-    assert not said({**tiny, "strategy": BROADCAST, "codec": codec})
-
-
+TOP_K = {"kind": "top_k", "ratio": 0.5}
 DIVERGING = {
     "model": {"kind": "linear_regression"},
     "data": {"kind": "synthetic_linear"},
