@@ -65,6 +65,8 @@ from psgdsim.scenario.checks import build_metric_set
 from psgdsim.scenario.disturbances.changes import NetworkChange, PacketLoss
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.disturbances.faults import Fault, with_faults
+from psgdsim.scenario.fitting.momentum import momentum_lines
+from psgdsim.scenario.fitting.parts import fitted
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.sweep import count_settings
@@ -298,6 +300,7 @@ class Experiment:
         task, fault_lines = self.task, [line for fault in self.faults for line in fault.lines()]
         model_lines = [*task.model.lines(), *custom_training_lines(self.scenario, task.model)]
         parts = [*self._data_lines(), *model_lines, *task.measures.lines(), *privacy_lines(task, self.world_size)]
+        parts += momentum_lines(self.scenario, fitted(self.scenario))
         if note := self.strategy.describe(task, self.world_size):
             parts += note.splitlines()
         return [*parts, *fault_lines, *self._host_lines(), *self._trace_lines()]
@@ -483,7 +486,8 @@ def build(
     inherited = inherited_metadata(scenario)
     dataset = load_data(scenario, trained or inherited, access)
     rows = dataset.epoch_samples
-    strategy: Strategy = scenario.strategy.build(scenario.seed)
+    parts = fitted(scenario)
+    strategy: Strategy = parts.strategy.build(scenario.seed)
     dataset = with_stated_answer_length(strategy.updates.privacy, dataset)
     partition = build_partition(scenario, dataset)
     if scenario.global_rows > rows and not strategy.steps.has_epochs:
@@ -503,8 +507,8 @@ def build(
         model=model,
         dataset=dataset,
         partition=partition,
-        optimizer=build_optimizer(scenario, model, dataset),
-        codec=scenario.codec.build(scenario.seed),
+        optimizer=build_optimizer(parts, model, dataset),
+        codec=parts.codec.build(scenario.seed),
         seed=scenario.seed,
         global_rows=scenario.global_rows,
         schedule=Schedule(last_step=0),  # the real one follows from the task
@@ -521,9 +525,9 @@ def build(
         task.blocks(strategy.steps.num_blocks(scenario.world_size))
     task = with_block_weights(scenario, strategy, task)
     task = with_accountant(scenario, strategy.updates.privacy, _with_metrics(scenario, strategy, task))
-    if (fitted := with_schedule_lengths(scenario, task.schedule.last_step)) is not scenario:
-        strategy = fitted.strategy.build(scenario.seed)
-        task = replace(task, optimizer=build_optimizer(fitted, model, dataset))
+    if (with_lengths := with_schedule_lengths(parts, task.schedule.last_step)) is not parts:
+        strategy = with_lengths.strategy.build(scenario.seed)
+        task = replace(task, optimizer=build_optimizer(with_lengths, model, dataset))
     _check_task(scenario, strategy, task)
     check_attackable(scenario, task)
     if dataset.sites:
@@ -538,7 +542,8 @@ def build(
 
 def retime_experiment(experiment: Experiment, scenario: Scenario, clock: Clock | None = None) -> Experiment:
     """Return an experiment with the same task, for a scenario that differs only in network and compute times."""
-    strategy = with_schedule_lengths(scenario, experiment.task.schedule.last_step).strategy.build(scenario.seed)
+    parts = with_schedule_lengths(fitted(scenario), experiment.task.schedule.last_step)
+    strategy = parts.strategy.build(scenario.seed)
     return _assemble_experiment(scenario, experiment.task, strategy, clock, is_timed=True)
 
 

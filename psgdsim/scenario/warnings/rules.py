@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import math
 import unicodedata
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from psgdsim.base.arrays import trees
-from psgdsim.base.errors import CodecError, ScenarioError, join_with_and
+from psgdsim.base.errors import CodecError, ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.base.output.diagnostics import Diagnostic, no_effect, with_code
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.units import TIME, horizon
-from psgdsim.base.user_code.content_hash import factory_digest
-from psgdsim.base.user_code.functions import code_names
 from psgdsim.codecs.oriented import adapt_to_layout
 from psgdsim.codecs.shapes import size_ratio
 from psgdsim.core.columns import PREFIXED_COLUMNS, RECORDED_PREFIX
@@ -25,20 +23,19 @@ from psgdsim.data.sites.report import site_warnings
 from psgdsim.models import tuning
 from psgdsim.models.base import split_state
 from psgdsim.models.weights import run_folder_of
-from psgdsim.scenario.building.custom_training import unused_optimizer_keys
 from psgdsim.scenario.building.tcp_preset import network_notes
-from psgdsim.scenario.codec_facts import declared_facts, kinds_for_matrices
+from psgdsim.scenario.codec_facts import kinds_for_matrices
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.fitting.nesting import nested_specs
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings import own_code, recovery
-from psgdsim.scenario.warnings.idle_keys import changed_key_warnings, changed_keys, idle_key_warnings
+from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
 from psgdsim.scenario.warnings.learning import no_learning_warning
 from psgdsim.scenario.warnings.long_links import long_link_warning
-from psgdsim.scenario.warnings.lossy_gossip import lossy_gossip_warning
 from psgdsim.scenario.warnings.missing_sites import missing_sites_warning
 from psgdsim.scenario.warnings.ring_latencies import lv08_warning, unchunked_ring_warning
 from psgdsim.scenario.warnings.skipped_faults import skipped_fault_warning
@@ -66,25 +63,6 @@ def _ignored_sweep(experiment: Experiment) -> str | None:
     return f"this is the scenario alone; {cli_or_python('`psgdsim sweep`', 'psgdsim.sweep')} runs it with {num}"
 
 
-def _bypassed_optimizer(experiment: Experiment) -> str | None:
-    """Warn if a user's strategy reads only the learning rate, ignoring the optimizer's kind or other keys."""
-    scenario = experiment.scenario
-    keys = changed_keys(scenario.optimizer) if experiment.task.optimizer.is_plain_sgd else ["kind"]
-    keys = [f"optimizer.{key}" for key in keys if key != "learning_rate"]
-    if scenario.strategy.part.is_built_in or not keys:
-        return None
-    _, functions = factory_digest((experiment.strategy.worker, experiment.strategy.server))
-    names = {name for function in functions for name in code_names(function.__code__)}
-    if "learning_rate" not in names or names & {"apply", "apply_sum", "OwnRounds", "factor", "transform"}:
-        return None
-    verb = "has" if len(keys) == 1 else "have"
-    return Diagnostic(
-        "no-effect",
-        f"{join_with_and(keys)} {verb} no effect: strategy {scenario.strategy.kind!r} never calls task.apply",
-        "optimizer",
-    )
-
-
 def _similar_host_names(experiment: Experiment) -> str | None:
     """Warn about nearly identical names in a network file, which may be typos."""
     if not experiment.topology.has_written_names:
@@ -98,38 +76,6 @@ def _similar_host_names(experiment: Experiment) -> str | None:
     return None
 
 
-def _momentum_twice(experiment: Experiment) -> str | None:
-    """Warn if both the codec and the optimizer or strategy apply momentum."""
-    scenario = experiment.scenario
-    first = next(_momentum_paths(scenario.codec, "codec"), None)
-    others = [*_momentum_paths(scenario.optimizer, "optimizer"), *_momentum_paths(scenario.strategy, "strategy")]
-    if first is None or not others:
-        return None
-    return (
-        f"momentum acts twice, by {first} and by {others[0]}: steps are many times as long as with one of them; set "
-        "either to 0"
-    )
-
-
-def _momentum_paths(spec: PartSpec, path: str) -> Iterator[str]:
-    """Yield the paths in a spec and its nested specs that set a momentum."""
-    for name, value in spec.parameters.items():
-        if (name == "b1" or "momentum" in name) and isinstance(value, int | float) and value:
-            yield f"{path}.{name} ({value:g})"
-    for name, inner in _nested_specs(spec):
-        yield from _momentum_paths(inner, f"{path}.{name}")
-
-
-def _nested_specs(spec: PartSpec) -> Iterator[tuple[str, PartSpec]]:
-    """Yield the specs nested in a spec, each with its relative path."""
-    for name, value in spec.parameters.items():
-        if isinstance(value, PartSpec):
-            yield name, value
-        elif isinstance(value, list | tuple | Mapping):
-            items = value.items() if isinstance(value, Mapping) else enumerate(value)
-            yield from ((f"{name}.{key}", item) for key, item in items if isinstance(item, PartSpec))
-
-
 def unscaled_compute_warning(experiment: Experiment) -> str | None:
     """Warn that a worker's share of the global batch takes the full compute time, unless `compute.rows` is set."""
     scenario, compute = experiment.scenario, experiment.compute
@@ -141,32 +87,6 @@ def unscaled_compute_warning(experiment: Experiment) -> str | None:
         "workers has in a step, and with more workers for fewer rows; to have it scaled, say how many rows it was "
         f"measured for, such as compute.rows={scenario.global_batch_size}"
     )
-
-
-def _feedback_twice(experiment: Experiment) -> str | None:
-    """Warn if error feedback is applied twice, which makes the error grow from step to step."""
-    scenario, strategy = experiment.scenario, experiment.strategy
-    label = f"strategy.kind ({scenario.strategy.kind})"
-    pairs = [*_nested_feedback_pairs(scenario.codec, "codec", label if strategy.updates.has_feedback else None)]
-    for name, inner in _nested_specs(scenario.strategy):
-        pairs += _nested_feedback_pairs(
-            inner, f"strategy.{name}", label if strategy.updates.has_downlink_feedback else None
-        )
-    if not pairs:
-        return None
-    return f"error feedback acts twice, by {pairs[0][0]} and by {pairs[0][1]}, so the error grows: leave one out"
-
-
-def _nested_feedback_pairs(spec: PartSpec, path: str, outer: str | None) -> Iterator[tuple[str, str]]:
-    """Yield pairs of paths that both apply error feedback, the outer one first."""
-    place = f"{path}.kind ({spec.kind})"
-    facts = declared_facts(spec)
-    if facts.has_feedback and outer is not None:
-        yield outer, place
-    if facts.has_feedback or facts.sends_differences:
-        outer = place
-    for name, inner in _nested_specs(spec):
-        yield from _nested_feedback_pairs(inner, f"{path}.{name}", outer)
 
 
 def kind_needing_matrices(scenario: Scenario) -> str | None:
@@ -196,7 +116,7 @@ def _negligible_compression(experiment: Experiment) -> str | None:
     """Warn if a codec such as PowerSGD finds few matrices that are larger than their factors."""
     scenario = experiment.scenario
     inner = [
-        (f"strategy.{name}", spec) for name, spec in _nested_specs(scenario.strategy) if spec.part.family == "codec"
+        (f"strategy.{name}", spec) for name, spec in nested_specs(scenario.strategy) if spec.part.family == "codec"
     ]
     for path, spec in [] if _vectors_for_matrices(experiment) else [("codec", scenario.codec), *inner]:
         kind = min(kinds_for_matrices(spec), default=None)
@@ -276,14 +196,6 @@ def _single_group(experiment: Experiment) -> str | None:
     )
 
 
-def _divided_island(experiment: Experiment) -> str | None:
-    """Warn that the models within an island diverge if only part of the island is byzantine."""
-    for i, fault in enumerate(experiment.faults):
-        if isinstance(fault, ByzantineFault) and (problem := fault.divided_island(experiment.scenario)):
-            return f"faults.{i}.{problem}, so their models will differ"
-    return None
-
-
 def _without_personal_models(experiment: Experiment) -> str | None:
     """Warn that a run as `weights` brings only the server's model."""
     folder = run_folder_of(experiment.task.model.setup.tuning.weights)
@@ -292,23 +204,9 @@ def _without_personal_models(experiment: Experiment) -> str | None:
     return f"model.weights: the personal models of {folder} are not loaded; its local_parameters start untrained"
 
 
-def _rounded_period(experiment: Experiment) -> str | None:
-    """Warn that `decoupled_diloco` waits a whole number of steps between two fragments."""
-    if experiment.scenario.strategy.kind != "decoupled_diloco":
-        return None
-    period = experiment.scenario.strategy.parameters["period"]
-    num = min(experiment.strategy.updates.fragments, len(experiment.task.backward.leaf_nbytes))
-    if period % num == 0:
-        return None
-    return f"strategy.period: {period} is rounded down to {period - period % num}, a multiple of the {num} fragments"
-
-
 CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
     _similar_host_names: "similar-names",
-    _bypassed_optimizer: "no-effect",
     _ignored_sweep: "sweep-not-run",
-    _momentum_twice: "momentum-twice",
-    _feedback_twice: "feedback-twice",
     unscaled_compute_warning: "unscaled-compute",
     _vectors_for_matrices: "weak-compression",
     _negligible_compression: "weak-compression",
@@ -318,10 +216,7 @@ CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
     slow_broadcast_warning: "slow-broadcast",
     _exceeds_device_memory: "low-memory",
     _single_group: "single-group",
-    _divided_island: "divided-island",
     _without_personal_models: "personal-models",
-    _rounded_period: "rounded-period",
-    lossy_gossip_warning: "not-learning",
     **own_code.CHECKS_BEFORE,
 }
 """Checks before a run, with their codes. Each returns a warning that names the key and the fix, or None."""
@@ -334,10 +229,6 @@ def warnings_before(experiment: Experiment) -> Iterator[Diagnostic]:
     yield from (line.prefixed("model: ") for line in with_code("suspect-model", experiment.task.model.setup.warnings))
     yield from experiment.assumptions
     yield from idle_key_warnings(experiment.scenario)
-    if experiment.task.model.server_rule is not None:
-        reasons = dict.fromkeys(experiment.strategy.updates.keys_of_mean, "with aggregate=, which replaces the mean")
-        yield from changed_key_warnings(experiment.scenario.strategy, reasons)
-    yield from with_code("no-effect", unused_optimizer_keys(experiment.scenario, experiment.task.model))
     for check, code in CHECKS_BEFORE.items():
         yield from with_code(code, [check(experiment)])
 
