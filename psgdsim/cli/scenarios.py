@@ -150,7 +150,6 @@ def _check_sweep(file: Path, overrides: Sequence[str]) -> str:
     """Print the sweep's notes and invalid settings, and return the suffix for the `ok` line."""
     from psgdsim.runs.sweeps.outcome import refusal_lines
     from psgdsim.runs.sweeps.plan import validate
-    from psgdsim.runs.sweeps.replacements import replacement_notes
     from psgdsim.scenario.reading.objects import SourceWithObjects
     from psgdsim.scenario.sweep import read_assignments
 
@@ -161,7 +160,7 @@ def _check_sweep(file: Path, overrides: Sequence[str]) -> str:
         output.print_message(str(error))
         return "; but its sweep cannot run"
     reasons = refusal_lines((run.settings for run in valid), refused, "invalid:", "`psgdsim sweep` lists all")
-    for line in (*replacement_notes(source, valid), *reasons):
+    for line in reasons:
         output.print_message(line)
     checked = f"the first {MAX_CHECKED} of its {num:,}" if num > MAX_CHECKED else f"its {num}"
     if refused:

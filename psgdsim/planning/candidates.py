@@ -1,8 +1,11 @@
-"""Adapt the methods of a plan to the scenario: each method inherits the strategy keys that it accepts."""
+"""Adapt the methods of a plan to the scenario.
+
+Like any override, a method keeps the keys of the job (see `kept_keys`). A plan adds the way in which sums are sent.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -16,8 +19,11 @@ from psgdsim.planning.sites import island_size
 from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.fitting.parts import check_fit
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.reading.kept_keys import ESSENTIAL_KEYS, PEER_LOSS_KEYS, has_same_meaning
+from psgdsim.scenario.reading.leftovers import ALGORITHM_KEYS, RING_KEYS, keys_that_fit
 from psgdsim.scenario.sweep import Setting
 from psgdsim.scenario.yaml.writer import as_yaml
 from psgdsim.strategies.catalogue.entry import PlanCandidate
@@ -27,17 +33,14 @@ DDP_BUCKET_NBYTES: Final = 25 * 2**20
 """The size of the buckets of PyTorch's DDP [byte]; larger models get such buckets, and NCCL's chunks."""
 
 _OVERLAP_SETTINGS: Final = ({"bucket_size": "25 MiB", "chunk": "1 MiB"}, {"bucket_size": "25 MiB"})
-_ALGORITHM_KEY_GROUPS: Final = (("algorithm", "group_size", "segments"), ("chunk", "channels"))
-"""Keys inherited together between strategies with an `algorithm`; elsewhere the names have other meanings."""
+_SENDING_KEYS: Final = (ALGORITHM_KEYS, RING_KEYS, ("bucket_size",), ("replicas",), ("round_time",), ("extra_bytes",))
+"""The groups of keys that say how sums are sent."""
 
-_REQUIRED_KEYS: Final = ("shard", "privacy", "local_parameters")
+_COHORT_KEYS: Final = ("client_fraction", "local_epochs")
+"""Federated strategies have different defaults for these keys, so all methods get the scenario's values."""
+
+_REQUIRED_KEYS: Final = ("shard", *ESSENTIAL_KEYS)
 """A method that cannot inherit one of these keys would answer another question, and is left out."""
-
-_PRIORITY_KEYS: Final = (*_REQUIRED_KEYS, "on_peer_loss", "min_workers", "quorum", "timeout", "selection")
-_OPTIONAL_KEYS: Final = (
-    *("accumulation", "bucket_size", "replicas", "round_time", "extra_bytes", "aggregation", "client_fraction"),
-    *("local_epochs", "local_steps", "full_batch", "stragglers", "drop_stragglers", "drop_last"),
-)
 
 
 class PlanVariants:
@@ -85,9 +88,11 @@ class PlanVariants:
 
     def _try_read(self, setting: Setting) -> Scenario | None:
         try:
-            return scenario.read(self._source, as_assignments(merge_settings(self._common, setting)))
+            resolved = scenario.read(self._source, as_assignments(merge_settings(self._common, setting)))
+            check_fit(resolved)
         except PsgdsimError:
             return None
+        return resolved
 
     def _island_sizes(self, axis: PlanAxis) -> tuple[int, ...]:
         """Return the ranks of a site's island at each value; empty without sites, or if DiLoCo has such islands."""
@@ -128,10 +133,8 @@ class PlanVariants:
         """Return the keys of the scenario's strategy that other strategies may inherit."""
         spec = self._base.strategy
         keys = {*non_default_settings(self._base)["strategy"]} - spec.chosen
-        keys |= {"client_fraction", "local_epochs"} if is_federated(self._base) else set()  # their defaults differ
+        keys |= {*_COHORT_KEYS} if is_federated(self._base) else set()
         keys |= {"on_peer_loss"} if self._experiment.strategy.recovery.tolerates_loss else set()
-        keys -= set() if "algorithm" in spec.parameters else {key for group in _ALGORITHM_KEY_GROUPS for key in group}
-        keys -= {"accumulation"} if self._experiment.strategy.steps.accumulation == 1 else set()  # `halos` has another
         return {key: value for key, value in spec.document().items() if key in keys}
 
     def _overlap_keys(self, baseline: PlanCandidate) -> dict[str, Any]:
@@ -152,19 +155,22 @@ class PlanVariants:
 
     def _build_variant(self, entry: PlanCandidate) -> MethodVariant:
         """Build a variant from an entry, adding each group of inherited keys that keeps the scenario valid."""
-        known = _strategy_keys(entry)
+        kinds = self._base.strategy.kind, entry.strategy["kind"]
+        known = {key for key in _strategy_keys(entry) if has_same_meaning(FAMILIES["strategies"], key, *kinds)}
+        inherited = {key: value for key, value in self._inherited.items() if key in known}
 
-        def extended(entry: PlanCandidate, *keys: str) -> PlanCandidate:
-            inherited = {key: value for key, value in self._inherited.items() if key in keys and key in known}
-            return entry._replace(
-                strategy={**inherited, **entry.strategy, **(inherited if "algorithm" in keys else {})}
-            )
+        def extended(entry: PlanCandidate, keys: Collection[str]) -> PlanCandidate:
+            added = {key: value for key, value in inherited.items() if key in keys}
+            own = {key: value for key, value in entry.strategy.items() if not (key in ALGORITHM_KEYS and key in added)}
+            return entry._replace(strategy=added | own)
 
-        tries = list(_peer_loss_fallbacks(extended(entry, *_PRIORITY_KEYS)))
-        entry = next((option for option in tries if self._try_read(_scenario_overrides(option))), tries[0])
-        for keys in (*(_ALGORITHM_KEY_GROUPS if "algorithm" in known else ()), *((key,) for key in _OPTIONAL_KEYS)):
-            if (more := extended(entry, *keys)) != entry and self._try_read(_scenario_overrides(more)):
-                entry = more
+        def is_valid(entry: PlanCandidate) -> bool:
+            return self._try_read(_scenario_overrides(entry)) is not None
+
+        tries = list(_peer_loss_fallbacks(extended(entry, ("shard", *PEER_LOSS_KEYS))))
+        first = next(filter(is_valid, tries), tries[0])
+        groups = [[key for key in keys if key in inherited] for keys in (_COHORT_KEYS, *_SENDING_KEYS)]
+        entry = extended(first, keys_that_fit(groups, lambda keys: is_valid(extended(first, keys))))
         return MethodVariant(
             entry.method,
             entry.detail,

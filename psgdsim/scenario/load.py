@@ -24,6 +24,7 @@ from psgdsim.scenario.examples import bundled_file, examples, use_bundled_files
 from psgdsim.scenario.parts.families import import_installed_plugins, import_plugin, plugin_module
 from psgdsim.scenario.parts.reloading import drop_edited, import_dropped, prefer_plugins
 from psgdsim.scenario.reading.diagnostics import ScenarioProblem, convert_errors, scenario_error
+from psgdsim.scenario.reading.leftovers import drop_idled_keys, without_misfits
 from psgdsim.scenario.reading.objects import SourceWithObjects, anonymous_objects, object_modules, registering_objects
 from psgdsim.scenario.reading.overrides import apply_overrides, top_level_key
 from psgdsim.scenario.reading.script_text import read_script_as_written
@@ -152,7 +153,10 @@ def _reload_scenario(source: Scenario, overrides: Sequence[str], wrapped: Source
     if not (overrides or wrapped.changes_scenario) and is_code_current(source):
         return source
     objects = {**anonymous_objects(source), **wrapped.objects}
-    return _load_document(parse(dump(source), "<string>"), overrides, wrapped=replace(wrapped, objects=objects))
+    document = parse(dump(source), "<string>")
+    if overrides and source.script is None:  # they may call for another choice
+        document.data["strategy"] |= dict.fromkeys(source.strategy.chosen, "auto")
+    return _load_document(document, overrides, wrapped=replace(wrapped, objects=objects))
 
 
 def _raw_yaml(data: Mapping[str, Any], scenario: Scenario) -> str:
@@ -249,12 +253,37 @@ def _load_document(
     if not document.source:
         document.data.setdefault("name", UNNAMED)
     with registering_objects(document.data, wrapped.objects):  # an override may have named another object
-        refused = resolve_names(document)
-        read_script_as_written(document, folder)
-        use_bundled_files(document.data)
-        scenario = _validate_document(document, refused)
+        scenario = _resolve_without_leftovers(document, folder)
     wrapped.interpretations.update(dict.fromkeys(document.notes.values()))
     return scenario
+
+
+def _resolve_without_leftovers(document: YamlDocument, folder: Path | None) -> Scenario:
+    """Return the scenario in a document, which loses the keys that its overrides have made invalid or idle."""
+
+    def is_valid(changed: YamlDocument) -> bool:
+        try:
+            _resolve(changed, folder)
+        except ScenarioError:
+            return False
+        return True
+
+    unresolved = copy.deepcopy(document) if document.kept else document
+    try:
+        scenario = _resolve(document, folder)
+    except ScenarioError:
+        if (smaller := without_misfits(unresolved, is_valid)) is None:
+            raise
+        vars(document).update(vars(smaller))  # the caller writes the document out
+        scenario = _resolve(document, folder)
+    return _validate_document(document, []) if drop_idled_keys(document, scenario) else scenario
+
+
+def _resolve(document: YamlDocument, folder: Path | None) -> Scenario:
+    refused = resolve_names(document)
+    read_script_as_written(document, folder)
+    use_bundled_files(document.data)
+    return _validate_document(document, refused)
 
 
 def _validate_document(document: YamlDocument, refused: list[ScenarioProblem]) -> Scenario:

@@ -119,20 +119,22 @@ def combinations(sweep: Sweep, extra_axes: Mapping[str, Sequence[str]]) -> Itera
             from that list.
     """
     lists, axes = _lists_and_axes(sweep, extra_axes)
+    _refuse_overruled(sweep, itertools.chain(*lists), axes)
     for combination in itertools.product(*lists):
         merged = {key: value for setting in combination for key, value in setting.items()}
         for values in itertools.product(*axes.values()):
             yield {**merged, **dict(zip(axes, values, strict=True))}
 
 
-def overruled_settings(sweep: Sweep, extra_axes: Mapping[str, Sequence[str]]) -> Iterator[str]:
-    """Yield a warning for each value of a named setting that an axis with several values replaces."""
-    lists, axes = _lists_and_axes(sweep, extra_axes)
-    for setting in itertools.chain(*lists):
-        name = next(filter(None, map(setting.get, label_keys(sweep))), "a setting")
-        for key in setting:
-            if len(axes.get(key, ())) > 1:
-                yield f"{name} sets {key} to {setting[key]}, but runs with the grid's values instead"
+def _refuse_overruled(sweep: Sweep, settings: Iterable[Setting], axes: Mapping[str, Sequence[str]]) -> None:
+    """Raise `ScenarioError` if an axis with several values would replace a value of a named setting."""
+    for setting in settings:
+        if key := next((key for key in setting if len(axes.get(key, ())) > 1), None):
+            name = next(filter(None, map(setting.get, label_keys(sweep))), "a setting")
+            raise ScenarioError(
+                f"sweep: expected {key} either in the grid or in settings; got {len(axes[key])} values, which would "
+                f"replace the {setting[key]} of {name}; remove it from one of the two"
+            )
 
 
 def _lists_and_axes(

@@ -275,7 +275,7 @@ def _cluster_overrides(hosts: HostsFile) -> list[str]:
 
 def _server_overrides(resolved: Scenario) -> list[str]:
     plain = ["strategy={kind: parameter_server}", "codec={kind: identity}", "data.partition={kind: iid}"]
-    return ["world_size=1", f"batch_size={_worker_batch_size(resolved)}", *plain]
+    return ["world_size=1", f"batch_size={_worker_batch_size(resolved)}", "strategy=null", *plain]
 
 
 def _shrink_to_hosts(resolved: Scenario, hosts: HostsFile) -> Scenario:

@@ -225,7 +225,7 @@ def _probe_scenario(resolved: Scenario, num_workers: int) -> Scenario:
     rows = max(1, resolved.global_rows // resolved.world_size)
     changes = [f"world_size={max(2, num_workers)}", f"batch_size={rows}", "max_steps=2"]
     return scenario.read(
-        resolved, [*changes, "strategy={kind: all_reduce}", "codec={kind: identity}", "hosts.kinds=[]"]
+        resolved, [*changes, "strategy=null", "strategy={kind: all_reduce}", "codec={kind: identity}", "hosts.kinds=[]"]
     )
 
 

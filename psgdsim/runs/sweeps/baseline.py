@@ -20,7 +20,7 @@ from psgdsim.scenario.sweep import Setting, is_label
 
 _SINGLE_WORKER: Final = {
     "world_size": "1",
-    "strategy": "{kind: all_reduce}",
+    "strategy": "{kind: all_reduce, on_peer_loss: fail}",
     "codec": "{kind: identity}",
     "topology": "{kind: star, bandwidth: 1 Gbit/s, latency: 0 s}",
     "hosts": "{}",
@@ -113,7 +113,7 @@ def _strategy_override(scenario: Scenario) -> dict[str, str]:
     """Select local SGD if the user's training code runs the rounds; all-reduce may refuse that code."""
     has_code = scenario.model.build().facts.of_optimizer is not None
     has_rounds = scenario.strategy.build().steps.between_steps is None
-    return {"strategy": "{kind: local_sgd, period: 1}"} if has_code and has_rounds else {}
+    return {"strategy": "{kind: local_sgd, period: 1, on_peer_loss: fail}"} if has_code and has_rounds else {}
 
 
 def _warn_of_failure(folders: Iterable[Path]) -> None:

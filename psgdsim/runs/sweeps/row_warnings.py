@@ -7,27 +7,23 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.errors import format_list, join_with_and
+from psgdsim.base.errors import format_list
 from psgdsim.base.grouping import group_pairs
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
-from psgdsim.base.parts.aliases import PartPreset
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.sweeps.outcome import format_setting
 from psgdsim.runs.sweeps.plan import SweepJob
-from psgdsim.scenario.reading.presets import matching_presets
 from psgdsim.scenario.schema import TIME_KEYS
 from psgdsim.scenario.sweep import distinguishing_keys
 from psgdsim.scenario.warnings.changed_batch import free_samples_warning
-from psgdsim.strategies.base import strategies
 
 MAX_WARNINGS: Final = 3
-"""The most warnings of each kind."""
+"""The most warnings about rows that are one experiment."""
 
 
 def row_warnings(jobs: Sequence[SweepJob], folder: Path) -> list[Diagnostic]:
     """Return the warnings about a sweep's ended jobs."""
-    kinds = _duplicate_rows(jobs, folder), _misnamed_rows(jobs)
-    same = [Diagnostic("same-experiment", line) for lines in kinds for line in [*dict.fromkeys(lines)][:MAX_WARNINGS]]
+    same = with_code("same-experiment", [*dict.fromkeys(_duplicate_rows(jobs, folder))][:MAX_WARNINGS])
     free_samples = free_samples_warning((folder / job.name, read_summary(folder / job.name)) for job in jobs)
     return [*same, *with_code("unfair-comparison", [free_samples])]
 
@@ -50,19 +46,3 @@ def _experiment_key(job: SweepJob, folder: Path) -> str:
     seconds = summary["time_s"] if summary["mode"] == "sim" else None
     results = summary["params_sha256"], summary["final"], summary["steps"], summary["bytes"]["total"], seconds
     return json.dumps([job.resolved.seed, timing, results])
-
-
-def _misnamed_rows(jobs: Sequence[SweepJob]) -> Iterator[str]:
-    """Yield a warning for a row that is named after a kind, but that keys of the scenario make another method."""
-    for job in jobs:
-        if (kind := job.settings.get("strategy.kind")) is None:
-            continue
-        named = strategies.resolve_kind(kind)
-        meant = {key.split(".")[1] for key in job.settings if key.startswith("strategy.")}
-        meant |= named.keys if isinstance(named, PartPreset) else set()
-        for preset in matching_presets(strategies, job.resolved.strategy.document()):
-            if keys := sorted(preset.keys - meant):
-                yield (
-                    f"the row strategy.kind={kind} runs {preset.title}, because the scenario sets "
-                    f"{join_with_and(keys)}; for the plain method, remove that, or sweep the whole strategy"
-                )

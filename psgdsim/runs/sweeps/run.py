@@ -39,14 +39,11 @@ from psgdsim.runs.sweeps.machine_shares import assign_shares
 from psgdsim.runs.sweeps.plan import (
     ScenarioSource,
     SweepJob,
-    SweepVariant,
     job_from_settings,
     mode_in_key,
     name_jobs,
     plan,
-    section_and_axes,
 )
-from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.runs.sweeps.result import StoredSweep
 from psgdsim.runs.sweeps.reuse import changed_inputs, warn_of_other_machines
 from psgdsim.runs.sweeps.row_warnings import row_warnings
@@ -68,7 +65,6 @@ from psgdsim.scenario.fields import file_stem
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import DataOrSamples, SourceWithObjects
 from psgdsim.scenario.reading.overrides import Overrides
-from psgdsim.scenario.sweep import overruled_settings
 
 
 @pins_digests
@@ -145,17 +141,12 @@ def sweep(
         axes = parse_axes(settings, overrides, grid)
         planned, refused = plan(full_source, axes, seeds, mode, machines)
         refuse_ignored_axes(planned, mode)
-        for warning in with_code("same-experiment", overruled_settings(*section_and_axes(full_source, axes))):
-            logger.warning(warning)
         folder = Path("runs") / f"{file_stem(planned[0].resolved.name)}-sweep" if out is None else Path(out)
         for setting, reason in refused:
             log_progress(f"left out: {outcome.format_setting(setting)}: {reason}")
         full_source.log_interpretations()
         for note in (*full_source.notes, *with_code("fixed-seed", fixed_seed_notes([job.resolved for job in planned]))):
             logger.info(note)
-        replaced = replacement_notes(
-            full_source, (SweepVariant(job.settings, job.resolved, job.written) for job in planned)
-        )
         chosen = choose_executor(requested, full_source.objects, [job.resolved for job in planned], mode, jobs)
         with sweep_session(folder, mode, chosen, jobs, machines, policy=ReusePolicy(reuse, recompute_old)) as run:
             key_mode = mode_in_key(mode, machines)
@@ -167,7 +158,7 @@ def sweep(
             write_left_out(folder, [*left_out, *outcome.refused_names(result.settings.values(), refused)])
             if baseline or (baseline is None and mode == "sim" and baselines.is_missing(ended)):
                 baselines.run_baselines(partial(job_from_settings, full_source, mode=key_mode), ended, result, run)
-        for line in (*outcome.warning_lines(result), *replaced, *row_warnings(ended, folder)):
+        for line in (*outcome.warning_lines(result), *row_warnings(ended, folder)):
             logger.warning(line)
         for line in (*outcome.skipped_lines(result), *outcome.failure_lines(result)):
             callbacks.say(line)

@@ -17,7 +17,6 @@ from psgdsim.runs.results.read import load_existing_runs
 from psgdsim.runs.sweeps import outdated
 from psgdsim.runs.sweeps.damaged import set_damaged_aside
 from psgdsim.runs.sweeps.executors import SweepExecutor
-from psgdsim.runs.sweeps.fixed_rates import FixedGroupRates
 from psgdsim.runs.sweeps.plan import SweepJob
 from psgdsim.runs.sweeps.probes import SweepProbes
 from psgdsim.runs.sweeps.reuse import match_finished_runs
@@ -70,12 +69,10 @@ class SweepSession:
         self._stale: dict[Path, str] = {}
         self._replaced: set[Path] = set()
         self._unreported_moves = Counter[Path]()
-        self._group_rates = FixedGroupRates()
         self._probes = SweepProbes(folder, workers)
 
     def find_reusable(self, folder: Path, mode: str, planned: Sequence[SweepJob], *, is_quiet: bool) -> ReusableRuns:
         """Find the runs to reuse in the sweep's folder or a subfolder."""
-        self._group_rates.note(planned)
         if folder not in self._checked:  # a plan calls this many times
             self._checked.add(folder)
             set_damaged_aside(folder)
@@ -143,10 +140,9 @@ class SweepSession:
             if not need:
                 logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
                 return True
-            if difference.is_in_results:
-                raise ScenarioError(f"{need} needs other processes, but {problem}; {SET_VARIABLE_ADVICE}")
-            require_unchanged_modules(difference.job.resolved, need)  # the variable may act after the probe
-            warn("changed-input", f"the runs are computed in other processes, but {problem}; {SET_VARIABLE_ADVICE}")
+            if not difference.is_in_results:  # the variable may act after the probe; this check names it
+                require_unchanged_modules(difference.job.resolved, need)
+            raise ScenarioError(f"{need} needs other processes, but {problem}; {SET_VARIABLE_ADVICE}")
         return False
 
     def reuse_lines(self, total: int | None = None) -> Iterator[str]:

@@ -6,21 +6,20 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, format_value, normalize_name
-from psgdsim.base.parts.aliases import PartPreset, RejectedAlias, UnitAlias, aliased_key
-from psgdsim.base.parts.registry import PartRegistry
+from psgdsim.base.parts.aliases import UnitAlias, aliased_key
+from psgdsim.core.optimizers import optimizers
 from psgdsim.scenario.reading.advice import unknown_key_advice
 from psgdsim.scenario.reading.diagnostics import override_label
+from psgdsim.scenario.reading.kept_keys import KindChange
 from psgdsim.scenario.reading.keys import (
     KIND,
-    MappingSchema,
     family_at,
     find_part,
     key_names_at,
-    keys_of_part,
+    key_schema_at,
     schema_at_path,
     value_at,
 )
-from psgdsim.scenario.reading.presets import matching_presets
 from psgdsim.scenario.reading.spelling import KIND_ALIASES, respell, standard_key
 from psgdsim.scenario.yaml.document import KeyPath, YamlDocument, parse_key_path, path_text
 from psgdsim.scenario.yaml.reader import parse
@@ -28,6 +27,7 @@ from psgdsim.scenario.yaml.writer import as_yaml, to_builtin_types
 
 _EXCLUSIVE_KEYS: Final = {"batch_size": "global_batch_size", "global_batch_size": "batch_size"}
 _VALUE_KEY: Final = "value"
+_RATE: Final = "learning_rate"
 
 Overrides = str | Iterable[str] | Mapping[str, Any]
 """Changes to a scenario: `"topology.latency=5 ms"`, several such strings, or `{"topology.latency": "5 ms"}`."""
@@ -70,8 +70,8 @@ def apply_overrides(document: YamlDocument, assignments: Iterable[str], *, respe
     """Change a document in place.
 
     The value is YAML (`8`, `10 ms`, `[64, 64]`, `{kind: top_k, ratio: 0.1}`). Mappings on the way that are
-    absent are made. Setting the `kind` of a spec drops the parameters that only the old part has, unless they
-    were set by an override too; setting one of `batch_size` and `global_batch_size` drops the other.
+    absent are made. A part of another kind keeps the keys that still apply (see `kept_keys`). Setting one of
+    `batch_size` and `global_batch_size` drops the other, and a learning rate scales those of its `groups`.
 
     Args:
         document: a parsed scenario.
@@ -141,6 +141,8 @@ def _set_at_path(document: YamlDocument, path: KeyPath, value: Any, label: str) 
     """Set the value at a path, and forget earlier overrides at or below that path."""
     parent = _ensure_parent(document, path, label)
     last = path[-1]
+    document.kept = [known for known in document.kept if path[: len(known)] != known and known[: len(path)] != path]
+    value = _with_kept_keys(document, path, value, label)
     if isinstance(parent, list):
         if not isinstance(last, int) or last >= len(parent):
             raise ScenarioError(f"{label}: expected an index below {len(parent)}; got {last!r}")
@@ -148,6 +150,7 @@ def _set_at_path(document: YamlDocument, path: KeyPath, value: Any, label: str) 
     else:
         if last == KIND:
             _change_kind(document, path[:-1], value, label)
+        _scale_group_rates(document, parse_key_path(standard_key(path_text(path))), value)
         parent[str(last)] = value
         if len(path) == 1 and last in _EXCLUSIVE_KEYS and (_EXCLUSIVE_KEYS[str(last)],) not in document.overrides:
             parent.pop(_EXCLUSIVE_KEYS[str(last)], None)
@@ -183,59 +186,67 @@ def _ensure_parent(document: YamlDocument, path: KeyPath, label: str) -> Any:
 
 
 def _change_kind(document: YamlDocument, path: KeyPath, kind: object, label: str) -> None:
-    """Drop the parameters of a spec that the new kind does not use, and note the dropped non-default values.
+    """Drop the parameters of a spec that do not apply to the new kind, and note the dropped non-default values.
 
     A parameter that an override has set stays, and is then validated.
     """
-    family, spec = family_at(path, document.data), value_at(path, document.data)
-    part = None if family is None else find_part(family, kind)
-    if family is None or part is None:
+    if (change := _kind_change(document, path, kind)) is None:
         return
-    before, after = schema_at_path(path, document.data), keys_of_part(family, part)
-    old, new = family.resolve_kind(str(spec.get(KIND))), family.resolve_kind(str(kind))
-    dropped = {key for key in spec if key != KIND and not _new_part_accepts(key, before, after)}
-    for preset in [old, *_expanded_presets(family, spec, before, part.name)]:
-        dropped |= _preset_keys(preset) - _preset_keys(new)
-    dropped |= {
-        key for key in _preset_keys(new) if _is_default(key, spec, before) or _contradicts_preset(key, spec, new)
-    }
+    spec, shared = value_at(path, document.data), change.shared_keys()
     is_set = {known[len(path)] for known in document.overrides if known[: len(path)] == path and known != path}
-    gone = [key for key in spec if key in dropped - is_set]
-    if named := [str(key) for key in gone if not _is_default(key, spec, before)]:
+    gone = [key for key in spec if key not in (KIND, *shared, *is_set)]
+    if named := [str(key) for key in gone if not change.is_default(key)]:
         document.notes[*path, KIND] = f"{label}: {kind} drops the scenario's {', '.join(named)}"
+    _mark_as_kept(document, path, change, [key for key in shared if key not in is_set])
     for key in gone:
         del spec[key]
 
 
-def _expanded_presets(
-    family: PartRegistry, spec: Mapping[str, Any], keys: MappingSchema, kind: str
-) -> list[PartPreset]:
-    """Return the presets of the part `kind` in a run's scenario, which has all keys and no longer the preset's name."""
-    is_expanded = 2 * sum(key in spec and _is_default(key, spec, keys) for key in keys.slots) > len(keys.slots)
-    return matching_presets(family, spec) if is_expanded and spec.get(KIND) == kind else []
+def _with_kept_keys(document: YamlDocument, path: KeyPath, value: Any, label: str) -> Any:
+    """Return the value that replaces a whole part, with the old part's keys that still apply."""
+    new = {KIND: value} if isinstance(value, str) else value
+    if not isinstance(new, dict) or (change := _kind_change(document, path, new.get(KIND))) is None:
+        return value
+    # Each optimizer has a scale of its own, so that even a name alone takes its default learning rate.
+    keeps_all = isinstance(value, str) and family_at(path, document.data) is not optimizers
+    kept = change.shared_keys() if keeps_all else change.job_keys(new)
+    if named := [str(key) for key in kept if not change.is_default(key)]:
+        document.notes[*path, KIND] = f"{label}: {new[KIND]} keeps the scenario's {', '.join(named)}"
+    _mark_as_kept(document, path, change, kept)
+    return new | kept if kept else value
 
 
-def _new_part_accepts(key: str, before: MappingSchema, after: MappingSchema) -> bool:
-    """Whether the new part accepts a key. A standard key of the old part is never read as an alias."""
-    if key in after.slots or key in before.slots:
-        return key in after.slots
-    meaning = after.meaning_of(key)
-    return meaning is not None and not isinstance(meaning, RejectedAlias)
+def _kind_change(document: YamlDocument, path: KeyPath, kind: object) -> KindChange | None:
+    """Return None unless a path holds a spec, and `kind` names a part of its family."""
+    family = family_at(path, document.data)
+    if family is None or find_part(family, kind) is None or not isinstance(value_at(path, document.data), dict):
+        return None
+    return KindChange(document, path, family, str(kind))
 
 
-def _preset_keys(meaning: object) -> set[str]:
-    return meaning.keys if isinstance(meaning, PartPreset) else set()
+def _mark_as_kept(document: YamlDocument, path: KeyPath, change: KindChange, keys: Iterable[str]) -> None:
+    document.kept = [known for known in document.kept if known[:-1] != path]
+    document.kept += [(*path, key) for key in keys if not change.is_required(key)]
 
 
-def _is_default(key: str, spec: Mapping[str, Any], keys: MappingSchema) -> bool:
-    """Whether a key has its default value, as most keys do in a run's `scenario.yaml`."""
-    default = keys.slots[key].field.default if key in keys.slots else None
-    return spec.get(key) == (list(default) if isinstance(default, tuple) else default)
+def _scale_group_rates(document: YamlDocument, path: KeyPath, rate: object) -> None:
+    """If a path is an optimizer's learning rate, let those of its groups follow, so that tuning reaches all arrays."""
+    if path[-1] != _RATE or family_at(path[:-1], document.data) is not optimizers:
+        return
+    groups_path = (*path[:-1], "groups")
+    groups, old = value_at(groups_path, document.data), _current_rate(document, path)
+    are_overridden = any(known[: len(groups_path)] == groups_path for known in document.overrides)
+    if are_overridden or not (isinstance(groups, list) and isinstance(rate, int | float) and old):
+        return
+    for group in groups:
+        if isinstance(own := value_at((_RATE,), group), int | float):
+            group[_RATE] = float(f"{own * rate / old:.12g}")
 
 
-def _contradicts_preset(key: str, spec: Mapping[str, Any], preset: object) -> bool:
-    fixed = preset.fixed.items() if isinstance(preset, PartPreset) else ()
-    return any(
-        parse_key_path(name)[0] == key and value_at(parse_key_path(name), spec) not in (None, value)
-        for name, value in fixed
-    )
+def _current_rate(document: YamlDocument, path: KeyPath) -> float | None:
+    """Return an optimizer's learning rate, which may also be a key at the top, such as `lr`, or the default."""
+    at_top = [(key,) for key in document.data if standard_key(str(key)) == path_text(path)]
+    slot = key_schema_at(path, document.data)
+    written = [value_at(place, document.data) for place in sorted([*at_top, path], key=document.precedence)]
+    rates = [slot and slot.field.default, *written]
+    return next((rate for rate in reversed(rates) if isinstance(rate, int | float)), None)

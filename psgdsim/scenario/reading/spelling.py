@@ -70,6 +70,14 @@ def resolve_names(document: YamlDocument) -> list[ScenarioProblem]:
     return list(last.problems.values())
 
 
+def resolved_spec(data: Any, path: KeyPath, spec: dict[str, Any], family: PartRegistry) -> dict[str, Any]:
+    """Resolve the names in a spec that is meant for a path of a raw scenario, and return the spec."""
+    resolved: dict[str, Any] = _SpellingPass(YamlDocument(data=data), is_last=True).respell_spec(
+        path, spec, family, may_be_null=False
+    )
+    return resolved
+
+
 class _SpellingPass:
     """One walk through a document. Unknown names stay unchanged, for validation to report."""
 
@@ -168,12 +176,13 @@ class _SpellingPass:
 
     def _respell_item(self, path: KeyPath, value: Any, slot: KeySchema, spellings: Mapping[str, str]) -> Any:
         if slot.family is not None:
-            return self._respell_spec(path, value, slot.family, may_be_null=slot.field.default is None)
+            return self.respell_spec(path, value, slot.family, may_be_null=slot.field.default is None)
         if slot.section is not None and isinstance(value, dict):
             self.respell_mapping(path, value, keys_of_section(slot.section))
         return _respell_choice(value, slot, spellings) if isinstance(value, str) else value
 
-    def _respell_spec(self, path: KeyPath, value: Any, family: PartRegistry, *, may_be_null: bool) -> Any:
+    def respell_spec(self, path: KeyPath, value: Any, family: PartRegistry, *, may_be_null: bool) -> Any:
+        """Respell a spec, in any of its forms."""
         spec = value if value is None and may_be_null else self._spec_as_mapping(path, value, family)
         if not isinstance(spec, dict):
             return value
@@ -207,7 +216,7 @@ class _SpellingPass:
         self.respell_mapping(path, spec, keys_of_part(family, part))
         if spec.get(KIND) != kind:  # a translation has chosen another part
             self.problems = {place: problem for place, problem in self.problems.items() if place[: len(path)] != path}
-            self._respell_spec(path, spec, family, may_be_null=False)
+            self.respell_spec(path, spec, family, may_be_null=False)
 
     def _spec_as_mapping(self, path: KeyPath, value: Any, family: PartRegistry) -> Any:
         """Return a spec as a mapping with a kind, if the spec has a known form."""

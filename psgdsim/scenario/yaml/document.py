@@ -33,6 +33,7 @@ class YamlDocument:
         values: where each value begins.
         keys: where each mapping's key begins.
         overrides: the paths that overrides have set, in order, with each override's label in messages.
+        kept: the paths of the keys that a part has kept when an override changed its kind.
         notes: by path, a note that tells the user how the value was interpreted.
         is_respelled: whether `data` has other spellings than `text`.
     """
@@ -43,6 +44,7 @@ class YamlDocument:
     values: dict[KeyPath, SourceMark] = field(default_factory=dict)
     keys: dict[KeyPath, SourceMark] = field(default_factory=dict)
     overrides: dict[KeyPath, str] = field(default_factory=dict)
+    kept: list[KeyPath] = field(default_factory=list)
     notes: dict[KeyPath, str] = field(default_factory=dict)
     is_respelled: bool = False
 

@@ -17,6 +17,9 @@ PER_SITE: Final = "DiLoCo per site"
 POWER_SGD_RANK: Final = 4
 """The rank for the language model in the PowerSGD paper (arXiv 1905.13727)."""
 
+FED_ADAM_RATE: Final = 0.1
+"""The server's learning rate in FedAdam, from which a plan starts to tune."""
+
 _DIRECT: Final = {"kind": "all_reduce", "algorithm": "direct"}
 _FEDAVG: Final = {"kind": "fedavg"}
 _FEDERATED: Final = PlanSettings(is_federated=True)
@@ -245,10 +248,9 @@ METHODS: Final = (
     ),
     MethodEntry(
         "FedAdam",
-        presets={"fedadam": _fedopt_preset("fed_adam", 0.1)},
+        presets={"fedadam": _fedopt_preset("fed_adam", FED_ADAM_RATE)},
         has_title_in_summary=True,
-        # Unlike the preset, a plan takes `adam`, with the settings of Reddi et al., arXiv 2003.00295.
-        strategy=_FEDAVG | {"server_optimizer": {"kind": "adam", "learning_rate": 0.01, "b2": 0.99, "eps": 0.001}},
+        strategy=_FEDAVG | {"server_optimizer": {"kind": "fed_adam", "learning_rate": FED_ADAM_RATE}},
         plan=_FEDERATED,
     ),
     MethodEntry("FedYogi", presets={"fedyogi": _fedopt_preset("fed_yogi", 0.1)}, has_title_in_summary=True),

@@ -123,13 +123,6 @@ def test_methods_that_only_name_strategies_are_still_strategies():
     assert [run.scenario.strategy.kind for run in runs] == ["all_reduce", "local_sgd"]
 
 
-def test_a_grid_that_overrules_a_named_setting_warns():
-    lines = []
-    methods = [{"name": "ring"}, {"name": "alone", "world_size": 1, "batch_size": 2}]
-    psgdsim.sweep(SIZED, methods, {"workers": [2, 4]}, jobs=1, baseline=False, announce=lines.append)
-    assert sum("alone sets world_size to 1, but runs with the grid's values" in line for line in lines) == 1
-
-
 @pytest.mark.parametrize("swept", ["optimizer.lr", "lr"])
 def test_a_swept_key_is_found_in_any_spelling(swept):
     runs = psgdsim.sweep(SIZED, {swept: [0.1, 1]}, jobs=1)

@@ -7,14 +7,13 @@ from types import SimpleNamespace
 
 import pytest
 from builders.finished_run import accept_edits
-from builders.scenarios import sized_scenario, small_scenario, star
+from builders.scenarios import sized_scenario, star
 
 import psgdsim
 from psgdsim.base.output.log import messages_to
 from psgdsim.report.compare.steps import short_round_notes
 from psgdsim.report.html.server import exposure_warning
 from psgdsim.report.metrics import untraced_notes
-from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.reuse import warn_of_other_machines
 from psgdsim.runs.sweeps.session import ReusePolicy, SweepSession
 from psgdsim.runs.sweeps.workers import InlineWorker
@@ -39,23 +38,6 @@ def test_a_last_round_that_is_cut_short_gets_a_note(steps, advice, tmp_path):
 def test_estimated_bytes_get_a_note(trace, num, tmp_path):
     run = psgdsim.run(sized_scenario(topology=LINKS, trace=trace), out=tmp_path / "run", quiet=True)
     assert len(untraced_notes([run])) == num
-
-
-@pytest.mark.parametrize(
-    ("group", "axis", "is_said"),
-    [
-        ({"learning_rate": 0.3}, "optimizer.learning_rate", True),
-        ({"weight_decay": 0.3}, "optimizer.learning_rate", False),
-        ({"learning_rate": 0.3}, "optimizer.weight_decay", False),
-    ],
-)
-def test_a_swept_learning_rate_beside_fixed_groups_gets_a_note(group, axis, is_said, session, tmp_path):
-    optimizer = {"kind": "sgd", "learning_rate": 0.1, "groups": [{"params": ["*"], **group}]}
-    jobs, _ = plan(small_scenario(optimizer=optimizer), {axis: ["0.1", "0.2"]}, None, "sim")
-    lines = []
-    with messages_to(lines.append):
-        session.find_reusable(tmp_path, "sim", jobs, is_quiet=True)
-    assert any("optimizer.groups keeps the learning rate" in line for line in lines) == is_said
 
 
 @pytest.mark.parametrize(("names", "is_said"), [("ab", False), ("abc", False), ("ac", True)])

@@ -5,10 +5,8 @@ from __future__ import annotations
 import pytest
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.runs.sweeps.plan import plan, validate
-from psgdsim.runs.sweeps.replacements import replacement_notes
+from psgdsim.runs.sweeps.plan import plan
 from psgdsim.scenario import from_dict, loads
-from psgdsim.scenario.reading.objects import SourceWithObjects
 from psgdsim.scenario.sweep import combinations, split_values
 from psgdsim.scenario.sweep_section import Sweep
 from psgdsim.scenario.yaml.writer import as_yaml
@@ -203,25 +201,3 @@ def test_a_cell_that_begins_with_digits_is_a_number_only_with_a_known_unit(tmp_p
     (tmp_path / "table.csv").write_text(f"name,data.path\nfirst,{cell}\n")
     [setting] = combinations(Sweep(settings=str(tmp_path / "table.csv")), {})
     assert setting == {"name": "first", "data.path": value}
-
-
-def notes_on(source):
-    given = SourceWithObjects(source, {})
-    return replacement_notes(given, validate(given, {}, 20)[0])
-
-
-def test_a_whole_part_that_loses_keys_of_the_scenario_gets_a_note(tiny):
-    settings = [
-        {"name": "loses", "strategy": {"kind": "fedprox", "local_epochs": 5}},
-        {"name": "keeps", "strategy.kind": "scaffold"},
-        {"name": "repeats", "strategy": {"kind": "fedavg", "client_fraction": 0.1, "local_epochs": 1}},
-        {"name": "lacks", "strategy": "all_reduce", "optimizer": "adam"},
-    ]
-    tiny["strategy"] = {"kind": "fedavg", "client_fraction": 0.5, "local_epochs": 1}
-    [note] = notes_on(tiny | {"sweep": {"settings": settings, "grid": {"world_size": [2, 4]}}})
-    assert note.startswith("note: loses replaces the whole strategy, so the scenario's client_fraction does not apply")
-
-
-@pytest.mark.parametrize("name", ["diloco_family_8nodes", "optimizers_8nodes_sweep", "wan_8nodes"])
-def test_bundled_sweeps_of_whole_parts_get_no_note(name):
-    assert notes_on(name) == []
