@@ -25,6 +25,9 @@ def resume(
         Path | None,
         typer.Option(metavar="FILE", help="Start the ranks of real mode by ssh on the machines in this file."),
     ] = None,
+    changed_code: Annotated[
+        bool, typer.Option("--changed-code", help="Continue although a plugin has changed; the results mix both.")
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
     """Continue a run from its last checkpoint.
@@ -50,6 +53,7 @@ def resume(
             stage=progress.enter,
             check=False,
             reuse=False,
+            changed_code=changed_code,
         )
         result = output.result_even_if_stopped(start)
     output.finish(result, is_json=as_json)

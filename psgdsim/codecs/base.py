@@ -203,6 +203,12 @@ class Codec:
         """Return this codec with fields of `CodecFacts` replaced, as in `codec.declaring(has_feedback=True)`."""
         return replace(self, facts=replace(self.facts, **facts))
 
+    def wrapping(self, inner: Sequence[Codec]) -> Codec:
+        """Return this codec with the flags of its inner codecs that decide which arrays they must get."""
+        flags = ("is_structured", "is_oriented")
+        lost = [flag for flag in flags if not getattr(self, flag) and any(getattr(codec, flag) for codec in inner)]
+        return replace(self, **dict.fromkeys(lost, True)) if lost else self  # type: ignore[arg-type]
+
 
 codecs = PartRegistry("codec", product=Codec, names=CODEC_ALIASES)
 register_codec = codecs.register

@@ -508,7 +508,7 @@ class Model:
         prepared = self.setup.prepared
         notes = self.setup.notes if prepared is None else (*self.setup.notes, *prepared.notes)
         lines: list[str] = [note.prefixed("model: ") for note in with_code("model-guess", notes)]
-        if prepared is not None:
+        if prepared is not None and prepared.num_frozen:
             trained, total = prepared.num_trained, prepared.num_trained + prepared.num_frozen
             lines.append(f"model: {trained:,} of {total:,} parameters are trained ({100 * trained / total:.3g} %)")
         return lines

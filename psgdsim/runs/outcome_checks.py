@@ -74,6 +74,7 @@ def validate_outcome(experiment: Experiment, mode: Mode, outcome: Outcome) -> No
         outcome.error = _replica_mismatch(experiment, mode, outcome) or _early_end_error(experiment, outcome)
         outcome.error = outcome.error or _metric_error(outcome) or _honest_attackers_error(experiment, outcome)
         outcome.error = outcome.error or _ignored_attackers_error(experiment, outcome)
+        outcome.error = outcome.error or _unused_codec_error(experiment, outcome)
         outcome.error = outcome.error or _skipped_workers_error(experiment, outcome)
         _log_unscored_server(experiment)
     elif _is_rank_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
@@ -101,6 +102,29 @@ def _honest_attackers_error(experiment: Experiment, outcome: Outcome) -> Strateg
                 f"which they never called. {ENCODE_HINT}"
             )
     return None
+
+
+def _unused_codec_error(experiment: Experiment, outcome: Outcome) -> StrategyError | None:
+    """Return an error if a user's strategy has made steps, but has bypassed what acts on encoded updates."""
+    if experiment.scenario.strategy.part.is_built_in or not any(report.rows for report in outcome.reports):
+        return None
+    if unused := _unused_coding(experiment, outcome):
+        kind = experiment.scenario.strategy.kind
+        return StrategyError(f"{unused} had no effect: strategy {kind!r} never called task.encode. {ENCODE_HINT}")
+    return None
+
+
+def _unused_coding(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Name the postprocessor, the codec or the guard against non-finite updates, if a run has never applied it."""
+    scenario, reports = experiment.scenario, outcome.reports
+    if experiment.strategy.updates.is_postprocessed and not any(report.has_postprocessed for report in reports):
+        return "the postprocessor"
+    tasks = (experiment.task, experiment.clock_task)  # a retimed run only plays the second
+    if any(task.has_coded for task in tasks) or any(report.seconds["encode"] for report in reports):
+        return None
+    if not experiment.task.codec.is_identity:
+        return f"codec {scenario.codec.kind!r}"
+    return "on_nonfinite: skip" if scenario.on_nonfinite == "skip" else None
 
 
 def _ignored_attackers_error(experiment: Experiment, outcome: Outcome) -> PsgdsimError | None:

@@ -90,6 +90,7 @@ def resume(
     stage: Callable[[str], None] | None = None,
     check: bool = True,
     reuse: bool = True,
+    changed_code: bool = False,
 ) -> StoredRun:
     """Resume a run from the last checkpoint, in the same folder; the key `checkpoint` sets when to save.
 
@@ -109,6 +110,8 @@ def resume(
         stage: likewise.
         check: likewise.
         reuse: whether a run that has already completed with the same `overrides` is returned unchanged.
+        changed_code: whether to continue although a plugin or an object has changed, as after a repair. The results
+            then mix both versions.
 
     Returns:
         The run, read from its folder. An attempt that fails does not replace completed results, and is kept in
@@ -116,11 +119,14 @@ def resume(
 
     Raises:
         PsgdsimError: the run has completed and is not extended, or has no checkpoint to extend; the run is still
-            active; the scenario or data has changed; or the run failed again.
+            active; the scenario, data or code has changed; or the run failed again.
     """
     objects = merge_user_objects(folder, model, data)
     with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as callbacks, ExitStack() as stack:
-        result = _resume(Path(folder), objects, to_assignments(overrides), hosts, callbacks, stack, reuse=reuse)
+        changes = to_assignments(overrides)
+        result = _resume(
+            Path(folder), objects, changes, hosts, callbacks, stack, reuse=reuse, changed_code=changed_code
+        )
     return raise_if_failed(result, check=check)
 
 
@@ -133,13 +139,14 @@ def _resume(
     stack: ExitStack,
     *,
     reuse: bool,
+    changed_code: bool,
 ) -> StoredRun:
     if obstacle := resume_obstacle(path):
         raise PsgdsimError(f"{path}: {obstacle}")
     stack.enter_context(claim_folder(path))
     before = recovery.reopen_run(path)
     state, reached, damaged = _last_state(before)
-    stored, resolved, start = _plan_resume(before, state, objects, overrides)
+    stored, resolved, start = _plan_resume(before, state, objects, overrides, changed_code=changed_code)
     if reuse and overrides and resolved == stored and _is_completed_as(before, start.identity):
         logger.info(f"{path}: reusing its run, which has already completed with these overrides")
         return replace(before, _objects=scenario_objects(resolved))
@@ -368,7 +375,7 @@ def _index_lacking_processes(run: StoredRun, state: RunState | None) -> None:
 
 
 def _plan_resume(
-    run: StoredRun, state: RunState | None, objects: UserObjects, overrides: Sequence[str]
+    run: StoredRun, state: RunState | None, objects: UserObjects, overrides: Sequence[str], *, changed_code: bool
 ) -> tuple[Scenario, Scenario, RunStart]:
     """Return the stored scenario, the scenario with the new stop rules, and the starting point.
 
@@ -398,7 +405,9 @@ def _plan_resume(
     else:
         _refuse_edits(run.folder, original, before)
         warnings += with_code("outdated-run", _default_warnings(original, before))
-        warnings += with_code("changed-input", _check_changed_inputs(run.folder, original, identity))
+        may_differ = changed_code or state is None  # without a checkpoint, all steps have the new code
+        changed = _check_changed_inputs(run.folder, original, identity, may_code_differ=may_differ)
+        warnings += with_code("changed-input", changed)
         identity = _resumed_identity(original, identity)
     if agreement is not None:
         warnings += with_code("changed-input", partial_hash_warnings(agreement))
@@ -453,14 +462,22 @@ def _only_keys_of(template: Any, data: Any) -> Any:
     return data
 
 
-def _check_changed_inputs(folder: Path, original: RunIdentity, now: RunIdentity) -> Iterator[str]:
-    """Refuse data that has changed; warn of a changed plugin or object, which may be the fix that the run needs."""
+def _check_changed_inputs(
+    folder: Path, original: RunIdentity, now: RunIdentity, *, may_code_differ: bool
+) -> Iterator[str]:
+    """Refuse data that has changed, and likewise a plugin or an object, unless that may differ."""
     for name, digest in now.inputs.items():
         if not has_changed(original.inputs, name, digest):
             continue
         if not name.startswith(CODE_PREFIXES):
             how = "has changed since the run began" if Path(name).exists() else f"is not found from {Path.cwd()}"
             raise ScenarioError(f"{folder}: the input {name} {how}; a run continues only with the same data")
+        if original.is_comparable(name) and not may_code_differ:
+            option = cli_or_python("--changed-code", "changed_code=True")
+            raise ScenarioError(
+                f"{folder}: {original.describe_change(name)}, so the results would mix both versions; start a new "
+                f"run, or continue anyway with {option}"
+            )
         condition = "" if original.is_comparable(name) else "if it has changed, "
         yield f"{original.describe_change(name)}; {condition}the results mix both versions"
 

@@ -27,7 +27,9 @@ from psgdsim.base.parts.registry import REQUIRED, PartParameter, PartRegistry, R
 from psgdsim.base.parts.settings import Label, Settings
 from psgdsim.base.user_code.own_objects import hashed_as
 from psgdsim.base.user_code.repeatable import call_loader, repeatable_draws
+from psgdsim.base.user_code.sources import is_built_in
 from psgdsim.base.xla.jit import enable_jit_cache
+from psgdsim.codecs.base import Codec
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart, datasets, partitions
 from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, FAMILY_BY_PRODUCT
@@ -104,7 +106,10 @@ class PartSpec:
 
     def build_anew(self, seed: int = 0) -> Any:
         """Build a new object, bypassing the cache."""
-        return self.part.build(**{name: _build_nested(value, seed) for name, value in self.parameters.items()})
+        arguments = {name: _build_nested(value, seed) for name, value in self.parameters.items()}
+        built = self.part.build(**arguments)
+        is_users_wrapper = isinstance(built, Codec) and not is_built_in(built.encode)  # `flat` drops flags on purpose
+        return built.wrapping(list(_codecs_in(arguments))) if is_users_wrapper else built
 
     def document(self) -> dict[str, Any]:
         """Return the spec as plain data that reads back as an equal spec; quantities carry units."""
@@ -265,6 +270,14 @@ def _build_nested(value: Any, seed: int) -> Any:
     if isinstance(value, dict):
         return {key: _build_nested(item, seed) for key, item in value.items()}
     return value
+
+
+def _codecs_in(value: Any) -> Iterator[Codec]:
+    if isinstance(value, Codec):
+        yield value
+    elif isinstance(value, list | tuple | Mapping):
+        for item in value.values() if isinstance(value, Mapping) else value:
+            yield from _codecs_in(item)
 
 
 def read_spec(family: PartRegistry, value: object) -> PartSpec:

@@ -25,6 +25,7 @@ nn = torch.nn
 parameters_to_vector, vector_to_parameters = nn.utils.parameters_to_vector, nn.utils.vector_to_parameters
 
 FEDAVG = own.SCENARIO["strategy"]
+POWER_OF_CHOICE = {"kind": "power_of_choice", "pool": 3}
 FEDBUFF = {"kind": "fedbuff", "client_fraction": 1.0, "buffer_size": 2}
 
 
@@ -67,7 +68,7 @@ def with_norms():
     "changes",
     [
         {"strategy": FEDAVG | {"client_fraction": 0.67, "proximal": 0.1}},
-        {"strategy": FEDAVG | {"control_variates": True, "selection": {"kind": "power_of_choice", "pool": 3}}},
+        {"strategy": FEDAVG | {"client_fraction": 0.99, "control_variates": True, "selection": POWER_OF_CHOICE}},
         {"strategy": FEDAVG | {"server_optimizer": {"kind": "momentum", "learning_rate": 0.5}}},
         {"codec": {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.3}}},
         {"faults": [{"kind": "byzantine", "ranks": [0], "factor": -3}]},

@@ -30,7 +30,6 @@ nn = torch.nn
 
 SAMPLES = torch.utils.data.TensorDataset(torch.arange(240.0).reshape(60, 4).sin(), torch.arange(60) % 2)
 CHECKED = "this process only checks the model, on the CPU"
-THREADS = "with 1 thread(s) per gradient; OMP_NUM_THREADS sets that"
 
 PLUGIN = """
 import os
@@ -91,8 +90,8 @@ def file_of(tiny, tmp_path, monkeypatch):
     [
         ("cuda:1", f"is to compute on cuda:1; {CHECKED}"),
         (1, f"is to compute on 1; {CHECKED}"),
-        ("cpu", f"computes on cpu, {THREADS}"),
-        (None, f"computes on the best device that a rank has; on a CPU, {THREADS}"),
+        ("cpu", "computes on cpu"),
+        (None, "computes on the best device that a rank has"),
     ],
 )
 def test_a_coordinator_never_asks_for_an_accelerator(prepared, monkeypatch, device, line):

@@ -132,6 +132,7 @@ def test_power_sgd_trains_as_inside_error_feedback():
         ({"codec": "int4", "strategy": "d_psgd"}, "got 'block_quantize'"),
         ({"codec": "qsgd", "strategy": "d_psgd"}, "write `strategy: choco_sgd`"),
         ({"strategy": {"kind": "fedavg", "drop_stragglers": True}}, "drop_stragglers has no effect without stragglers"),
+        ({"strategy": {"kind": "fedavg", "selection": "round_robin"}}, "without a client_fraction below 1"),
     ],
 )
 def test_a_new_run_refuses_what_a_stored_one_may_have(changes, message, tmp_path):

@@ -25,7 +25,7 @@ def test_local_steps_continue_into_further_epochs():
 @pytest.mark.parametrize(("work", "steps"), [({"local_steps": 4}, 1), ({"local_epochs": 4}, 2)])
 def test_stragglers_return_partial_work_or_are_dropped(work, steps):
     """One client per round contracts the model by 1 - rate in each step, so its loss tells the steps done."""
-    strategy, rounds = {"kind": "fedavg", "stragglers": 0.5, **work}, 60
+    strategy, rounds = {"kind": "fedavg", "client_fraction": 1 / N, "stragglers": 0.5, **work}, 60
     slow = {**BOWL, "optimizer": {"kind": "sgd", "learning_rate": 0.01}, "evaluate": {"every": "1 step"}}
     done = []
     for is_dropped in (False, True):
@@ -85,7 +85,8 @@ def test_round_robin_takes_the_clients_in_turn():
 
 
 def test_power_of_choice_takes_the_client_with_the_largest_last_loss():
-    outcome = run({"kind": "fedavg", "local_epochs": 1, "selection": {"kind": "power_of_choice", "pool": N}})
+    selection = {"kind": "power_of_choice", "pool": N}
+    outcome = run({"kind": "fedavg", "client_fraction": 1 / N, "local_epochs": 1, "selection": selection})
     turns = sorted((row["version"], each.rank, row["loss"]) for each in outcome.reports[:N] for row in each.rows)
     last = dict.fromkeys(range(N), np.inf)
     for _, rank, loss in turns:

@@ -14,6 +14,7 @@ YOGI = {"server_optimizer": {"kind": "fed_yogi", "learning_rate": 0.1}}
 RINGMASTER = {"kind": "parameter_server", "sync": "ringmaster", "delay_threshold": 1, "interrupt": True}
 PERSONAL = {
     "kind": "fedavg",
+    "client_fraction": 0.1,
     "local_steps": 3,
     "stragglers": 0.5,
     "local_parameters": ["bias"],

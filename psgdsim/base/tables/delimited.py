@@ -51,9 +51,9 @@ def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
         mark = detect_decimal_mark(_numbers_with_marks(dialect.head[dialect.start :], are_wanted), dialect.separator)
         is_bulk = bool(mark) and dialect.separator != " " and rules.has_quotes and bulk.can_parse(lines, options)
         mark = mark if is_bulk else detect_decimal_mark(_numbers_with_marks(rows(), are_wanted), dialect.separator)
-        options.on_guess(
-            f"cells are separated by {dialect.separator!r}{', with decimal commas' if mark == ',' else ''}"
-        )
+        if dialect.separator != "," or mark == ",":
+            decimals = ", with decimal commas" if mark == "," else ""
+            options.on_guess(f"cells are separated by {dialect.separator!r}{decimals}")
         if lines.encoding == "cp1252":
             options.on_guess("the encoding is Windows-1252")
         if is_bulk:

@@ -8,7 +8,6 @@ from typing import Any, Final, TypeVar, cast
 
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.output.log import warn
 from psgdsim.base.state.copies import frozen_copy, frozen_payload
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.core.collectives.base import FROM_VECTORS, VECTORS
@@ -39,7 +38,7 @@ def vector_collective(operation: Operation) -> Operation:
     @functools.wraps(operation)
     def call(node: Node, *arguments: Any, **settings: Any) -> Coroutine[Any, Any, Any]:
         if type(node) is CopyingNode:
-            _warn_of_overflow(node.world_size, (arguments, settings.get("vector")))
+            _refuse_overflow(node.world_size, (arguments, settings.get("vector")))
         return copying(node, *arguments, **settings)
 
     return cast(Operation, call)
@@ -94,18 +93,16 @@ def _narrow_dtype(leaf: Array) -> Array:
     return narrow
 
 
-def _warn_of_overflow(world_size: int, tree: PyTree) -> None:
-    """Warn if the sum of a narrowed integer would wrap, were it as large on all ranks."""
+def _refuse_overflow(world_size: int, tree: PyTree) -> None:
+    """Raise `ProgramError` if the sum of a narrowed integer would wrap, were it as large on all ranks."""
     for leaf in jax.tree.leaves(tree):
         if not (isinstance(leaf, int) or str(getattr(leaf, "dtype", "")).endswith("int64")):
             continue
         largest = np.abs(np.asarray(frozen_copy(leaf), float)).max(initial=0)
-        if largest < _INT32_LIMIT <= largest * world_size:  # larger ones are refused
-            warn(
-                "replaced-setting",
-                "strategy: a collective sums 64-bit integers in 32 bits, and these are large enough to overflow; "
-                "exchange them with all_gather, and add them in numpy",
-                "strategy",
+        if largest < _INT32_LIMIT <= largest * world_size:  # `_narrow_dtype` refuses larger ones
+            raise ProgramError(
+                f"this collective sums 64-bit integers in 32 bits: expected values whose sum over {world_size} ranks "
+                f"fits; got {largest:.0f}. Exchange them with all_gather, and add them in numpy"
             )
 
 

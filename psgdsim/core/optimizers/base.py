@@ -57,7 +57,6 @@ class Optimizer:
         is_like_adam: whether the learning rate also suits Adam; `plan` then keeps that learning rate for methods that
             step by signs.
         clip_norm: set by psgdsim if a model's own optimizer makes the steps; else `transform` clips.
-        note: the variant that runs, if others have the same name; a federated server shows it.
     """
 
     learning_rate: float
@@ -69,7 +68,6 @@ class Optimizer:
     is_plain_sgd: bool = False
     is_like_adam: bool = False
     clip_norm: float | None = None
-    note: str = ""
 
     @property
     def descent(self) -> SgdSettings | None:

@@ -295,12 +295,11 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
 
 def _device_line(network: TorchNetwork, host: HostExecutor) -> str:
     """Return where the model is trained, as far as this process knows."""
-    threads = f"with {host.num_threads} thread(s) per gradient; OMP_NUM_THREADS sets that"
     if _stands_in_for_accelerator(network):
         return f"PyTorch is to compute on {network.requested_device}; this process only checks the model, on the CPU"
     if is_only_checking() and network.requested_device is None:
-        return f"PyTorch computes on the best device that a rank has; on a CPU, {threads}"
-    return f"PyTorch computes on cpu, {threads}" if host.device == "cpu" else f"PyTorch computes on {host.device}"
+        return "PyTorch computes on the best device that a rank has"
+    return f"PyTorch computes on {host.device}"
 
 
 def _state_batches(module: Any, default: int) -> int:

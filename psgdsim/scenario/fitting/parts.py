@@ -11,6 +11,7 @@ from psgdsim.scenario.fitting.idle_keys import check_strategy_keys
 from psgdsim.scenario.fitting.lossy_gossip import check_gossip_codec
 from psgdsim.scenario.fitting.momentum import with_one_momentum
 from psgdsim.scenario.fitting.seeds import with_run_seed
+from psgdsim.scenario.fitting.wrappers import check_wrappers
 from psgdsim.scenario.schema import Scenario
 
 _STEPS: Final = (with_run_seed, with_one_feedback, with_one_momentum)
@@ -31,5 +32,6 @@ def check_fit(scenario: Scenario) -> None:
     """Raise `ScenarioError` if the parts of a new run cannot be fitted together, or a strategy's key cannot act."""
     check_gossip_codec(scenario)
     check_strategy_keys(scenario)
+    check_wrappers(scenario)
     for step in _STEPS:
         scenario = step(scenario)

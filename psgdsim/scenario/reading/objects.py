@@ -87,7 +87,7 @@ class SourceWithObjects:
     """The source of a scenario, and the objects that replace the scenario's model and data.
 
     Attributes:
-        notes: one line for each kind that an object has replaced in the loads so far.
+        notes: the line that says where arrays or a data frame were saved, if they were.
         interpretations: an ordered set of lines that say how these loads interpreted presets and overrides.
         saved_data: the keys of `data` that read the file to which arrays or a data frame were saved.
         is_stored: whether the source is from a run folder, which may name only plugins that are already imported.
@@ -140,8 +140,6 @@ class SourceWithObjects:
         kind = section.get("kind", new_kind)
         if kind not in (new_kind, ANONYMOUS):
             section = {name: value for name, value in section.items() if _is_common_key(key, name)}
-            if (note := f"{key}: the object given as {key}= replaces the scenario's {kind!r}") not in self.notes:
-                self.notes.append(Diagnostic("replaced-setting", note))
         return {name: value for name, value in section.items() if name != "kind"}
 
     def restore_kinds(self, data: dict[str, Any]) -> None:

@@ -303,30 +303,6 @@ def _idle_server_rule(experiment: Experiment, outcome: Outcome) -> str | None:
     )
 
 
-def _unused_codec(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Warn if the codec was never used, as can happen with a user-defined strategy."""
-    scenario = experiment.scenario
-    kind = scenario.strategy.kind
-    if experiment.strategy.updates.is_postprocessed and not any(report.has_postprocessed for report in outcome.reports):
-        return Diagnostic(
-            "no-effect", f"the postprocessor was never applied: strategy {kind!r} never calls task.encode", "strategy"
-        )
-    tasks = (experiment.task, experiment.clock_task)  # a retimed run only plays the second
-    if any(task.has_coded for task in tasks) or any(report.seconds["encode"] for report in outcome.reports):
-        return None
-    if not experiment.task.codec.is_identity:
-        return Diagnostic(
-            "no-effect",
-            f"codec: {scenario.codec.kind!r} was never used: strategy {kind!r} never calls task.encode",
-            "codec",
-        )
-    if scenario.on_nonfinite == "skip":
-        return Diagnostic(
-            "no-effect", f"on_nonfinite: skip had no effect: strategy {kind!r} never calls task.encode", "on_nonfinite"
-        )
-    return None
-
-
 def _unused_codec_rate(experiment: Experiment, outcome: Outcome) -> str | None:
     if experiment.scenario.codec_rate is None or not (outcome.engine and outcome.time):
         return None
@@ -471,7 +447,6 @@ CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     _idle_attackers: "late-events",
     missing_sites_warning: "missing-sites",
     _idle_server_rule: "no-effect",
-    _unused_codec: "no-effect",
     _unused_codec_rate: "no-effect",
     late_event_warning: "late-events",
     skipped_fault_warning: "skipped-faults",

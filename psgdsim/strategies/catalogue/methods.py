@@ -50,7 +50,7 @@ def _flower_preset(optimizer: str = "", **defaults: float) -> PartPreset:
     """Return a strategy of Flower 1.42, with Flower's defaults."""
     fixed = {"server_optimizer.kind": optimizer, "server_optimizer.variant": "flower"} if optimizer else {}
     of_server = {f"server_optimizer.{key}": value for key, value in defaults.items()}
-    return PartPreset("fedavg", fixed, {"client_fraction": 1.0, "rounding": "down", "min_clients": 2, **of_server})
+    return PartPreset("fedavg", fixed, {"rounding": "down", "min_clients": 2, **of_server})
 
 
 METHODS: Final = (

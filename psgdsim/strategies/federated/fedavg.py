@@ -12,6 +12,7 @@ from pydantic import Field
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import Count, NonNegative, Share
 from psgdsim.base.units import Duration
+from psgdsim.base.user_code.sources import is_built_in
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
@@ -46,10 +47,9 @@ DEFAULT_LOCAL_EPOCHS: Final = 5
         "stragglers_fraction": "stragglers",
         "drop_client": "drop_stragglers",
     },
-    unlike={"client_fraction": "1.0 in Flower"},
 )
 def fedavg(
-    client_fraction: Share = 0.1,
+    client_fraction: Share = 1.0,
     local_epochs: LocalEpochs = DEFAULT_LOCAL_EPOCHS,
     on_peer_loss: FailOrDrop = "fail",
     *,
@@ -116,7 +116,7 @@ def fedavg(
         every c_k in order to subtract the c_k of lost clients from c.
 
     Args:
-        client_fraction: share of the clients that takes part in a round, C.
+        client_fraction: share of the clients that takes part in a round, C; the paper has 0.1 of 100 clients.
         local_epochs: epochs over a client's samples per round, E.
         on_peer_loss: `fail`, losing a client ends the run; `drop`, the run continues with the clients that are left,
             and a client that comes back may be drawn again. With `drop`, each client sends one short goodbye message at
@@ -188,7 +188,7 @@ def fedavg(
     return replace(
         federated_strategy(clients, server),
         check=check,
-        describe=partial(_describe, None if privacy else clients, rounds),
+        describe=lambda task, _world_size: "" if aggregation is None else _equal_weights_note(task),
         check_task=check_task if local_parameters or aggregation is not None or privacy else None,
         models=Models(
             averages_state=not (proximal or control_variates),
@@ -197,7 +197,7 @@ def fedavg(
             shares_worker_state=True,
             sends_state_uncoded=not (control_variates or privacy),
         ),
-        needs=Needs(values=sends_loss, idle_keys=clients.idle_keys | _ineffective_keys(clients, privacy, aggregation)),
+        needs=Needs(values=sends_loss, idle_keys=clients.idle_keys | _ineffective_keys(clients, rounds, privacy)),
         updates=Updates(
             is_attackable=True,
             sends_state=control_variates,
@@ -251,13 +251,6 @@ def _declare_steps(
     )
 
 
-def _describe(clients: ClientSettings | None, rounds: RoundSettings, task: Task, world_size: int) -> str:
-    """Return a line for each choice in which implementations differ; private rounds have no fixed `clients`."""
-    cohort = "" if clients is None else _cohort_note(clients, world_size)
-    weights = "" if rounds.aggregation is None else _equal_weights_note(task)
-    return "\n".join(filter(None, [cohort, weights, optimizer_note(rounds.optimizer)]))
-
-
 def _equal_weights_note(task: Task) -> str:
     """Return the note that a robust rule drops the weights of the mean; empty if the clients have equal shares."""
     if not task.scored_blocks:
@@ -268,34 +261,20 @@ def _equal_weights_note(task: Task) -> str:
     )
 
 
-def optimizer_note(optimizer: Optimizer | None) -> str:
-    """Return the note on the variant of a server's optimizer; empty if there is only one."""
-    return f"strategy: {optimizer.note}" if optimizer is not None and optimizer.note else ""
-
-
-def _cohort_note(clients: ClientSettings, world_size: int) -> str:
-    """Return a note on the number of clients per round, if Flower's rule and the paper's give different ones."""
-    num = clients.num_active(world_size)
-    paper = replace(clients, rounds_down=False, min_active=1).num_active(world_size)
-    flower = replace(clients, rounds_down=True, min_active=2).num_active(world_size)
-    if num == paper == flower:
-        return ""
-    other = "as in Flower" if num == flower else f"Flower's defaults take {flower} (rounding: down, min_clients: 2)"
-    return f"strategy: a round has {num} of {world_size} clients; {other}"
-
-
 def _rule_obstacle(privacy: Privacy | None, aggregation: Aggregation | None) -> str | None:
     if privacy is not None:
         return "has privacy, whose epsilon holds only for the server's own noisy sum; remove one of the two"
     return None if aggregation is None else "has an aggregation, which replaces the mean too; remove one of the two"
 
 
-def _ineffective_keys(
-    clients: ClientSettings, privacy: Privacy | None, aggregation: Aggregation | None
-) -> dict[str, str]:
+def _ineffective_keys(clients: ClientSettings, rounds: RoundSettings, privacy: Privacy | None) -> dict[str, str]:
     is_drawn_alone = privacy and "with privacy: each client is drawn by itself"
+    # A user's rule may take fewer clients than it is asked for.
+    takes_all = clients.fraction == 1 and rounds.selection and is_built_in(rounds.selection.choose)
     reasons = {
-        "client_weights": (privacy or aggregation) and "with privacy or an aggregation, which weight clients equally",
+        "selection": takes_all and "without a client_fraction below 1",
+        "client_weights": (privacy or rounds.aggregation)
+        and "with privacy or an aggregation, which weight clients equally",
         "rounding": is_drawn_alone,
         "min_clients": is_drawn_alone,
         "drop_stragglers": None if clients.stragglers else "without stragglers",

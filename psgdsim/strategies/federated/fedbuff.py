@@ -22,7 +22,7 @@ from psgdsim.strategies.capabilities import Updates
 from psgdsim.strategies.common.peer_loss import FailOrDrop
 from psgdsim.strategies.common.positions import DataPositions
 from psgdsim.strategies.federated.client import ClientSettings, TrainReply, TrainRequest
-from psgdsim.strategies.federated.fedavg import LocalEpochs, check_local_work, federated_strategy, optimizer_note
+from psgdsim.strategies.federated.fedavg import LocalEpochs, check_local_work, federated_strategy
 from psgdsim.strategies.federated.local_steps import ADD_CORRECTION
 from psgdsim.strategies.federated.server import FederatedServer
 from psgdsim.strategies.other_names import CLIENT_ALIASES, SERVER_OPTIMIZER_ALIASES
@@ -89,7 +89,7 @@ def fedbuff(
     buffer = _BufferSettings(buffer_size, lambda tau: (1 + tau) ** -staleness_decay, max_staleness, server_optimizer)
     strategy = _buffered_strategy(clients, replace(buffer, is_weighted=weighted))
     updates = replace(strategy.updates, no_rule_reason=None, keys_of_mean=("staleness_decay", "weighted"))
-    return replace(strategy, updates=updates, describe=lambda *_: optimizer_note(server_optimizer))
+    return replace(strategy, updates=updates)
 
 
 @register_strategy("fedasync")

@@ -103,10 +103,8 @@ def fed_adam(
 
     rule = _AdaptiveRule(b1, tau, lambda v, g: b2 * v + (1 - b2) * g * g, first_v=tau**2)
     if variant == "flower":
-        transform = _adaptive_transform(rule._replace(first_v=0.0, correction=correction))
-        return Optimizer(learning_rate, transform, schedule, note="FedAdam as in Flower, which corrects the bias")
-    note = "FedAdam as in the paper, without bias correction; the kind flower_fedadam is Flower's"
-    return Optimizer(learning_rate, _adaptive_transform(rule), schedule, note=note)
+        rule = rule._replace(first_v=0.0, correction=correction)
+    return Optimizer(learning_rate, _adaptive_transform(rule), schedule)
 
 
 def _one_minus_power(decay: float, exponent: Any) -> Any:
@@ -142,10 +140,8 @@ def fed_yogi(
     def update_v(v: Any, g: Any) -> Any:
         return v - (1 - b2) * g * g * jnp.sign(v - g * g)
 
-    first_v, note = tau**2, "FedYogi as in the paper, from v = tau^2; the kind flower_fedyogi is Flower's"
-    if variant == "flower":
-        first_v, note = 0.0, "FedYogi as in Flower, from v = 0"
-    return Optimizer(learning_rate, _adaptive_transform(_AdaptiveRule(b1, tau, update_v, first_v)), schedule, note=note)
+    first_v = 0.0 if variant == "flower" else tau**2
+    return Optimizer(learning_rate, _adaptive_transform(_AdaptiveRule(b1, tau, update_v, first_v)), schedule)
 
 
 class _AdaptiveRule(NamedTuple):

@@ -151,7 +151,7 @@ def test_later_calls_need_the_cell_and_warn_of_a_change():
     with messages_to(lines.append):
         what_if("a", "max_steps=1")
         psgdsim.save_model("a", "a.safetensors")
-        psgdsim.resume("a", overrides="max_steps=3")
+        psgdsim.resume("a", overrides="max_steps=3", changed_code=True)
     assert len([line for line in lines if f"{ENTRY} has changed since the run began" in line]) == 3
 
 

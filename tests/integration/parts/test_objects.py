@@ -87,9 +87,6 @@ def test_an_object_replaces_another_kind_whose_common_keys_stay(tiny, bare, read
     plain = psgdsim.run(bare, overrides=changes, **objects)
     assert bits(replaced) == bits(plain)
     assert [name.rpartition("/")[2] for name in plain.params] == ["bias"]
-    note = "model: the object given as model= replaces the scenario's 'mlp'"
-    assert note in log(replaced)
-    assert "replaces" not in log(plain)
 
 
 @pytest.mark.parametrize(
@@ -208,7 +205,9 @@ def test_the_folder_is_read_without_the_objects_and_resumed_with_them(bare, tmp_
     resumed = psgdsim.resume("a", overrides="max_steps=6", model=softmax_regression(), data=points())
     assert bits(resumed) == bits(psgdsim.run(bare, overrides="max_steps=6", **objects))
     assert "has changed" not in log(resumed)
-    other = psgdsim.resume("b", overrides="max_steps=6", **objects)
+    with pytest.raises(ScenarioError, match="would mix both versions; start a new run, or continue anyway with"):
+        psgdsim.resume("b", overrides="max_steps=6", **objects)
+    other = psgdsim.resume("b", overrides="max_steps=6", changed_code=True, **objects)
     assert "the object given as data has changed since the run began" in log(other)
     with pytest.raises(PsgdsimError, match="expected a run of a PyTorch model"):
         resumed.module()

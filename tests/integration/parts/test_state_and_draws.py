@@ -327,10 +327,11 @@ def test_a_byzantine_fault_acts_or_is_an_error(is_encoding, run_with):
             run()
 
 
-def test_a_postprocessor_that_is_never_applied_gets_a_warning(run_with):
+def test_a_postprocessor_that_is_never_applied_is_an_error(run_with):
     hook = strategies.Postprocessor("nothing", lambda update, _context: update)
     run = run_with("strategies", lambda: strategies.postprocessed(_plain_mean(False), hook), {"strategy": MINE})
-    assert "no-effect:strategy" in run().summary["remark_codes"]
+    with pytest.raises(PsgdsimError, match="the postprocessor had no effect"):
+        run()
 
 
 @pytest.mark.parametrize(("at_step", "is_idle"), [(4, False), (5, True)])

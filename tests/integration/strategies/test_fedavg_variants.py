@@ -23,31 +23,33 @@ def test_the_kind_fedavg_drops_the_keys_of_a_preset_that_a_runs_scenario_has_exp
     assert scenario.read(expanded, [f"strategy.kind={preset}"]).strategy == expanded.strategy
 
 
-def test_rows_that_are_one_experiment_or_another_method_get_warnings(tiny, tmp_path):
+def test_a_row_that_is_named_after_a_kind_runs_that_method(tiny, tmp_path):
     written = tiny | {"strategy": {"kind": "fedavg", "control_variates": True}}
-    jobs, _ = plan(written, {"strategy.kind": ["fedavg", "scaffold"]}, 2, "sim")
-    same, misnamed = row_warnings(jobs, tmp_path)
-    assert "strategy.kind=fedavg; strategy.kind=scaffold are one experiment" in same
-    assert "strategy.kind=fedavg runs SCAFFOLD, because the scenario sets control_variates" in misnamed
-    jobs, _ = plan(tiny | {"strategy": "scaffold"}, {"strategy.kind": ["fedavg", "scaffold"]}, 2, "sim")
+    jobs, _ = plan(written, {"strategy.kind": ["fedavg", "scaffold"]}, 1, "sim")
+    assert [job.resolved.strategy.parameters["control_variates"] for job in jobs] == [False, True]
     assert row_warnings(jobs, tmp_path) == []
 
 
+def test_rows_that_are_one_experiment_get_a_warning(tiny, tmp_path):
+    jobs, _ = plan(tiny, {"strategy": ["scaffold", "{kind: fedavg, control_variates: true}"]}, 2, "sim")
+    [same] = row_warnings(jobs, tmp_path)
+    assert "are one experiment" in same
+
+
 @pytest.mark.parametrize(
-    ("strategy", "world_size", "note"),
+    ("strategy", "world_size", "num"),
     [
-        ({"kind": "fedavg", "fraction_fit": 0.35}, 10, "4 of 10 clients; Flower's defaults take 3"),
-        ({"kind": "flower_fedavg", "fraction_fit": 0.35}, 10, "3 of 10 clients; as in Flower"),
-        ({"kind": "flower_fedavg", "fraction_fit": 0.1}, 10, "2 of 10 clients; as in Flower"),
-        ({"kind": "flower_fedavg", "fraction_fit": 0.1, "min_fit_clients": 4}, 10, "4 of 10 clients; Flower's default"),
-        ({"kind": "flower_fedavg", "clients_per_round": 29}, 100, "29 of 100 clients"),
-        ({"kind": "fedadam", "client_fraction": 1.0}, 3, "FedAdam as in the paper"),
-        ({"kind": "flower_fedadam"}, 3, "FedAdam as in Flower"),
+        ({"kind": "fedavg"}, 4, 4),
+        ({"kind": "fedavg", "fraction_fit": 0.35}, 10, 4),
+        ({"kind": "flower_fedavg", "fraction_fit": 0.35}, 10, 3),
+        ({"kind": "flower_fedavg", "fraction_fit": 0.1}, 10, 2),
+        ({"kind": "flower_fedavg", "fraction_fit": 0.1, "min_fit_clients": 4}, 10, 4),
+        ({"kind": "flower_fedavg", "clients_per_round": 29}, 100, 29),
     ],
 )
-def test_a_run_says_which_variant_it_has(strategy, world_size, note, tiny):
-    experiment = build(scenario.from_dict(tiny | {"strategy": strategy, "world_size": world_size}))
-    assert note in "\n".join(experiment.lines())
+def test_the_number_of_clients_in_a_round(strategy, world_size, num, tiny):
+    built = scenario.from_dict(tiny | {"strategy": strategy, "world_size": world_size}).strategy.build()
+    assert built.steps.gradients_at_once(world_size) == num
 
 
 @pytest.mark.parametrize("is_adam", [True, False])

@@ -9,8 +9,6 @@ from ground_truth.by_hand import SCENARIO, TOP_K
 import psgdsim
 from psgdsim.base.errors import PeerLost, ScenarioError
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.testing.training import run_scenario
 
 SERVER = {"kind": "parameter_server"}
@@ -55,13 +53,6 @@ def attack(kind, **settings):
 def test_invalid_strategy_settings_are_refused(strategy, changes, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": strategy, **changes})
-
-
-def test_error_feedback_is_remarked_on_only_where_it_acts_twice():
-    codec = {"kind": "error_feedback", "codec": {"kind": "scaled_sign"}}
-    for strategy, num in (({"kind": "choco_sgd"}, 1), ({"kind": "bidirectional", "downlink": codec}, 0)):
-        said = warnings_before(build(from_dict({**BASE, "strategy": strategy, "codec": codec})))
-        assert sum("twice" in line for line in said) == num
 
 
 @pytest.mark.parametrize("strategy", [{"kind": "fedbuff", "buffer_size": 3}, {**RINGMASTER, "delay_threshold": 5}])

@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 import psgdsim
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.errors import CodecError, ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -135,9 +136,9 @@ def test_wrong_arguments_are_refused_at_once() -> None:
         elastic(postprocessed(plain, hook))
 
 
-def test_a_program_that_never_encodes_is_reported(tiny: dict[str, Any], tmp_path: Path) -> None:
-    [warning] = run(tiny, tmp_path / "a", inner="test_never_encodes", hooks=["zero"]).summary["remarks"]
-    assert warning == "the postprocessor was never applied: strategy 'test_hooked' never calls task.encode"
+def test_a_program_that_never_encodes_fails(tiny: dict[str, Any], tmp_path: Path) -> None:
+    with pytest.raises(PsgdsimError, match="the postprocessor had no effect"):
+        run(tiny, tmp_path / "a", inner="test_never_encodes", hooks=["zero"])
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ import pytest
 from builders.scenarios import small_scenario
 
 from psgdsim import collectives
-from psgdsim.base.output.log import messages_to
 from psgdsim.errors import PsgdsimError
 from psgdsim.strategies import Strategy, register_strategy
 from psgdsim.testing.training import run_scenario
@@ -25,18 +24,17 @@ def _counts(bits: int) -> Strategy:
     return Strategy(worker)
 
 
-def said(bits):
-    lines, model = [], {"model": {"kind": "quadratic", "dim": 2}, "data": {"kind": "none", "num_samples": 12}}
-    with messages_to(lines.append):
-        run_scenario(small_scenario(**model, strategy={"kind": "wide_counts", "bits": bits}, max_steps=1))
-    return " ".join(lines)
+def add_up(bits):
+    model = {"model": {"kind": "quadratic", "dim": 2}, "data": {"kind": "none", "num_samples": 12}}
+    run_scenario(small_scenario(**model, strategy={"kind": "wide_counts", "bits": bits}, max_steps=1))
 
 
-def test_a_sum_that_may_overflow_gets_a_warning():
-    assert "large enough to overflow" in said(30)
-    assert "overflow" not in said(29)
+def test_a_sum_that_may_overflow_is_refused():
+    add_up(29)
+    with pytest.raises(PsgdsimError, match="whose sum over 3 ranks fits; got 1073741824"):
+        add_up(30)
 
 
 def test_a_value_that_does_not_fit_is_refused():
     with pytest.raises(PsgdsimError, match="as int32: expected values that fit; got 2147483648"):
-        said(31)
+        add_up(31)

@@ -13,6 +13,7 @@ from draws.drawn_parts import LEARNING_RATE, OPTIONAL, QUANTITIES, PartDrawer, U
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.runs import dry_run
 from psgdsim.scenario import from_dict
+from psgdsim.scenario.refusals import check_new_scenario
 
 Settings = dict[str, Any]
 """Values by dotted key; None removes a key."""
@@ -158,7 +159,7 @@ def with_value(settings: dict[str, Any], key: str, value: Any) -> dict[str, Any]
 def is_valid(scenario: dict[str, Any]) -> bool:
     """Return whether a scenario loads; unlike `is_accepted`, this reads no data and traces no model."""
     try:
-        from_dict(scenario)
+        check_new_scenario(from_dict(scenario))
     except PsgdsimError:
         return False
     return True
@@ -168,6 +169,7 @@ def is_accepted(scenario: dict[str, Any]) -> bool:
     """Return whether `psgdsim check` accepts a scenario."""
     try:
         resolved = from_dict(scenario)
+        check_new_scenario(resolved)
         from_dict(scenario | {"execution": "exact"})  # the laws compare each run with that one
         if dry_run.is_needed(resolved):
             dry_run.dry_run(resolved)

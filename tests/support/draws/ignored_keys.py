@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from draws.combinations import LARGE, with_value
 from draws.drawn_parts import schema_of
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.refusals import check_new_experiment
@@ -107,7 +107,10 @@ class _Run(NamedTuple):
 @cache
 def _run(text: str) -> _Run:
     experiment = build(from_dict(json.loads(text)))
-    check_new_experiment(experiment)
+    try:
+        check_new_experiment(experiment)
+    except ScenarioError as error:
+        return _Run("refused", [str(error)], is_complete=False)
     outcome = run_sim(experiment)
     results = [(each.digest, each.sent_nbytes, each.rows, len(each.events)) for each in outcome.reports]
     warnings = [*warnings_before(experiment), *warnings_after(experiment, outcome)]

@@ -8,11 +8,13 @@ import numpy as np
 import pytest
 from builders.scenarios import small_scenario
 
+from psgdsim.base.errors import ScenarioError
 from psgdsim.base.output.log import messages_to
 from psgdsim.codecs import Codec, register_codec
 from psgdsim.models.gpt2 import from_gpt2
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.fitting.parts import check_fit
 from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.strategies import Strategy, register_strategy
 from psgdsim.testing import check_strategy
@@ -30,19 +32,21 @@ def _wrapper(codec: Codec, *, keeps: bool = False) -> Codec:
     return replace(codec, encode=encode) if keeps else Codec(codec.init, encode, codec.decode)
 
 
-@pytest.mark.parametrize(
-    ("inner", "keeps", "lost"),
-    [
-        ({"kind": "top_k", "index_coding": "auto"}, False, "pack=inner.pack, unpack=inner.unpack"),
-        ({"kind": "power_sgd"}, False, "is_structured=inner.is_structured, is_oriented=inner.is_oriented"),
-        ({"kind": "top_k", "index_coding": "auto"}, True, ""),
-        ({"kind": "top_k"}, False, ""),
-    ],
-)
-def test_a_wrapper_that_drops_properties_of_its_inner_codec_gets_a_warning(inner, keeps, lost):
-    codec = {"kind": "warned_wrapper", "codec": inner, "keeps": keeps}
-    text = said(codec=codec, strategy={"kind": "all_reduce", "algorithm": "broadcast"})
-    assert text.partition("Codec(..., ")[2].removesuffix(")") == lost
+def wrapped(inner, *, keeps=False):
+    return from_dict(small_scenario(codec={"kind": "warned_wrapper", "codec": inner, "keeps": keeps}))
+
+
+def test_a_wrapper_that_drops_the_packing_of_its_inner_codec_is_refused():
+    packed = {"kind": "top_k", "index_coding": "auto"}
+    check_fit(wrapped(packed, keeps=True))
+    check_fit(wrapped("top_k"))
+    with pytest.raises(ScenarioError, match=r"pack=inner\.pack, unpack=inner\.unpack"):
+        check_fit(wrapped(packed))
+
+
+def test_a_wrapper_inherits_which_arrays_its_inner_codec_needs():
+    codec = wrapped("power_sgd").codec.build()
+    assert (codec.is_structured, codec.is_oriented) == (True, True)
 
 
 @register_strategy("warned_masks")

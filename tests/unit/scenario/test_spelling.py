@@ -227,7 +227,6 @@ def test_aliases_are_reported_and_written_in_canonical_form(tmp_path) -> None:
     assert list(source.interpretations) == [
         "override strategy.kind: fedprox drops the scenario's algorithm, period",
         "fedprox means fedavg with proximal: 0.01",
-        "the default client_fraction of fedavg is 0.1 here, but 1.0 in Flower",
         "2 rounds means max_steps: 2",
     ]
     assert "strategy:\n  kind: fedavg\n  proximal: 0.01\n" in written

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 
 import psgdsim
-from psgdsim.runs.results.remarks import read_remarks
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings import rules as warnings
@@ -65,18 +67,16 @@ def uncoded() -> Strategy:
 @pytest.mark.parametrize(
     ("strategy", "changes", "expected"),
     [
-        ({"kind": "uncoded_for_test"}, {"codec": TOP_K}, ["codec: 'top_k' was never used"]),
-        ({"kind": "uncoded_for_test"}, {"on_nonfinite": "skip"}, ["on_nonfinite: skip had no effect"]),
-        ({"kind": "ad_psgd", "graph": "complete"}, {"on_nonfinite": "skip"}, []),
-        ({"kind": "uncoded_for_test"}, {}, []),
-        ({"kind": "local_sgd", "algorithm": "broadcast"}, {"codec": TOP_K}, []),
+        ({"kind": "uncoded_for_test"}, {"codec": TOP_K}, "codec 'top_k' had no effect"),
+        ({"kind": "uncoded_for_test"}, {"on_nonfinite": "skip"}, "on_nonfinite: skip had no effect"),
+        ({"kind": "ad_psgd", "graph": "complete"}, {"on_nonfinite": "skip"}, None),
+        ({"kind": "uncoded_for_test"}, {}, None),
+        ({"kind": "local_sgd", "algorithm": "broadcast"}, {"codec": TOP_K}, None),
     ],
 )
-def test_unused_codec_gets_a_warning(strategy, changes, expected, tiny, tmp_path):
-    run = psgdsim.run({**tiny, **changes, "strategy": strategy, "world_size": 4}, out=tmp_path / "run")
-    found = read_remarks(run.summary, "no-effect")
-    assert len(found) == len(expected)
-    assert all(line.startswith(start) for line, start in zip(found, expected, strict=True))
+def test_a_codec_that_a_strategy_never_uses_is_an_error(strategy, changes, expected, tiny, tmp_path):
+    with pytest.raises(PsgdsimError, match=expected) if expected else nullcontext():
+        psgdsim.run({**tiny, **changes, "strategy": strategy, "world_size": 4}, out=tmp_path / "run")
 
 
 @pytest.mark.parametrize(("other", "is_said"), [("core", False), ("CORE", True), ("core.", True), ("core2", False)])
