@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Final
 
 from psgdsim.base.lazy import np
@@ -15,9 +16,12 @@ NUM_PASSES: Final = 4
 
 def optional_parameters(network: TorchNetwork) -> list[str]:
     """Return the trained parameters that may get no gradient: the unused ones, or all if the passes take branches."""
+    unused: set[tuple[str, ...]] = set()
     with torch_scope(0, network.device), network.use_tensors({}), torch.enable_grad():
-        first, *others = (_unused_parameters(network, network.trial_pass(number)) for number in range(NUM_PASSES))
-    return first if all(unused == first for unused in others) else [*network.trained]
+        for number in range(NUM_PASSES):
+            with contextlib.suppress(Exception):  # the step that has these samples reports the error
+                unused.add(tuple(_unused_parameters(network, network.trial_pass(number))))
+    return [*network.trained] if len(unused) > 1 else [*next(iter(unused), ())]
 
 
 def _unused_parameters(network: TorchNetwork, result: Tensor) -> list[str]:
