@@ -245,6 +245,15 @@ class Standstill(SimulationError):
     """A run that only a time limit can end keeps taking steps without advancing time."""
 
 
+class TargetPassed(SimulationError):
+    """An evaluation has reached the target after some workers had continued; see `sim.targets`."""
+
+    @property
+    def step(self) -> int:
+        """The step of the evaluation."""
+        return int(self.args[0])
+
+
 @contextmanager
 def explain_os_error(problem: str) -> Iterator[None]:
     """Turn an `OSError` of a block into a `PsgdsimError` that states the problem and the system's reason."""

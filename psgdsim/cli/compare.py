@@ -32,6 +32,10 @@ def compare(
     by: Annotated[
         str | None, typer.Option(metavar="KEY", help="Rank within each value of a key, such as topology.bandwidth.")
     ] = None,
+    at: Annotated[
+        str | None,
+        typer.Option(metavar="BUDGET", help="Compare the last models within a time or a size, such as 1s or 10MB."),
+    ] = None,
     form: Annotated[
         Literal["text", "markdown", "latex", "csv"], typer.Option("--format", help="The format of the table.")
     ] = "text",
@@ -60,7 +64,7 @@ def compare(
     if grid and (as_json or wide):
         raise typer.BadParameter("expected neither --json nor --wide with it", param_hint="'--grid'")
     table = compare_runs(
-        read_runs(folders), target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by
+        read_runs(folders), target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by, at=at
     )
     for warning in table.remarks:
         print_note(warning)
@@ -79,6 +83,7 @@ def _table_json(table: RankedTable) -> list[dict[str, object]]:
             "runs": row.num,
             "measures": {name: measure._asdict() for name, measure in row.measures.items()},
             "chance": row.chance,
+            "ranked": table.is_ranked(i),
         }
-        for row in table.rows
+        for i, row in enumerate(table.rows)
     ]

@@ -30,7 +30,7 @@ class CustomLossEvaluator(Evaluator):
         if self._user_loss.is_personal:
             return row
         splits = ("train", data.train_inputs, data.train_targets), ("test", data.test_inputs, data.test_targets)
-        for split, inputs, targets in splits:
+        for split, inputs, targets in splits[1:] if self.is_brief else splits:
             scores = self._score_samples(params, inputs, targets, self._evaluated_ids(inputs))
             for name, values in scores.items():
                 if name != TERMS_KEY:

@@ -55,6 +55,7 @@ class Evaluator:
         max_rows: the maximum number of samples; a larger set is subsampled at random, the same way every time.
         measures: further values to report.
         scored_blocks: the blocks of training samples with their weights; empty if all samples count the same.
+        is_brief: whether the training samples are left out.
     """
 
     model: Model
@@ -62,6 +63,12 @@ class Evaluator:
     max_rows: int | None = None
     measures: MetricSet = field(default_factory=MetricSet)
     scored_blocks: tuple[ScoredBlock, ...] = field(default=(), kw_only=True, compare=False)
+    is_brief: bool = field(default=False, kw_only=True)
+
+    @cached_property
+    def brief(self) -> Evaluator:
+        """The evaluator that scores only the test samples."""
+        return replace(self, is_brief=True, scored_blocks=())
 
     def evaluate(self, params: Params, replicas: Mapping[int, Params] | None = None) -> EvaluationRow:
         """Return `train_loss`, `test_loss`, `test_accuracy` and the measures; None where not applicable.
@@ -155,7 +162,9 @@ class Evaluator:
         return cached_jit(self.model, next_state)
 
     def _standard_metrics(self, params: Params) -> EvaluationRow:
-        train_loss, _ = self._mean_metrics(params, self.dataset.train_inputs, self.dataset.train_targets)
+        train_loss = None
+        if not self.is_brief:
+            train_loss, _ = self._mean_metrics(params, self.dataset.train_inputs, self.dataset.train_targets)
         test_loss, accuracy = self._mean_metrics(params, self.dataset.test_inputs, self.dataset.test_targets)
         return {"train_loss": train_loss, "test_loss": test_loss, "test_accuracy": accuracy}
 

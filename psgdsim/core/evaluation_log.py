@@ -1,14 +1,17 @@
-"""The results of a run's evaluations so far, of which only the latest are in memory."""
+"""The evaluation of a step, and a run's evaluations so far, of which only the latest are in memory."""
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from operator import itemgetter
 
 from psgdsim.base.io.row_file import Row, RowFile
 from psgdsim.base.io.row_series import RowSeries
+from psgdsim.base.types import Params
+from psgdsim.core.metrics.base import EvaluationRow
 from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.task import Task
 
 
 class EvaluationLog:
@@ -53,3 +56,20 @@ class EvaluationLog:
         if not self.rows or self.rows[-1]["step"] <= step:
             return len(self.rows)
         return bisect_right(self.rows, step, key=itemgetter("step"))
+
+
+def evaluate_step(
+    task: Task,
+    step: int,
+    time: float,
+    models: Sequence[Params],
+    replicas: Mapping[int, Sequence[Params]] | None,
+    absent: Collection[int] = (),
+) -> list[EvaluationRow]:
+    """Return a row for each model of a step that ended at `time` [s]; the last evaluation of a run is never brief."""
+    schedule = task.schedule
+    if schedule.is_brief(step, time):
+        rows = task.evaluator.brief.evaluate_all(models, replicas, absent)
+        if not schedule.is_reached(schedule.score(rows)):
+            return rows
+    return task.evaluator.evaluate_all(models, replicas, absent)

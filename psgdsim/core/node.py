@@ -353,7 +353,7 @@ class Node(FastPaths, ABC):
         """End a step: submit the models for evaluation, and return whether to continue.
 
         In lock step, all ranks call this method after every step. The call is a barrier after the last step of
-        `max_steps` or `epochs`, and after a step whose evaluation may end the run (`target_accuracy`). In real mode
+        `max_steps` or `epochs`, and after a step whose evaluation may end the run (see `sim.targets`). In real mode
         there is also a barrier after every evaluated step, after each period if `evaluate.every` is a time, and after
         the step with which `max_time` ends the run. Evaluations take no time of the run.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import groupby, islice, pairwise
 from operator import itemgetter
 from typing import Any, Final, Literal, NamedTuple
 
@@ -15,6 +15,10 @@ from psgdsim.core.metrics.base import MISSING_SITES_KEY, MetricCriterion
 
 TargetScore = float | Literal["stalled"] | None
 """The result of `Schedule.score`."""
+
+_NUM_CHANGES: Final = 9
+_MAX_PERIOD: Final = 10**5
+"""The changes from which `Schedule.model_period` is found, and the steps that it looks ahead."""
 
 _ROUND_MARGIN: Final = 1.5
 _ROUND_DECAY: Final = 0.9
@@ -53,6 +57,11 @@ class Pace(NamedTuple):
     min_gap: int = 1
     min_full_gap: int = 1
 
+    @property
+    def gaps(self) -> set[int]:
+        """The smallest gap of each grid; the evaluations lie on all of these."""
+        return {self.min_gap, self.min_full_gap}
+
     def steps(self, epochs: int) -> int:
         """Return the whole number of steps that is closest to some epochs."""
         return max(1, round(epochs * self.steps_per_epoch))
@@ -84,6 +93,7 @@ class Schedule:
         has_grid: whether the models are evaluated on the growing grid, besides `evaluate_every` and the end.
         changes_model: whether the scored model changes in a step. An evaluation that is due waits for such a step.
         spare_checkpoint: a step before the last round, if `last_step` cuts that short; an extension resumes there.
+        waits_from: the first step after which simulated ranks in lock step wait for the verdict of an evaluation.
     """
 
     last_step: float
@@ -102,6 +112,7 @@ class Schedule:
     has_grid: bool = False
     changes_model: Callable[[int], bool] = _any_step
     spare_checkpoint: int | None = None
+    waits_from: float = 0
 
     @property
     def _stop_target(self) -> StopTarget | None:
@@ -136,7 +147,16 @@ class Schedule:
         """Whether the models are evaluated after this step, or with `evaluate_seconds`, may be evaluated."""
         if step >= self.last_step:
             return True
-        return self.changes_model(step) and (self._is_regular(step) or self._is_on_grid(step, self.pace.min_gap))
+        if not self.changes_model(step):
+            return False
+        return self._is_regular(step) or any(self._is_on_grid(step, gap) for gap in self.pace.gaps)
+
+    def is_brief(self, step: int, time: float) -> bool:
+        """Whether an evaluation after a step that ends at `time` [s] omits the training loss, to bound its cost."""
+        if self.pace.min_full_gap == self.pace.min_gap or self.is_end(step, time, None):
+            return False
+        is_full = self._is_regular(step) or self._is_on_grid(step, self.pace.min_full_gap)
+        return self.is_evaluation(step) and not is_full
 
     def next_evaluation(self, step: int) -> float:
         """Return the first step after `step` for which `is_evaluation` holds."""
@@ -144,7 +164,7 @@ class Schedule:
         if self.evaluate_every is not None:
             due = min(due, step - step % self.evaluate_every + self.evaluate_every)
         if self.has_grid:
-            due = min(due, next_grid_point(step, self.pace.min_gap))
+            due = min(due, *(next_grid_point(step, gap) for gap in self.pace.gaps))
         change = self.next_change(step)
         if change >= due or self.is_evaluation(int(change)):  # an earlier one may still be waiting for this change
             return change
@@ -156,6 +176,11 @@ class Schedule:
         while step < self.last_step and not self.changes_model(step):
             step += 1
         return step
+
+    def model_period(self, step: int) -> int:
+        """Return the most steps between two of the next few changes of the scored model."""
+        changes = islice(filter(self.changes_model, range(step + 1, step + _MAX_PERIOD)), _NUM_CHANGES)
+        return max((later - earlier for earlier, later in pairwise(changes)), default=1)
 
     def _is_regular(self, step: int) -> bool:
         every = self.evaluate_every

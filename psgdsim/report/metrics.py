@@ -269,7 +269,7 @@ def _samples_until(result: StoredRun, steps: np.ndarray, times: np.ndarray) -> n
 
 def _evaluation_series(result: StoredRun, metric: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the steps, the times [s] and the best model's values of the evaluations."""
-    evals = result.evals
+    evals = progress.evals_with(result, metric)
     order = np.argsort(evals["step"], kind="stable")
     steps, starts = np.unique(evals["step"][order], return_index=True)
     column = evals.get(metric, np.full(len(order), math.nan))

@@ -122,6 +122,9 @@ class Comparison(table.RankedTable, DisplayableResult):
         options: the `target`, `metric`, `best_of` and `by` arguments, which plots and reports reuse.
         scenarios: each row's scenario name.
         tuned: the keys of `best_of`.
+        untuned: like `unresolved`, for a row that makes another number of updates at the same learning rate.
+        at: the budget at which the rows are scored, such as `1 s`; empty for the final models.
+        budget: the `at` argument, which plots and reports reuse.
     """
 
     def text(self, page: TextLayout) -> str:

@@ -51,6 +51,7 @@ def retime(
     from psgdsim.sim import fast_paths
     from psgdsim.sim.run import FEW_RANKS
     from psgdsim.sim.simulation import Simulation
+    from psgdsim.sim.targets import waiting_from
     from psgdsim.sim.values.shapes import ShapeBackend
 
     shapes = shapes or ShapeBackend()
@@ -70,7 +71,7 @@ def retime(
             times[step] = time
             return experiment.task.schedule.score(evals.get(step, ()), log.since_best)
 
-        outcome = Simulation(experiment, values=shapes, verdict=verdict, may_skip=may_skip).run()
+        outcome = Simulation(waiting_from(experiment, max(evals, default=0)), values=shapes, verdict=verdict, may_skip=may_skip).run()
         if isinstance(outcome.error, Interrupted):
             raise outcome.error
         if outcome.error is not None or times.keys() != {0, *evals}:

@@ -7,6 +7,7 @@ import math
 import warnings
 import zlib
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
@@ -15,6 +16,7 @@ from psgdsim.base.errors import (
     ProgramError,
     ScenarioError,
     Standstill,
+    TargetPassed,
     format_error,
     wrap_program_error,
 )
@@ -41,6 +43,7 @@ from psgdsim.sim.recovery.resuming import (
     previous_end_steps,
 )
 from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.targets import train_to_target
 from psgdsim.sim.unsupported import check_sim_support
 from psgdsim.sim.values import processes, to_numpy
 from psgdsim.sim.values.devices import DeviceMesh
@@ -137,7 +140,8 @@ def _run_fastest_engine(
     if processes.is_distributed():
         return _label_engine("vectorized", _run_distributed(_prepare_resume(experiment, journal), progress, journal))
     if experiment.task.model.facts.has_values:
-        return _train(_prepare_resume(experiment, journal), progress, journal)
+        train = partial(_train, progress=progress, journal=journal)
+        return train_to_target(train, _prepare_resume(experiment, journal), journal)
     result = _run_on_group_clock(experiment, progress, journal)
     if isinstance(result, Outcome):
         return result
@@ -247,7 +251,7 @@ def _try_engine(
         if is_refused or isinstance(error, Standstill):
             raise
         return format_error(error)
-    if isinstance(outcome.error, Interrupted | Standstill | None):
+    if isinstance(outcome.error, Interrupted | Standstill | TargetPassed | None):
         return outcome
     return format_error(outcome.error)
 

@@ -40,6 +40,8 @@ class Steps:
         period: the number of steps after which the messages repeat; `plan` ends trials at multiples of the period.
         changes_model: `(task, world_size, step)` -> whether the step changes the models that `Node.checkpoint` gets.
             Evaluations, and so a patience, wait for such a step. None for the last step of each period.
+        may_drift: whether workers in lock step may be steps apart when one ends such a step, as with overlapped
+            exchanges. A simulation then does not hold them up to judge a target; see `sim.targets`.
         epochs: `(task, world_size)` -> the passes over the training set that a step makes, on average. The keys that
             count epochs follow from it. None if a step uses one global batch.
         num_blocks: `(world_size) -> int`, the number of blocks that the samples of a step are divided into.
@@ -73,6 +75,7 @@ class Steps:
 
     period: int = 1
     changes_model: Callable[[Task, int, int], bool] | None = None
+    may_drift: bool = False
     epochs: Callable[[Task, int], float] | None = None
     num_blocks: Callable[[int], int] = lambda world_size: world_size
     has_epochs: bool = False

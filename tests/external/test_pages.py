@@ -130,7 +130,7 @@ def test_bottleneck_is_estimated_without_a_timeline():
     slow = run("slow", [0.8, 0.9], compute=1, transfer=3)
     assert said(slow) == [
         "The run waits 65 % of its time for latency of messages.",
-        "Test accuracy still rose by 10.0 points in the last evaluation.",
+        "Test accuracy still rose by 10.0 points after step",
     ]
     assert said(run("idle", [0.8, 0.8], compute=1, wait=4)) == ["The run waits 70 % of its time for slower ranks."]
     assert said(run("codec", [0.8, 0.8], compute=1, encode=4)) == ["The run waits 80 % of its time for coding."]

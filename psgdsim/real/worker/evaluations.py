@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PeerLost, SiteError
 from psgdsim.base.types import Params, PersonalParams
+from psgdsim.core.evaluation_log import evaluate_step
 from psgdsim.core.metrics.base import BestEvaluation
 from psgdsim.core.metrics.mean_model import Replicas, mean_models
 from psgdsim.core.site_evaluation import SiteEvaluator
@@ -141,7 +142,9 @@ class RankEvaluations:
         loop = asyncio.get_running_loop()
         criterion = self._task.schedule.keep_best
         if self._site_scoring is None:
-            rows = await loop.run_in_executor(self._executor, self._task.evaluator.evaluate_all, models, replicas)
+            is_latest = step + 1 >= self._node.log.step  # a deferred one has not ended the run
+            time = self._node.step_time if is_latest else 0.0
+            rows = await loop.run_in_executor(self._executor, evaluate_step, self._task, step, time, models, replicas)
         else:  # a site that is returning listens only once it is a member
             rows = await self._site_scoring.evaluate(models, replicas, self._node.view.members)
         rows = self._task.measures.after(step, rows, distances)

@@ -22,7 +22,16 @@ from psgdsim.report.compare.groups import value_text
 from psgdsim.report.compare.latex import LatexTable
 from psgdsim.report.compare.statistics import Interval, is_significant
 from psgdsim.report.compare.steps import STEADY_RATE, STEP_TIME, UTILISATION
-from psgdsim.report.compare.table import ALL_MODELS_SPEEDUP, CLOSEST, MODELS, SENT_TO, TARGET_PREFIXES, RankedTable, Row
+from psgdsim.report.compare.table import (
+    ALL_MODELS_SPEEDUP,
+    CLOSEST,
+    MODELS,
+    OTHER_END,
+    SENT_TO,
+    TARGET_PREFIXES,
+    RankedTable,
+    Row,
+)
 from psgdsim.report.units import bytes_unit, number_text, round_long_decimals
 
 Format = Literal["text", "markdown", "latex", "csv"]
@@ -81,7 +90,7 @@ def _text_blocks(table: RankedTable, width: int | None) -> Iterator[DisplayBlock
     head, *cells = as_cells(table, width)
     num_keys = head.index(MODELS if MODELS in head else "runs")
     for part in table.parts:
-        if len(part) > 1 and table.rows[part[0]].measures[table.by].num:
+        if len(part) > 1 and table.rows[part[0]].measures[table.by].num and table.is_ranked(part[0]):
             cells[part[0]][:num_keys] = [StyledText(cell, "good") for cell in cells[part[0]][:num_keys]]
     yield TextTable(head, cells, [part[0] for part in table.parts[1:]], num_keys=num_keys)
     yield from filter(None, [asterisk_footnote(table), omitted, _hidden_columns_note(table, head) if width else ""])
@@ -137,6 +146,8 @@ def as_cells(table: RankedTable, width: int | None = None, *, has_units_in_heade
         "" if math.isnan(row.chance) or i in firsts else _format_p_value(row.chance) for i, row in enumerate(table.rows)
     ]
     right = [["p-value", *p_values]] if any(p_values) else []
+    if not all(map(table.is_ranked, range(len(table.rows)))):
+        right.append(["ranked", *("" if table.is_ranked(i) else "no" for i in range(len(table.rows)))])
     middle = list(_measure_columns(table, has_units_in_header=has_units_in_header))
     while (
         width
@@ -189,24 +200,38 @@ def _measure_names(table: RankedTable) -> list[str]:
 
     def is_shown(name: str) -> bool:
         cells = {_cell_text(name, row, table) for row in table.rows if name in row.measures}
-        return name == table.by or (name not in (CLOSEST, MODELS) and len(cells) > (len(table.rows) > 1))
+        return name == table.by or (name not in (CLOSEST, MODELS, OTHER_END) and len(cells) > (len(table.rows) > 1))
 
     return list(filter(is_shown, dict.fromkeys(names)))
 
 
 def _header_text(name: str, table: RankedTable) -> str:
     text = _HEADERS.get(name, name.removesuffix(" [s]").replace(SENT_TO, "sent to "))
+    if name == table.by and table.at:
+        text += f" at {table.at}"
     return f"{text}*" if table.metrics_of and name not in _SYSTEM_COLUMNS else text
 
 
 def _cell_text(name: str, row: Row, table: RankedTable, size: float | None = None) -> str:
     value = row.measures.get(name)
+    if name == table.by and (text := _range_text(name, row, size)):
+        return text
     if value is not None and value.num:
         return measure_text(name, value, size) + (f" ({value.num} of {row.num})" if value.num < row.num else "")
     if name != table.by or CLOSEST not in row.measures:
-        return "inf" if name == "epsilon" else ""
+        return "inf" if name == "epsilon" else "none" if name == table.by and table.at else ""
     closest = row.measures[CLOSEST]
     return f"never (best {mean_text(str(table.metric).replace('_', ' '), closest)})" if closest.num else "never"
+
+
+def _range_text(name: str, row: Row, size: float | None) -> str:
+    """Return the range within which the evaluations leave the measure that ranks; empty if they resolve it."""
+    value, other = row.measures[name], row.measures.get(OTHER_END)
+    if other is None or not other.num or other.mean == value.mean:
+        return ""
+    ends = (other, value) if name.startswith(TARGET_PREFIXES) else (value, other)
+    first, second = (measure_text(name, end._replace(margin=math.nan), size) if end.num else "none" for end in ends)
+    return f"between {first} and {second}"
 
 
 def mean_text(name: str, value: Interval) -> str:

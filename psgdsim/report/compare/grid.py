@@ -121,5 +121,6 @@ class ComparisonGrid(DisplayableResult):
         """Return the rows to highlight; only the measure that ranks has a best."""
         table = self._table
         parts = [part for part in table.parts if len(part) > 1 and not has_trade_off(table, part)]
+        parts = [part for part in parts if table.is_ranked(part[0])]
         tied = (index for part in parts for index in tied_best_rows(table, part))
         return {index for index in tied if self.measure == table.by and table.rows[index].measures[table.by].num}

@@ -11,6 +11,7 @@ from typing import Any, Final
 from psgdsim.base.errors import PsgdsimError, format_list, format_value, name_hint
 from psgdsim.base.grouping import group_pairs
 from psgdsim.base.parts.aliases import aliased_key
+from psgdsim.report.compare.budgets import Budget, own_budget, score_within
 from psgdsim.report.compare.differences import SEED
 from psgdsim.report.compare.groups import STATUS, LabelledRun, LoadedRuns, SeedGroup, group_runs, without_keys
 from psgdsim.report.compare.statistics import (
@@ -22,7 +23,7 @@ from psgdsim.report.compare.statistics import (
     welch_p_value,
 )
 from psgdsim.report.compare.steps import STEADY_RATE, STEP_MEASURES, is_untrained, ranking_measure
-from psgdsim.report.metrics import Quantity, best_value, is_minimised, metric_value
+from psgdsim.report.metrics import Quantity, best_value, is_evaluated, is_minimised, metric_value
 from psgdsim.report.units import parse_magnitude
 from psgdsim.runs.results import StoredRun
 from psgdsim.scenario.reading.keys import schema_at_path
@@ -76,7 +77,7 @@ class GroupRanking:
 
     Attributes:
         reading: the runs.
-        metric: the metric whose final value ranks the runs; None for `fallback_measure`.
+        metric: the metric that ranks the runs, by its last value within the budget; None for `fallback_measure`.
         target: rank by the time to this value of the metric instead.
         by_bytes: rank by the bytes until the target, not by the time.
     """
@@ -97,7 +98,7 @@ class GroupRanking:
         return "rows/s" if is_timed or len(set(map(_steps_and_samples, summaries))) > 1 else "time [s]"
 
     @cached_property
-    def _metric_sign(self) -> int:
+    def metric_sign(self) -> int:
         """1 if smaller values of the metric are better, else -1."""
         if self.metric is None:
             return -1 if self.fallback_measure in ("rows/s", STEADY_RATE) else 1
@@ -117,8 +118,19 @@ class GroupRanking:
         if self.metric is None:
             return (MEASURES | STEP_MEASURES)[self.fallback_measure](run)
         if self.target is None:
-            return metric_value(run, self.metric)
+            return self.last_value(run, self.metric)
         return self.sent(run) if self.by_bytes else self.seconds(run)
+
+    def budget(self, run: StoredRun) -> Budget | None:
+        """Return the budget within which a run's last model ranks it; None if its final model or its time does."""
+        if self.metric is None or self.target is not None or not is_evaluated([run], self.metric):
+            return None
+        return self.reading.budget or own_budget(run)
+
+    def last_value(self, run: StoredRun, metric: str) -> float:
+        """Return a metric of the model that ranks a run."""
+        budget = self.budget(run)
+        return metric_value(run, metric) if budget is None else score_within(run, metric, budget).value
 
     def seconds(self, run: StoredRun) -> float:
         """Return the time until the target [s]; infinite if the run missed the target."""
@@ -140,14 +152,14 @@ class GroupRanking:
         return self._failure_counts.get(frozenset(without_keys(group.settings, [STATUS]).items()), 0)
 
     def _signed_measure(self, run: StoredRun) -> float:
-        return self.measure(run) * (self._metric_sign if self.target is None else 1)
+        return self.measure(run) * (self.metric_sign if self.target is None else 1)
 
     def _sort_key(self, group: SeedGroup) -> tuple[float, float, float]:
         """Rank by the fraction of runs with a value, then by mean cost or else best metric value, then by time."""
         time, cost = (mean_interval(list(map(measure, group.runs))) for measure in (_TIME, self._signed_measure))
         if cost.num:
             return -cost.num / (len(group.runs) + self.num_unfinished(group)), cost.mean, time.mean
-        closest = mean_interval([self._metric_sign * best_value(run, self.metric) for run in group.runs if self.metric])
+        closest = mean_interval([self.metric_sign * best_value(run, self.metric) for run in group.runs if self.metric])
         return 0.0, closest.mean if closest.num else math.inf, time.mean
 
     def best_of(self, keys: Collection[str]) -> list[SeedGroup]:

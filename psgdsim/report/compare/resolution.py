@@ -1,6 +1,6 @@
-"""Whether evaluations are frequent enough to rank settings by the time to a target.
+"""Whether evaluations are frequent enough to rank settings, by the time to a target or the score at a budget.
 
-A run crosses the target between two evaluations, and only the later evaluation detects the crossing.
+A run crosses the target or the budget between two evaluations, and the models between these were not scored.
 """
 
 from __future__ import annotations
@@ -11,14 +11,15 @@ from statistics import fmean
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import format_count
+from psgdsim.base.lazy import np
+from psgdsim.core.evaluation_grid import RESOLUTION
+from psgdsim.report.compare.budgets import score_within
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.report.compare.ranking import GroupRanking, format_setting_names
 from psgdsim.report.compare.statistics import cost_to_target
 from psgdsim.report.metrics import is_evaluated, metric_over
 from psgdsim.runs.results import StoredRun
-
-COARSE_FRACTION: Final = 0.1
-"""Evaluations are rare if the interval exceeds both one step and this fraction of the steps to target."""
+from psgdsim.runs.results.progress import model_period
 
 ADVISED_EVALUATIONS: Final = 20
 """The number of evaluations before the target that a warning asks for."""
@@ -36,18 +37,46 @@ class _TargetCrossing(NamedTuple):
     step_before: int
     time_before: float
     number: int = 0
+    period: int = 1
 
     @property
     def is_coarse(self) -> bool:
-        return self.step - self.step_before > max(1, COARSE_FRACTION * self.step)
+        """Whether a model that was not scored may have reached the target more than a tenth earlier."""
+        earliest = self.step_before + self.period
+        return RESOLUTION * (self.step - earliest) > earliest
+
+
+def other_end(ranking: GroupRanking, run: StoredRun) -> float:
+    """Return the other end of the range of a run's measure; the measure itself if the evaluations resolve it."""
+    if (budget := ranking.budget(run)) is not None:
+        score = score_within(run, str(ranking.metric), budget)
+        return score.value if score.next_value is None else score.next_value
+    crossing = _target_crossing(ranking, run)
+    return crossing.time_before if crossing is not None and crossing.is_coarse else ranking.measure(run)
+
+
+def has_range(ranking: GroupRanking, group: SeedGroup) -> bool:
+    """Whether the evaluations leave the measure of any run of a setting open."""
+    return not np.array_equal(*_range_ends(ranking, group), equal_nan=True)
 
 
 def is_unresolved(ranking: GroupRanking, group: SeedGroup, best: SeedGroup) -> bool:
-    """Whether a setting may have reached the target before the best one did, unnoticed between rare evaluations."""
+    """Whether a setting may be better than the best one, unnoticed between rare evaluations."""
+    if group is best:
+        return False
+    if ranking.target is None:
+        if not (has_range(ranking, group) or has_range(ranking, best)):
+            return False
+        costs, best_costs = (ranking.metric_sign * _range_ends(ranking, side) for side in (group, best))
+        return not np.fmin(*costs).mean() > np.maximum(*best_costs).mean()  # a NaN has no model to rule it out
     crossings, best_crossings = _target_crossings(ranking, group), _target_crossings(ranking, best)
-    if group is best or not best_crossings or not any(crossing.is_coarse for crossing in crossings):
+    if not best_crossings or not any(crossing.is_coarse for crossing in crossings):
         return False
     return fmean(crossing.time_before for crossing in crossings) < fmean(crossing.time for crossing in best_crossings)
+
+
+def _range_ends(ranking: GroupRanking, group: SeedGroup) -> np.ndarray:
+    return np.array([(ranking.measure(run), other_end(ranking, run)) for run in group.runs]).T
 
 
 def resolution_warnings(ranking: GroupRanking, pairs: Sequence[tuple[SeedGroup, SeedGroup]]) -> Iterator[str]:
@@ -84,9 +113,9 @@ def _format_group_names(groups: Sequence[SeedGroup]) -> str:
 
 
 def _interval_advice(ranking: GroupRanking, groups: Sequence[SeedGroup]) -> str:
-    first = min(
-        crossing.step for group in groups for crossing in _target_crossings(ranking, group) if crossing.is_coarse
-    )
+    crossings = [crossing for group in groups for crossing in _target_crossings(ranking, group)]
+    steps = [crossing.step for crossing in crossings if crossing.is_coarse]
+    first = min(steps or [_steps_within_budget(ranking, run) for group in groups for run in group.runs])
     every = max(1, first // ADVISED_EVALUATIONS)
     interval = format_count(every, "step")
     if ranking.metric != "train_loss" and all("script" in group.runs[0].summary for group in groups):
@@ -94,17 +123,26 @@ def _interval_advice(ranking: GroupRanking, groups: Sequence[SeedGroup]) -> str:
     return f"set evaluate.every to '{interval}'"
 
 
+def _steps_within_budget(ranking: GroupRanking, run: StoredRun) -> int:
+    """Return about how many steps a run makes within its budget."""
+    budget, metric = ranking.budget(run), str(ranking.metric)
+    if budget is None:
+        return int(run.summary["steps"])
+    spent, steps = (np.append(0, metric_over(run, metric, x)[0]) for x in (budget.quantity, "step"))
+    return int(np.interp(budget.amount, spent, steps))
+
+
 def _target_crossings(ranking: GroupRanking, group: SeedGroup) -> list[_TargetCrossing]:
-    """Return when each run crossed the target; empty unless ranking by a target of an evaluated metric."""
+    return [crossing for run in group.runs if (crossing := _target_crossing(ranking, run)) is not None]
+
+
+def _target_crossing(ranking: GroupRanking, run: StoredRun) -> _TargetCrossing | None:
+    """Return when a run crossed the target; None unless ranking by a target of an evaluated metric."""
     target, metric = ranking.target, ranking.metric
-    if target is None or metric is None or not is_evaluated(group.runs, metric):
-        return []
+    if target is None or metric is None or not is_evaluated([run], metric):
+        return None
     if ranking.reading.plan is not None:  # a plan chooses its evaluations, and has its own warning
-        return []
-    return [_target_crossing(run, metric, target) for run in group.runs]
-
-
-def _target_crossing(run: StoredRun, metric: str, target: float) -> _TargetCrossing:
+        return None
     reached = cost_to_target(target, "step", metric)(run)
     if math.isinf(reached):
         end = run.summary["steps"], run.summary["time_s"] or 0.0
@@ -113,6 +151,5 @@ def _target_crossing(run: StoredRun, metric: str, target: float) -> _TargetCross
     steps, _ = metric_over(run, metric, "step")
     times, _ = metric_over(run, metric, "time")
     place = steps.tolist().index(step)
-    if place == 0:
-        return _TargetCrossing(step, float(times[0]), 0, 0.0)
-    return _TargetCrossing(step, float(times[place]), int(steps[place - 1]), float(times[place - 1]), place)
+    before = (int(steps[place - 1]), float(times[place - 1])) if place else (0, 0.0)
+    return _TargetCrossing(step, float(times[place]), *before, place, model_period(run))

@@ -1,10 +1,10 @@
-"""Warnings about strategies that share a learning rate but make different numbers of updates."""
+"""Strategies that share a learning rate but make different numbers of updates, and so have no winner."""
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -82,27 +82,47 @@ def updates_per_step(summary: Mapping[str, Any], scenario: Mapping[str, Any]) ->
     return 1.0
 
 
-def step_size_warnings(ranking: GroupRanking, parts: Sequence[Sequence[SeedGroup]]) -> Iterator[str]:
-    """Yield a warning if a part of a ranking has strategies that move by different amounts at one learning rate."""
-    if ranking.metric is None or ranking.reading.plan is not None:  # a plan tunes each method
-        return
-    settings = {
-        group.runs[0].folder: setting for group in ranking.ranked if (setting := _StepSizeSetting.from_group(group))
-    }
-    rates = defaultdict[str, set[float | None]](set)
-    for setting in settings.values():
-        rates[setting.method].add(setting.rate)
-    advice = []
-    for part in parts:
-        rows = [setting for group in part if (setting := settings.get(group.runs[0].folder))]
-        untuned = [setting for setting in rows if len(rates[setting.method]) == 1]
-        untuned.sort(key=_distance_from_synchronous, reverse=True)
-        advice += [text for setting in untuned if (text := _update_ratio_text(setting, rows))]
-    if advice:
-        yield (
-            "at one learning rate, strategies with more updates per sample move further; "
-            f"tune {LEARNING_RATE_KEY} for {format_setting_names(advice)}"
-        )
+class StepSizes:
+    """The step sizes of the settings in a ranking."""
+
+    def __init__(self, ranking: GroupRanking, tuned: Collection[str]) -> None:
+        is_tuned = LEARNING_RATE_KEY in tuned or ranking.reading.plan is not None  # a plan tunes each method
+        groups = [] if ranking.metric is None or is_tuned else ranking.ranked
+        self._settings = {
+            group.runs[0].folder: setting for group in groups if (setting := _StepSizeSetting.from_group(group))
+        }
+        self._rates = defaultdict[str, set[float | None]](set)
+        for setting in self._settings.values():
+            self._rates[setting.method].add(setting.rate)
+
+    def is_untuned(self, group: SeedGroup, best: SeedGroup) -> bool:
+        """Whether the order of two settings may only show which of them the one learning rate suits."""
+        pair = self._known([group, best])
+        return len(pair) == 2 and any(self._has_one_rate(side) for side in pair) and _move_unequally(*pair)
+
+    def warnings(self, parts: Sequence[Sequence[SeedGroup]]) -> Iterator[str]:
+        """Yield a warning if a part of the ranking has strategies that move by different amounts at one rate."""
+        advice = []
+        for rows in map(self._known, parts):
+            untuned = sorted(filter(self._has_one_rate, rows), key=_distance_from_synchronous, reverse=True)
+            advice += [text for setting in untuned if (text := _update_ratio_text(setting, rows))]
+        if advice:
+            yield (
+                "at one learning rate, strategies with more updates per sample move further, so they are not ranked; "
+                f"tune {LEARNING_RATE_KEY} for {format_setting_names(advice)}"
+            )
+
+    def _known(self, groups: Sequence[SeedGroup]) -> list[_StepSizeSetting]:
+        return [setting for group in groups if (setting := self._settings.get(group.runs[0].folder))]
+
+    def _has_one_rate(self, setting: _StepSizeSetting) -> bool:
+        return len(self._rates[setting.method]) == 1
+
+
+def _move_unequally(setting: _StepSizeSetting, other: _StepSizeSetting) -> bool:
+    factor = setting.num_updates / other.num_updates
+    is_comparable = bool(setting.rate) and setting.conditions == other.conditions
+    return is_comparable and max(factor, 1 / factor) > _NEGLIGIBLE_FACTOR
 
 
 def _distance_from_synchronous(setting: _StepSizeSetting) -> float:
@@ -113,8 +133,8 @@ def _update_ratio_text(setting: _StepSizeSetting, rows: Sequence[_StepSizeSettin
     """Describe how a setting differs from the comparable row closest to synchronous SGD; None if negligibly."""
     comparable = [row for row in rows if row.conditions == setting.conditions]
     reference = min(comparable, key=_distance_from_synchronous)
-    factor = setting.num_updates / reference.num_updates
-    if not setting.rate or max(factor, 1 / factor) <= _NEGLIGIBLE_FACTOR:
+    if not (setting.rate and _move_unequally(setting, reference)):
         return None
+    factor = setting.num_updates / reference.num_updates
     even_rate = f", so try {setting.rate / factor:.3g}" if setting.is_plain_sgd else ""
     return f"{setting.name} ({factor:.3g} times as many as {reference.name}{even_rate})"

@@ -16,14 +16,15 @@ from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.report.compare import groups
+from psgdsim.report.compare.budgets import Budget, check_budget, parse_budget, score_within, spent_until
 from psgdsim.report.compare.free_work import free_work_remarks
 from psgdsim.report.compare.plans import PLAN_ORDER_NOTE
 from psgdsim.report.compare.privacy import has_different_budgets, spent_epsilon
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking, Measure, split_groups, varying_keys
-from psgdsim.report.compare.resolution import is_unresolved, resolution_warnings
+from psgdsim.report.compare.resolution import has_range, is_unresolved, other_end, resolution_warnings
 from psgdsim.report.compare.speedup import baseline_warnings, baselines_by_mode, runs_in_mode, speedup_measure
 from psgdsim.report.compare.statistics import MEASURES, Interval, cost_to_target, mean_interval, summary_number
-from psgdsim.report.compare.step_sizes import step_size_warnings
+from psgdsim.report.compare.step_sizes import StepSizes
 from psgdsim.report.compare.steps import (
     STEP_MEASURES,
     STEP_TIME,
@@ -35,6 +36,7 @@ from psgdsim.report.compare.steps import (
 from psgdsim.report.large_models import metrics_owner, model_warnings
 from psgdsim.report.metrics import (
     LOSSES,
+    METRICS,
     added_metrics,
     best_value,
     check_target,
@@ -42,6 +44,7 @@ from psgdsim.report.metrics import (
     is_evaluated,
     metric_label,
     metric_value,
+    recorded_metrics,
     require_metric,
     scenario_target,
     untraced_notes,
@@ -60,6 +63,9 @@ if TYPE_CHECKING:
 
 CLOSEST: Final = "closest value"
 """The measure for the best value that the metric of a target had during a run."""
+
+OTHER_END: Final = "other end of range"
+"""Where evaluations do not resolve the measure that ranks: the earliest time, or the score after the budget."""
 
 TIME_TO: Final = "time to "
 SENT_TO: Final = "MB to "
@@ -118,6 +124,9 @@ class RankedTable:
     options: CompareOptions = field(default=(None, None, None, None), compare=False)
     scenarios: tuple[str, ...] = field(default=(), compare=False)
     tuned: tuple[str, ...] = field(default=(), compare=False)
+    untuned: tuple[bool, ...] = ()
+    at: str = ""
+    budget: Budget | None = field(default=None, compare=False)
 
     def __fspath__(self) -> str:
         if len(self.sources) != 1:
@@ -134,10 +143,17 @@ class RankedTable:
         values = [[row.settings.get(key) for key in self.within] for row in self.rows]
         return [list(part) for _, part in itertools.groupby(range(len(values)), key=values.__getitem__)]
 
+    def is_ranked(self, row: int) -> bool:
+        """Whether the place of a row says anything; for the first of a ranking, whether that is the winner."""
+        part = next(part for part in self.parts if row in part)
+        rivals = part if row == part[0] else [row]
+        return not any(flags[i] for flags in (self.unresolved, self.untuned) if flags for i in rivals)
+
     def to_pandas(self) -> pd.DataFrame:
         """Return the rows as a data frame: the settings, then each measure's mean, margin and number of runs.
 
-        `rows/s` and `chance` are repeated under their printed names, `samples/s` and `p-value`.
+        `rows/s` and `chance` are repeated under their printed names, `samples/s` and `p-value`. If some rows
+        are not ranked, the column `ranked` is false for them.
         """
         frame = data_frame(self.records())
         return frame.assign(**{new: frame[old] for old, new in PRINTED_NAMES.items() if old in frame})
@@ -145,14 +161,16 @@ class RankedTable:
     def records(self, chance: str = "chance") -> list[dict[str, object]]:
         """Return the rows of `to_pandas` as dicts, with the p-value under the key `chance`."""
         records: list[dict[str, object]] = []
-        for row in self.rows:
+        has_unranked = any((*self.unresolved, *self.untuned))
+        for i, row in enumerate(self.rows):
+            ranked = {"ranked": self.is_ranked(i)} if has_unranked else {}
             measures = {
                 name + end: x
                 for name, stats in row.measures.items()
                 for end, x in zip(COLUMN_SUFFIXES, stats, strict=True)
             }
             settings = {key: value if is_label(key) else parse_scalar(value) for key, value in row.settings.items()}
-            records.append({**settings, "runs": row.num, **measures, chance: row.chance})
+            records.append({**settings, "runs": row.num, **measures, chance: row.chance, **ranked})
         return records
 
 
@@ -163,32 +181,35 @@ def compare(
     target_loss: float | None = None,
     metric: str | None = None,
     by: str | None = None,
+    at: str | None = None,
 ) -> RankedTable:
     """Rank runs and sweeps; runs that differ only in their seed are one row.
 
     Args:
         folders: runs, sweeps and plans, as results, as folders, or as lists of either. A run beside a sweep joins the
             named setting that it fits, or else appears under its scenario's `name`.
-        target: rank by the time to this test accuracy; by default, by the final test accuracy, or else test loss.
-            Personal models use the mean score over clients instead. Runs that train nothing are ranked by the
-            time of a steady step.
+        target: rank by the time to this test accuracy; by default, by the time to the target at which all runs stop,
+            or else by the last test accuracy or test loss within `max_time`. Personal models use the mean score over
+            clients instead. Runs that train nothing are ranked by the time of a steady step.
         best_of: a key such as `optimizer.learning_rate`; each setting is shown only with its best value of this key.
             Separate several keys with commas, also in `by`.
         target_loss: rank by the time to this test loss; without test samples, to this training loss.
         metric: a column of `evals.csv` or `steps.csv` to use instead of the test accuracy. A column of `steps.csv` is
             averaged over ranks and steps, and smaller values rank first.
         by: a key such as `topology.bandwidth`; the settings are ranked separately for each value of this key.
+        at: a time or a size, such as `1 s` or `10 MB`; rank each run by its last model within that time, or before all
+            ranks have sent that much.
 
     Raises:
-        PsgdsimError: a folder has no run that completed, no run differs in `best_of` or `by`, or a target does not
-            fit.
+        PsgdsimError: a folder has no run that completed, no run differs in `best_of` or `by`, or a target or budget
+            does not fit.
 
     Example:
         >>> import psgdsim
         >>> rows = psgdsim.compare("runs/codecs-sweep", target=0.9).rows  # doctest: +SKIP
     """
     sources = groups.source_folders(folders)
-    table = compare_runs(groups.read_runs(sources).log_provenance(), target, best_of, target_loss, metric, by)
+    table = compare_runs(groups.read_runs(sources).log_provenance(), target, best_of, target_loss, metric, by, at)
     if target_loss is not None:
         target, metric = target_loss, table.metric
     return replace(table, sources=tuple(sources), options=(target, metric, best_of, by))
@@ -201,6 +222,11 @@ def resolve_options(sources: Sequence[groups.Source], options: CompareOptions) -
     return options
 
 
+def inherited_budget(sources: Sequence[groups.Source]) -> Budget | None:
+    """Return the budget of `at`, if the only source is a comparison."""
+    return sources[0].budget if len(sources) == 1 and isinstance(sources[0], RankedTable) else None
+
+
 def compare_runs(
     reading: groups.LoadedRuns,
     target: float | None = None,
@@ -208,16 +234,23 @@ def compare_runs(
     target_loss: float | None = None,
     metric: str | None = None,
     by: str | None = None,
+    at: str | None = None,
 ) -> RankedTable:
     """Compare runs that have been read, as `compare` does."""
-    runs = reading.runs
-    if plan := reading.plan:
-        by = by or plan.varied_key
-        if target is None and target_loss is None and metric in (None, plan.metric):
-            metric, target = plan.metric, plan.target
+    if at is not None:
+        if target is not None or target_loss is not None:
+            raise PsgdsimError("expected a target, which ranks by time, or at, which ranks by score; got both")
+        reading = reading._replace(budget=parse_budget(at))
+    runs, plan = reading.runs, reading.plan
+    by = by or (plan.varied_key if plan else None)
+    if target_loss is None:
+        metric, target = default_target(reading, metric, target)
     tuned, within = parse_grouping_keys(runs, best_of, by)
     ranking, measures, name = _build_ranking(reading, target, target_loss, metric)
     measures |= _scaling_measures(runs)
+    if any(has_range(ranking, group) for group in ranking.ranked):
+        measures[OTHER_END] = partial(other_end, ranking)
+    step_sizes = StepSizes(ranking, tuned)
     parts = list(split_groups(ranking.best_of(tuned), within).values())
     answered = plan if plan and (metric, target, by or "") == (plan.metric, plan.target, plan.over) else None
     is_by_bands = answered is not None and any(run.result.summary.get("timed_as") for run in runs)
@@ -237,7 +270,7 @@ def compare_runs(
             *with_code("comparison-method", [PLAN_ORDER_NOTE] if is_by_bands else []),
             *with_code("unfair-comparison", _comparison_warnings(runs, ranking)),
             *with_code("untuned-setting", edges),
-            *with_code("untuned-setting", step_size_warnings(ranking, [] if LEARNING_RATE_KEY in tuned else parts)),
+            *with_code("untuned-setting", step_sizes.warnings(parts)),
             *with_code("rare-evaluations", resolution_warnings(ranking, pairs)),
             *with_code("comparison-method", _epsilon_warnings(parts)),
             *with_code("diverged", _late_divergences(ranking, [group for group, _ in pairs])),
@@ -250,7 +283,27 @@ def compare_runs(
         tuple(is_unresolved(ranking, group, best) for group, best in pairs),
         scenarios=tuple(str(group.runs[0].summary["scenario"]) for group, _ in pairs),
         tuned=tuned,
+        untuned=tuple(itertools.starmap(step_sizes.is_untuned, pairs)),
+        at=_budget_text(ranking),
+        budget=reading.budget,
     )
+
+
+def default_target(
+    reading: groups.LoadedRuns, metric: str | None, target: float | None
+) -> tuple[str | None, float | None]:
+    """Return the metric and the target; by default those at which the runs stop, whose final scores are alike."""
+    if target is not None or reading.budget is not None:
+        return metric, target
+    plan = reading.plan
+    stop = (plan.metric, plan.target) if plan else scenario_target(run.result for run in reading.runs)
+    return stop if stop is not None and metric in (None, stop[0]) else (metric, None)
+
+
+def _budget_text(ranking: GroupRanking) -> str:
+    """Return the budget at which runs are ranked; empty if there is none."""
+    budgets = {ranking.budget(run.result) for run in ranking.reading.runs} - {None}
+    return "max_time" if len(budgets) > 1 else str(next(iter(budgets), ""))
 
 
 def _epsilon_warnings(parts: Sequence[Sequence[groups.SeedGroup]]) -> Iterator[str]:
@@ -320,17 +373,6 @@ def _comparison_warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanki
     yield from model_warnings(run.result.summary for run in runs)
     if ranking.reading.plan is None:  # a plan states its own assumptions
         yield from free_work_remarks([run.result for run in runs])
-    if ranking.target is None and len(ranking.ranked) > 1 and (stop := scenario_target(run.result for run in runs)):
-        metric, target = stop
-        flags, arguments = f"--target {target:g}", f"target={target:g}"
-        if metric != "test_accuracy":
-            flags = f"--metric {metric} {flags}"
-            arguments = f"metric={metric!r}, {arguments}"
-        options = cli_or_python(flags, arguments)
-        yield Diagnostic(
-            "comparison-method",
-            f"the runs stop at their target, so their final values are alike; rank them with {options}",
-        )
 
 
 def _build_ranking(
@@ -353,6 +395,10 @@ def _build_ranking(
         name = f"{target:g}" if metric == "test_accuracy" else f"{metric} {target:g}"
     elif metric is None and (usual := first_metric(results, ("test_accuracy", "test_loss"))) is not None:
         metric = default_metric(results, usual)
+    if reading.budget is not None and target is None:
+        check_budget(results, reading.budget)
+        if metric is None or (metric in recorded_metrics(results) and not is_evaluated(results, metric)):
+            raise PsgdsimError(f"at: expected runs with a score in evals.csv; got {metric or 'runs without one'}")
     if metric is None:
         ranking = GroupRanking(reading, None)
         return ranking, measures | {ranking.fallback_measure: ranking.measure}, ranking.fallback_measure
@@ -361,10 +407,26 @@ def _build_ranking(
     ranking = GroupRanking(reading, metric, target, by_bytes)
     if target is None:
         by = metric_label(metric) if is_evaluated(results, metric) else f"mean {metric}"
-        return ranking, measures | {by: ranking.measure}, by
+        return ranking, measures | _measures_within_budget(ranking, measures) | {by: ranking.measure}, by
     time, sent = f"{TIME_TO}{name} [s]", SENT_TO + name
     to_target = {time: ranking.seconds, sent: ranking.sent, STEPS_TO + name: cost_to_target(target, "step", metric)}
     return ranking, {**to_target, **measures, CLOSEST: partial(best_value, metric=metric)}, sent if by_bytes else time
+
+
+def _measures_within_budget(ranking: GroupRanking, measures: Mapping[str, Measure]) -> dict[str, Measure]:
+    """Return the scores and costs of the model that ranks each run, in place of those of the final model."""
+    results, metric = [run.result for run in ranking.reading.runs], str(ranking.metric)
+    if not any(map(ranking.budget, results)):
+        return {}
+
+    def step(run: StoredRun) -> float:
+        budget = ranking.budget(run)
+        return float(run.summary["steps"]) if budget is None else score_within(run, metric, budget).step
+
+    columns = {metric_label(name): name for name in (*METRICS, *added_metrics(results))}
+    scores = {label: partial(ranking.last_value, metric=name) for label, name in columns.items() if label in measures}
+    costs = {"time [s]": spent_until(step, metric, "time"), "sent [MB]": spent_until(step, metric, "bytes")}
+    return {**scores, **costs, "steps": step}
 
 
 def _available_measures(results: Sequence[StoredRun], metric: str | None) -> dict[str, Measure]:

@@ -10,13 +10,10 @@ from psgdsim.report.compare.table import RankedTable
 
 
 def tied_best_rows(table: RankedTable, part: Sequence[int]) -> list[int]:
-    """Return the rows of a ranking that are tied with the first row, given the seeds and the evaluation interval.
-
-    If the first row has one seed, rows are tied only because of rare evaluations.
-    """
+    """Return the rows of a ranking that are tied with the first row, given the seeds, or not ranked against it."""
     first = table.rows[part[0]]
     has_seeds = first.num > 1 and first.measures[table.by].num
-    return [i for i in part if i == part[0] or table.unresolved[i] or (has_seeds and not table.behind[i])]
+    return [i for i in part if i == part[0] or not table.is_ranked(i) or (has_seeds and not table.behind[i])]
 
 
 def has_trade_off(table: RankedTable, part: Sequence[int]) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -14,7 +15,11 @@ from psgdsim.report.explain import causes
 from psgdsim.report.explain.limits import main_bottleneck
 from psgdsim.report.scripts import script_waits
 from psgdsim.runs.results import StoredRun
+from psgdsim.runs.results.progress import evals_with
 from psgdsim.runs.results.remarks import read_remarks
+
+RISING_SHARE: Final = 0.1
+"""The share of the steps at the end of a run in which a rise of the accuracy counts."""
 
 RISING_THRESHOLD: Final = 0.01
 """A larger rise between the last two evaluations means that test accuracy has not levelled off."""
@@ -83,7 +88,8 @@ def _lower_first(sentence: str) -> str:
 
 def _curves_by_model(run: StoredRun, metric: str) -> dict[int, list[float]]:
     """Return the values of a metric for each model; `evals.csv` has the rows of all models in turn."""
-    return group_pairs(zip(run.evals["model"].tolist(), run.evals[metric].tolist(), strict=True))
+    evals = evals_with(run, metric)
+    return group_pairs(zip(evals["model"].tolist(), evals[metric].tolist(), strict=True))
 
 
 def _detect_divergence(run: StoredRun) -> _RunSymptom | None:
@@ -113,11 +119,13 @@ def _detect_script_divergence(run: StoredRun) -> _RunSymptom | None:
 
 def _detect_rising_accuracy(run: StoredRun) -> _RunSymptom | None:
     best = max(_curves_by_model(run, "test_accuracy").values(), key=lambda accuracies: accuracies[-1], default=[])
-    gain = best[-1] - max(best[:-1]) if len(best) > 1 else 0.0  # the recovery from a dip is no gain
+    steps = sorted({*run.evals["step"].tolist()})
+    num_early = bisect_right(steps, (1 - RISING_SHARE) * steps[-1]) if steps else 0
+    gain = best[-1] - max(best[:num_early]) if num_early else 0.0  # the recovery from a dip is no gain
     ended_by = run.summary.get("ended_by")
     if not gain > RISING_THRESHOLD or ended_by in ("target_accuracy", "target", "patience"):
         return None
-    text = f"Test accuracy still rose by {100 * gain:.1f} points in the last evaluation"
+    text = f"Test accuracy still rose by {100 * gain:.1f} points after step {steps[num_early - 1]:,}"
     return _RunSymptom(
         gain, text, f"Train longer: raise {ended_by}." if ended_by not in (None, "script") else "Train longer."
     )

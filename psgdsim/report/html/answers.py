@@ -66,6 +66,8 @@ def verdict_text(table: RankedTable, part: Sequence[int], names: Sequence[str]) 
         return f"There is one setting{'' if name == 'all' else f': {name}'}."
     if unresolved := [names[i] for i in part if table.unresolved[i]]:
         return f"Evaluations are too rare to rank: {format_setting_names([name, *unresolved])}."
+    if untuned := [names[i] for i in part if table.untuned[i]]:
+        return f"No winner at one learning rate; tune it for each: {format_setting_names([name, *untuned])}."
     return _single_seed_verdict(table, part, names) if first.num == 1 else _multi_seed_verdict(table, part, names)
 
 
@@ -114,8 +116,8 @@ def comparison_headline(table: RankedTable, rows: Sequence[int]) -> Iterator[Hea
     """Yield the headline numbers of the given rows: the range of the means, or of both of two seeds."""
     owner = f" of {table.metrics_of}" if table.metrics_of else ""
     labels = {
-        table.by: table.by.replace("rows/s", "samples per second") + owner,
-        "time [s]": "for all steps",
+        table.by: table.by.replace("rows/s", "samples per second") + owner + (table.at and f" at {table.at}"),
+        "time [s]": "until then" if table.at else "for all steps",
         "sent [MB]": "sent by all ranks",
     }
     if STEP_TIME in table.rows[0].measures:

@@ -8,8 +8,9 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from psgdsim.base.errors import explain_os_error
+from psgdsim.report.compare.budgets import Budget
 from psgdsim.report.compare.groups import Source, read_runs, source_folders
-from psgdsim.report.compare.table import resolve_options
+from psgdsim.report.compare.table import inherited_budget, resolve_options
 from psgdsim.report.html import scripts, sections
 from psgdsim.report.html.question import ReportOptions
 from psgdsim.report.html.style import STYLE
@@ -47,17 +48,20 @@ def save_report(
     """
     check_output(out)
     question = ReportOptions(*resolve_options(folders, (target, metric, best_of, by)))
-    text, page = page_text(source_folders(folders), question, title), Path(out)
+    text, page = page_text(source_folders(folders), question, title, inherited_budget(folders)), Path(out)
     with explain_os_error(f"{page}: cannot be written"):
         write_output(page, text)
     return page
 
 
 def page_text(
-    folders: Sequence[sections.Folder], question: ReportOptions | None = None, title: str | None = None
+    folders: Sequence[sections.Folder],
+    question: ReportOptions | None = None,
+    title: str | None = None,
+    budget: Budget | None = None,
 ) -> str:
     """Return the page that `save_report` writes."""
-    reading = read_runs(folders).log_provenance()
+    reading = read_runs(folders).log_provenance()._replace(budget=budget)
     names = {str(run.result.summary["scenario"]) for run in reading.runs}
     heading = title or (names.pop() if len(names) == 1 else Path(folders[0]).resolve().name)
     content = [f"<h1>{html.escape(heading)}</h1>", *sections.report_sections(reading, question or ReportOptions())]

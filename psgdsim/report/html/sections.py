@@ -14,7 +14,7 @@ from psgdsim.report.compare.brief import shorten_run_labels
 from psgdsim.report.compare.formats import as_cells, asterisk_footnote
 from psgdsim.report.compare.groups import LabelledRun, LoadedRuns, SeedGroup, group_runs, ungroup_runs, without_keys
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking
-from psgdsim.report.compare.table import SENT_TO, RankedTable, compare_runs
+from psgdsim.report.compare.table import SENT_TO, RankedTable, compare_runs, default_target
 from psgdsim.report.compare.ties import has_trade_off, tied_best_rows
 from psgdsim.report.explain.advice import ReportFinding, collect_findings
 from psgdsim.report.html import answers, figures
@@ -83,13 +83,11 @@ def _comparison_sections(reading: LoadedRuns, asked: ReportOptions) -> Iterator[
     """Yield the sections on several runs. The verdict matches `compare`, whatever target the report chooses."""
     reading = shorten_run_labels(reading, [*split_keys(asked.best_of or LEARNING_RATE_KEY), *split_keys(asked.by)])
     runs, timed = reading.runs, asked.with_defaults(reading.runs)
-    question = timed._replace(target=asked.target, metric=asked.metric)
+    metric, target = default_target(reading, asked.metric, asked.target)
+    question = timed._replace(target=target, metric=metric)
     table = _rank_runs(reading, question)
     by_time = table if timed == question else _rank_runs(reading, timed)
     further = None if by_time.by == table.by else by_time
-    if further is not None and timed.stops_runs(runs):  # `compare` also advises ranking by this target
-        yield "<p>The runs stop at their target, so their final values do not rank them. By the time to the target:</p>"
-        question, table, further = timed, further, table
     by_settings = {frozenset(group.settings.items()): group for group in group_runs(runs)}
     ranked = [by_settings[frozenset(row.settings.items())] for row in table.rows]
     guesses = timed.describe_defaults(asked, runs, is_plan=reading.plan is not None)
@@ -145,7 +143,9 @@ def _ranking_html(
 
 
 def _measure_in_words(table: RankedTable) -> str:
-    return html.escape(keys_in_words(table.by.removesuffix(" [s]").replace(SENT_TO, "bytes to ")))
+    return html.escape(
+        keys_in_words(table.by.removesuffix(" [s]").replace(SENT_TO, "bytes to ")) + (table.at and f" at {table.at}")
+    )
 
 
 def _headline_html(table: RankedTable, ranked: Sequence[SeedGroup], question: ReportOptions) -> Iterator[str]:

@@ -30,7 +30,7 @@ from psgdsim.report.compare.plans import single_plan_listing
 from psgdsim.report.compare.ranking import GroupRanking, key_as_swept, split_groups
 from psgdsim.report.compare.speedup import baseline_warnings, is_scaling
 from psgdsim.report.compare.steps import short_round_notes
-from psgdsim.report.compare.table import parse_grouping_keys, resolve_options
+from psgdsim.report.compare.table import default_target, inherited_budget, parse_grouping_keys, resolve_options
 from psgdsim.report.personal import default_metric
 from psgdsim.report.plots import panels
 from psgdsim.report.plots.files import save_plot
@@ -129,7 +129,7 @@ def plot(
     until = _parse_until(until)
     metrics.check_target(target, y)
     _check_layout(x, log, until, size, has_axes=ax is not None, has_panels=by is not None)
-    reading = read_named_runs(sources).log_provenance()
+    reading = read_named_runs(sources).log_provenance()._replace(budget=inherited_budget(folders))
     over = over and key_as_swept(over, reading.runs)
     y, target = _resolve_target(reading.runs, kind, over, y, target)
     is_default = kind is None
@@ -285,12 +285,17 @@ def _select_best_groups(
     """Return each setting at its best values of `keys`, in sweep order, and log the choice."""
     results = [run.result for run in reading.runs]
     if target is None:
-        metric, target = metrics.scenario_target(results) or (metric or metrics.first_metric(results), None)
+        stop_metric, target = default_target(reading, None, None)
+        metric = stop_metric or metric or metrics.first_metric(results)
     ranking = GroupRanking(reading, metric, target)
     order = [group.settings for group in group_runs(reading.runs, *keys)]
     chosen = sorted(ranking.best_of(keys), key=lambda group: order.index(without_keys(group.settings, keys)))
     label = "time" if metric is None else metrics.metric_label(metric, results)
-    criterion = f"final {label}" if target is None else f"time to a {label} of {target:g}"
+    criterion = (
+        (f"{label} at {reading.budget}" if reading.budget else f"final {label}")
+        if target is None
+        else f"time to a {label} of {target:g}"
+    )
     logger.info(
         Diagnostic("comparison-method", f"the best by {criterion}: {'; '.join(group.name for group in chosen)}")
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.lazy import np
@@ -106,6 +107,20 @@ def is_calibrated(run: StoredRun) -> bool:
 def num_models(run: StoredRun) -> int:
     """Return the number of models that a run trains at once."""
     return int(run.summary.get("num_models", 1))
+
+
+def model_period(run: StoredRun) -> int:
+    """Return the most steps between two changes of a run's scored model."""
+    return int(run.summary.get("model_period", 1))
+
+
+def evals_with(run: StoredRun, metric: str) -> Mapping[str, np.ndarray]:
+    """Return the columns of `evals.csv`; for a metric of the training samples, without the brief evaluations."""
+    evals = run.evals
+    if not (metric.startswith("train_") and metric in evals):
+        return evals
+    is_brief = np.isnan(evals[metric]) & np.isfinite(evals["test_loss"])
+    return {name: column[~is_brief] for name, column in evals.items()}
 
 
 def trained_samples(run: StoredRun) -> float | None:

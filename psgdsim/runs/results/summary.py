@@ -57,6 +57,7 @@ def initial_entries(
     measures = experiment.task.measures
     num_models = len(experiment.strategy.models.seed_offsets(scenario.world_size))
     num_updates = experiment.strategy.steps.num_full_updates(scenario.world_size, steps, staleness or {})
+    period = experiment.task.schedule.model_period(steps) if experiment.task.model.facts.has_values else 1
     goals, positives = measures.goals, measures.positive_classes
     return {
         "mode": mode,
@@ -66,6 +67,7 @@ def initial_entries(
         **({"num_servers": num_servers} if num_servers else {}),
         **({"num_models": num_models} if num_models > 1 else {}),
         **({"updates_per_step": num_updates} if num_updates != 1 else {}),
+        **({"model_period": period} if period > 1 else {}),
         **({"metrics": goals} if goals else {}),
         **privacy_entries(experiment),
         **({"positive_classes": positives} if positives else {}),

@@ -10,6 +10,7 @@ import math
 from typing import Final
 
 from psgdsim.base.lazy import jax
+from psgdsim.core.evaluation import STATE_ROWS
 from psgdsim.core.evaluation_grid import round_gap
 from psgdsim.core.task import Task
 from psgdsim.data.streams import MAX_STREAMED_EVAL_ROWS, is_streamed
@@ -17,8 +18,8 @@ from psgdsim.scenario.building.flops import num_parameters
 from psgdsim.scenario.schema import Scenario
 from psgdsim.strategies.base import Strategy
 
-FREE_WORK: Final = 2.5e9
-"""The multiplications that any evaluation may take: about 50 ms of one CPU core."""
+FREE_WORK: Final = 4e9
+"""The multiplications that any evaluation may take: about 0.1 s of one CPU core."""
 
 FREE_WORK_WITH_TARGET: Final = 10 * FREE_WORK
 """The same for a run whose answer is its time to a target."""
@@ -57,15 +58,27 @@ def affordable_gaps(scenario: Scenario, strategy: Strategy, task: Task, steps_pe
     per_sample = num_models * _work_per_sample(task)
     has_call_per_worker = strategy.models.is_personal or task.model.scores_clients
     calls = _WORK_PER_CALL * (scenario.world_size if has_call_per_worker else num_models)
-    has_target = scenario.target_accuracy is not None or (scenario.target and scenario.target.value) is not None
-    free = FREE_WORK_WITH_TARGET if has_target else FREE_WORK
     per_step = TRAINING_SHARE * _GRADIENT_PASSES * samples_per_step * per_sample
+    if task.model.stateful_apply is not None:
+        calls += task.model.facts.state_batches * STATE_ROWS * per_sample
 
-    def gap(num_samples: int) -> int:
-        return round_gap((num_samples * per_sample + calls - free) / per_step)
+    def gap(num_samples: int, free_work: float) -> int:
+        return round_gap((num_samples * per_sample + calls - free_work) / per_step)
 
-    full_gap = gap(num_test + num_train)
+    has_target = scenario.target_accuracy is not None or (scenario.target and scenario.target.value) is not None
+    free_work = FREE_WORK_WITH_TARGET if has_target else FREE_WORK
+    if num_test and not _needs_training_samples(scenario, task):
+        return gap(num_test, free_work), gap(num_test + num_train, FREE_WORK)
+    full_gap = gap(num_test + num_train, free_work)
     return full_gap, full_gap
+
+
+def _needs_training_samples(scenario: Scenario, task: Task) -> bool:
+    """Whether every evaluation must score the training samples too."""
+    criteria = (scenario.evaluate.keep_best, scenario.target and scenario.target.metric)
+    is_judged_by_them = any(name and name.startswith("train_") for name in criteria)
+    has_model_metrics = any(spec.build().of_model is not None for spec in scenario.evaluate.metrics)
+    return is_judged_by_them or has_model_metrics or bool(task.dataset.sites)
 
 
 def _num_evaluated(task: Task, inputs: object) -> int:

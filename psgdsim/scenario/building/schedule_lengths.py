@@ -46,8 +46,6 @@ def _check_end(spec: PartSpec, last_step: float) -> None:
     total = spec.parameters.get(TOTAL_STEPS)
     if _takes_run_length(spec) and math.isinf(last_step):
         raise ValueError(f"{TOTAL_STEPS}: expected a number, or max_steps or epochs to take it from; got none of them")
-    if _takes_run_length(spec) and (warmup := spec.parameters.get("warmup_steps", 0)) >= last_step:
-        raise ValueError(f"warmup_steps: expected fewer than the run's {last_step} steps; got {warmup}")
     if total is None or total >= last_step or spec.parameters.get("final_factor") != 0:
         return
     length = "has no limit of steps" if math.isinf(last_step) else f"has {format_count(int(last_step), 'step')}"
@@ -86,5 +84,6 @@ def _schedules(scenario: Scenario) -> Iterator[tuple[str, PartSpec]]:
 
 def _with_length(spec: PartSpec, steps: int) -> PartSpec:
     inner = {key: _with_length(value, steps) for key, value in spec.parameters.items() if isinstance(value, PartSpec)}
-    length = {TOTAL_STEPS: steps} if _takes_run_length(spec) else {}
+    total = max(steps, spec.parameters.get("warmup_steps", 0) + 1)  # a short trial may end within the warm-up
+    length = {TOTAL_STEPS: total} if _takes_run_length(spec) else {}
     return replace(spec, parameters={**spec.parameters, **inner, **length})

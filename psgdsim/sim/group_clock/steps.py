@@ -11,6 +11,7 @@ import numpy as np
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import PyTree
 from psgdsim.core.node import snapshot
+from psgdsim.base.errors import TargetPassed
 from psgdsim.core.stop_rules import EvaluationTimer, LastStepDecision
 from psgdsim.core.trace import WRITE_EVENT
 from psgdsim.scenario.building.device_memory import state_nbytes
@@ -118,11 +119,15 @@ class GroupStepHandler:
         """Return when the workers continue [s] and whether the run ends, by the rules of `StepBarrier`."""
         schedule = self._schedule
         is_evaluation = self._timer.is_due(step, float(times.min()))
-        if step >= schedule.last_step or (is_evaluation and schedule.has_target):
+        awaits_verdict = is_evaluation and schedule.has_target and step >= schedule.waits_from
+        if step >= schedule.last_step or awaits_verdict:
             times = np.full_like(times, times.max())
         is_last = self._is_last(step, times)
         if self._training is not None and (is_evaluation or is_last):
-            is_last |= schedule.is_reached(self._training.evaluate(step, self._model_time(times)))
+            is_reached = schedule.is_reached(self._training.evaluate(step, self._model_time(times)))
+            if is_reached and is_evaluation and step < min(schedule.waits_from, schedule.last_step):
+                raise TargetPassed(step)
+            is_last |= is_reached
         return times, is_last
 
     def _model_time(self, times: Floats) -> float:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 import simpy
 
-from psgdsim.base.errors import StrategyError
+from psgdsim.base.errors import StrategyError, TargetPassed
 from psgdsim.core.node import check_together
 from psgdsim.core.stop_rules import EvaluationTimer, LastStepDecision, ServerVerdict, TargetScore
 from psgdsim.scenario.experiment import Experiment
@@ -57,7 +57,7 @@ class StepBarrier:
         self._has_reached_target = False
         self.last_step = LastStepDecision(self._schedule)
         self._verdict = ServerVerdict()
-        self.completion = StepCompletion(self._evaluate)
+        self.completion = StepCompletion(self._evaluate_in_passing)
 
     def rewind(self, step: int) -> None:
         """Forget all ranks and decisions, because the run goes back to the end of a step."""
@@ -113,7 +113,7 @@ class StepBarrier:
         """Return whether all ranks in lock step must wait for the result of an evaluation after a step."""
         if step >= self._schedule.last_step:
             return True
-        return self._schedule.has_target and self.is_evaluation(now, step)
+        return self._schedule.has_target and step >= self._schedule.waits_from and self.is_evaluation(now, step)
 
     async def decide(self, node: RankProcess) -> bool:
         """Return whether a node continues after a step; ranks wait only if an evaluation must be judged first.
@@ -147,11 +147,17 @@ class StepBarrier:
         """Evaluate the step that a rank has ended, if that rank completes the step's model."""
         if not self._scores_mean:
             if node is self._members.leader:
-                self._evaluate(node.step, node.now)
+                self._evaluate_in_passing(node.step, node.now)
         elif node.step > self._evaluated_step:
             if not self.completion.is_open(node.step):
                 self.completion.watch(node.step, self._workers_up(), node.now)
             self.completion.record_end(node.rank, node.step, node.now)
+
+    def _evaluate_in_passing(self, step: int, time: float) -> None:
+        """Evaluate a step whose verdict no rank awaits."""
+        is_reached = self._schedule.is_reached(self._evaluate(step, time))
+        if is_reached and step < self._schedule.waits_from and self._schedule.is_evaluation(step):
+            self._fail(self._members.leader.rank, TargetPassed(step))
 
     def _workers_up(self) -> list[int]:
         return [rank for rank in self._members.workers if self._nodes[rank].is_up]

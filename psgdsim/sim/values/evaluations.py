@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.types import Params
-from psgdsim.core.evaluation_log import EvaluationLog
+from psgdsim.core.evaluation_log import EvaluationLog, evaluate_step
 from psgdsim.core.metrics.base import BestEvaluation
 from psgdsim.core.metrics.mean_model import MeanModel, Replicas, mean_models
 from psgdsim.core.stop_rules import TargetScore
@@ -167,7 +167,7 @@ class SimEvaluations:
         if snapshot.rows is not None:
             return snapshot.rows
         models, replicas = unwrap((list(snapshot.models), snapshot.replicas))
-        measured = self._task.evaluator.evaluate_all(models, replicas, snapshot.absent)
+        measured = evaluate_step(self._task, snapshot.step, snapshot.time, models, replicas, snapshot.absent)
         rows = self._task.measures.after(snapshot.step, measured, snapshot.distances)
         start = {"time": snapshot.time, "step": snapshot.step}
         snapshot.rows = [{**start, "model": i, **row} for i, row in enumerate(rows)]

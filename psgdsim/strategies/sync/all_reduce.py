@@ -142,6 +142,7 @@ def all_reduce(
         check=program.check,
         steps=Steps(
             num_blocks=program.num_blocks,
+            may_drift=double_buffer,
             repeats_from=None if double_buffer else 1,
             redundancy=declared_redundancy(redundancy),
         ),
