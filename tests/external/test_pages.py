@@ -118,6 +118,8 @@ def test_bottleneck_is_estimated_without_a_timeline():
         vars(result)["evals"] = {
             "test_accuracy": np.array(accuracies),
             "train_loss": np.array(losses),
+            "test_loss": np.array(losses),
+            "step": np.array([5, 10]),
             "model": np.zeros(2, int),
         }
         return SeedGroup({"name": name}, (result,))
@@ -130,7 +132,7 @@ def test_bottleneck_is_estimated_without_a_timeline():
     slow = run("slow", [0.8, 0.9], compute=1, transfer=3)
     assert said(slow) == [
         "The run waits 65 % of its time for latency of messages.",
-        "Test accuracy still rose by 10.0 points after step",
+        "Test accuracy still rose by 10.0 points after step 5.",
     ]
     assert said(run("idle", [0.8, 0.8], compute=1, wait=4)) == ["The run waits 70 % of its time for slower ranks."]
     assert said(run("codec", [0.8, 0.8], compute=1, encode=4)) == ["The run waits 80 % of its time for coding."]
