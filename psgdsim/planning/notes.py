@@ -66,7 +66,7 @@ def winner_warnings(plan: Plan, search: MethodSearch) -> Iterator[str]:
         if trial.arm.variant not in insensitive and not search.band(trial.arm, trial.place)
     ):
         rates = [trial.arm.rate for trial in trials.progress if trial.arm.variant == arm.variant]
-        if arm.rate in (min(rates), max(rates)):
+        if len(set(rates)) > 1 and arm.rate in (min(rates), max(rates)):
             yield Diagnostic(
                 "untuned-setting",
                 f"warning: the learning rate {arm.rate:g} is at the edge of those that {arm.variant.name} has tried",

@@ -37,12 +37,9 @@ def is_federated(base: Scenario) -> bool:
 
 
 def _sign_optimizer(base: Scenario) -> Keys:
-    """Return the optimizer for steps by signs: plain SGD at a learning rate that suits Adam."""
-    original = base.optimizer.document()
+    """Return the optimizer for steps by signs: plain SGD at a learning rate that suits Adam; it keeps the schedule."""
     built = base.optimizer.build()
     optimizer = {"kind": "sgd", "learning_rate": SIGNED_RATE}
-    if "schedule" in original:
-        optimizer["schedule"] = original["schedule"]
     if built.is_like_adam:
-        optimizer |= {"learning_rate": built.learning_rate, "groups": original["groups"]}
+        optimizer |= {"learning_rate": built.learning_rate, "groups": base.optimizer.document()["groups"]}
     return optimizer

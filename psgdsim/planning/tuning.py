@@ -100,6 +100,7 @@ class VariantTuner:
                 if len(variant.rates) > 1
                 else (neighbour_rate(arm.rate, -1), arm.rate, neighbour_rate(arm.rate, 1))
             )
+            rates = rates if self._takes_rate(variant) else (arm.rate,)
             groups.append([Trial(arm._replace(rate=rate), place) for rate in rates])
         self._probe_trials([trial for group in groups for trial in group], steps)
         self._hill_climb(groups, self._rate_neighbours, steps)
@@ -139,8 +140,15 @@ class VariantTuner:
             for group, added in zip(groups, new, strict=True):
                 group.extend(added)
 
+    def _takes_rate(self, variant: MethodVariant) -> bool:
+        """Whether the learning rate is the scenario's; a run refuses one beside an optimizer that has its own."""
+        used = self.trials.scenario(variant, 0).model.build().facts.of_optimizer
+        return used is None or "learning_rate" in used
+
     def _rate_neighbours(self, trial: Trial) -> list[Trial]:
         arm = trial.arm
+        if not self._takes_rate(arm.variant):
+            return []
         known = {other.arm.rate for other in self.variant_trials(arm.variant, trial.place)}
         lower = max((rate for rate in known if rate < arm.rate), default=neighbour_rate(arm.rate, -1))
         higher = min((rate for rate in known if rate > arm.rate), default=neighbour_rate(arm.rate, 1))

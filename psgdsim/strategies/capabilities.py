@@ -322,7 +322,7 @@ class Needs:
         plain_ring: the strategy has rings in chunks, which rule out network models that treat each message by itself.
         matrices: the strategy compresses vectors much less than matrices.
         idle_keys: the strategy's parameters that have no effect given the other settings, each with the reason, such as
-            "without redundancy". A run warns if such a parameter differs from its default.
+            "without redundancy". A new run is refused if such a parameter differs from its default.
     """
 
     sgd: bool = False

@@ -198,7 +198,7 @@ def test_fedbuff_gives_the_rule_its_buffers_and_their_staleness(run):
 
     fast = {"topology": star(None, "1 ms"), "max_steps": 8}
     ours = run({"aggregate": weighted}, strategy=FEDBUFF, **fast)
-    assert_close(ours.params, run({}, strategy=FEDBUFF, **fast).params)
+    assert_close(ours.params, run({}, strategy=FEDBUFF | {"weighted": False}, **fast).params)
     assert np.nanmax(ours.steps["stalest"]) > 0
     with pytest.raises(ScenarioError, match=r"strategy\.staleness_decay has no effect with aggregate="):
         run({"aggregate": weighted}, strategy=FEDBUFF | {"staleness_decay": 1.0}, **fast)

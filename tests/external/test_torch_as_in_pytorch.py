@@ -78,13 +78,13 @@ def test_an_optimizer_skips_the_parameters_that_a_step_does_not_use(run, kind, u
 
 
 def test_a_translated_optimizer_skips_them_too(run):
-    def make_optimizer(net):
+    def make_optimizer(net, rate):
         groups = [{"params": net.first.parameters()}, {"params": net.second.parameters(), "lr": 0.2}]
-        return torch.optim.AdamW(groups, 0.1)
+        return torch.optim.AdamW(groups, rate)
 
     net = Heads(used_in=(2, 3))
     result = run(from_torch(lambda: net, optimizer=make_optimizer))
-    assert_trains_like(result, net, make_optimizer, [SAMPLES[:]] * 4)
+    assert_trains_like(result, net, lambda copied: make_optimizer(copied, 0.1), [SAMPLES[:]] * 4)
 
 
 def test_clients_skip_them_and_several_servers_are_refused(run):
@@ -163,8 +163,8 @@ def test_an_evaluation_stays_in_eval_mode_if_the_loss_calls_train(run):
 
 
 def test_a_scheduler_that_ends_before_the_run_is_refused(run):
-    def make_optimizer(net):
-        optimizer = torch.optim.SGD(net.parameters(), 0.1)
+    def make_optimizer(net, rate):
+        optimizer = torch.optim.SGD(net.parameters(), rate)
         return optimizer, torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.1, total_steps=10, cycle_momentum=False)
 
     model = from_torch(Heads, optimizer=make_optimizer)

@@ -115,7 +115,7 @@ def test_a_change_of_a_trained_parameter_is_refused_by_name(strategy, run):
 
 
 def test_custom_optimizer_keeps_in_place_parameter_changes(run):
-    def optimizer(net):
+    def optimizer(net, _rate):
         return torch.optim.SGD(net.parameters(), 0.0)
 
     net = Bounded(400, 16, max_norm=1.0)

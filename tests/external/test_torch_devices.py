@@ -171,7 +171,7 @@ def test_a_simulation_warns_if_only_pytorch_has_the_gpu(tiny, tmp_path, monkeypa
     [line] = warnings("split")
     assert line.startswith("model: PyTorch computes on cuda (stand-in), but jax on the CPU, so the optimizer runs")
     assert line.endswith(launchers.advice_for_jax())
-    assert warnings("own", optimizer=lambda net: torch.optim.SGD(net.parameters(), 0.1)) == []
+    assert warnings("own", optimizer=lambda net, rate: torch.optim.SGD(net.parameters(), rate)) == []
 
 
 def test_several_processes_for_gpus_need_jax_on_the_cpu(prepared, monkeypatch):

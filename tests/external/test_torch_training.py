@@ -53,6 +53,8 @@ def run(tiny, tmp_path, monkeypatch):
     def call(model, samples=own.data, mode="sim", **changes):
         said = []
         model = models.from_torch(lambda: START, **model) if isinstance(model, dict) else model
+        if "learning_rate" not in (model.facts.of_optimizer or ["learning_rate"]):
+            changes.setdefault("optimizer", None)
         scenario = {key: value for key, value in (bare | changes).items() if value is not None}
         out = f"run-{next(numbers)}"
         result = psgdsim.run(scenario, model=model, data=samples, mode=mode, out=out, announce=said.append)
@@ -398,7 +400,8 @@ def test_with_local_steps_an_optimizer_and_its_scheduler_run_as_they_are(loss, r
         for net in nets:
             net.load_state_dict(mean)
     assert_close(result.params, nets[0])
-    assert "optimizer.learning_rate has no effect" in result.said
+    with pytest.raises(ScenarioError, match=r"optimizer\.learning_rate has no effect"):
+        run({"optimizer": own.adam_with_decay}, optimizer={"kind": "sgd", "learning_rate": 0.1})
 
 
 class Trailing:

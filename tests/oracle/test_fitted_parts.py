@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 import numpy as np
@@ -159,3 +160,10 @@ def test_the_seeds_of_parts_follow_the_scenarios():
     parts = fit(seed=7, world_size=6, strategy=graph, codec={"kind": "chain", "codecs": ["random_k", "cast"]})
     assert parts.strategy.parameters["graph_seed"] == parts.codec.parameters["codecs"][0].parameters["seed"] == 7
     assert fit(seed=7, codec={"kind": "count_sketch", "seed": 0}).codec.parameters["seed"] == 0
+
+
+def test_a_run_from_before_power_sgd_had_feedback_keeps_its_codec(tmp_path):
+    (tmp_path / "fingerprint.json").touch()
+    for name, has_feedback in {"scenario.yaml": False, "own.yaml": True}.items():
+        (tmp_path / name).write_text(json.dumps(small_scenario(codec={"kind": "power_sgd", "rank": 2})))
+        assert fitted(read(tmp_path / name)).codec.parameters["error_feedback"] is has_feedback

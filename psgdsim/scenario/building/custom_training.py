@@ -104,11 +104,11 @@ def unused_optimizer_keys(scenario: Scenario, model: Model) -> Iterator[str]:
     if idle:
         keys = " and ".join(f"optimizer.{key}" for key in idle)
         advice = (
-            "" if "learning_rate" in used else ". For the learning rate, give it a second argument without a default"
+            "" if "learning_rate" in used else ". For the learning rate, give that a second argument without a default"
         )
         yield (
-            f"{keys} {'has' if len(idle) == 1 else 'have'} no effect, because the model brings its own optimizer; "
-            f"it gets only {' and '.join(used)}; remove the others{advice}"
+            f"{keys} {'has' if len(idle) == 1 else 'have'} no effect, because the model brings its own optimizer, "
+            f"which gets only {' and '.join(used)}; remove {'it' if len(idle) == 1 else 'them'}{advice}"
         )
 
 

@@ -26,7 +26,7 @@ JOB_KEYS: Final = {
     "strategy": (
         *("client_fraction", "rounding", "min_clients", "selection", "stragglers", "drop_stragglers"),
         *("local_epochs", "local_steps", "full_batch", "drop_last", "accumulation"),
-        *("client_weights", "aggregation", "privacy", "local_parameters", *PEER_LOSS_KEYS),
+        *("client_weights", "weighted", "aggregation", "privacy", "local_parameters", *PEER_LOSS_KEYS),
     ),
     "optimizer": ("schedule", "clip_norm"),
     "dataset": ("partition",),
