@@ -137,10 +137,13 @@ class Evaluator:
         return set()
 
     def with_state(self, params: Params) -> Any:
-        """Return the parameters with the model state; if they lack it, recompute it from fixed training batches."""
-        if self.model.stateful_apply is None or (self.model.has_shared_state and split_state(params)[1]):
+        """Return the parameters with the model state; unless that is the one to score, it is recomputed."""
+        if self.model.stateful_apply is None:
             return params
-        params, size = jax.device_put(params), (self.model.facts.state_batches, self._state_rows)
+        trained, state = split_state(params)
+        if state and not self.model.recomputes_state:
+            return params
+        params, size = jax.device_put(trained), (self.model.facts.state_batches, self._state_rows)
         for ids in rng.stream(0, "model state").integers(len(self.dataset.train_inputs), size=size):
             params |= self._state_after(params, ids)
         return params

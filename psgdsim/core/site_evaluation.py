@@ -170,6 +170,8 @@ class SiteEvaluator(Evaluator):
                 row |= self._merge_metrics(answers) | self._measure_alone(params, row["train_loss"], replicas)
         except MetricFailed as error:
             row[ERROR_KEY] = self._log_failure(error)
+        if MISSING_SITES_KEY in row:  # a total of the other sites would be that of other data
+            row |= dict.fromkeys([*STANDARD_GOALS, *measures.goals])
         return row
 
     def _merge_metrics(self, answers: Sequence[SiteScores]) -> EvaluationRow:

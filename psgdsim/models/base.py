@@ -15,7 +15,7 @@ from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.parts.groups import check_groups
 from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.parts.settings import DataPath
-from psgdsim.base.types import Params, TorchSampleReader
+from psgdsim.base.types import Params, PersonalParams, TorchSampleReader
 from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.base.xla.jit import HeldArrays
 from psgdsim.models.host import HostExecutor
@@ -288,6 +288,7 @@ class PreparedModelInfo:
         formats_with_units: the formats whose models undo the scale of the data's target.
         server_rule: the user's code that replaces a federated server's mean.
         optional_parameters: `() -> names` of the trained parameters that may get no gradient in a step.
+        reads_state: whether PyTorch's training may read the state, which is then more than running means.
     """
 
     num_trained: int
@@ -310,6 +311,7 @@ class PreparedModelInfo:
     formats_with_units: tuple[str, ...] = ()
     server_rule: ServerRule | None = None
     optional_parameters: Callable[[], list[str]] = list
+    reads_state: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -378,6 +380,8 @@ class Setup:
         as_classifier: `(num_tokens) -> model`, replaces a language model for texts with one class each.
         has_masks: as in `Dataset`.
         batch_weight: `(ids) -> factor` on a training batch's gradient, by which blocks of unequal sizes count.
+        personal: the local parameters with which each client begins, by rank, if they differ from the model's.
+        rescores_state: whether evaluations recompute the state although it is sent, as for any other strategy.
     """
 
     augment: Callable[[jax.Array, jax.Array, jax.Array], jax.Array] | None = None
@@ -390,6 +394,8 @@ class Setup:
     warnings: tuple[str, ...] = ()
     refusals: tuple[str, ...] = ()
     as_classifier: Callable[[int], Model] | None = None
+    personal: PersonalParams = field(default_factory=dict, compare=False)
+    rescores_state: bool = False
     has_masks: bool = False
     batch_weight: Callable[[jax.Array], jax.Array] | None = None
 
@@ -417,9 +423,9 @@ class Model:
             `"state"`, and the model has no stages.
         state: how the state is handled. `recomputed`: neither kept nor sent, but recomputed for each evaluation
             from training samples. `shared`: sent with the parameters and averaged whenever the strategy averages.
-            `auto`: the strategy decides (`Models.averages_state`). If that would be `recomputed`, although
-            `local_parameters` names some of the state, `auto` becomes `separate`: clients keep the named arrays, and
-            send the others uncoded.
+            `auto`: evaluations recompute running means under every strategy; the state is also sent if the strategy
+            averages it (`Models.averages_state`). If `local_parameters` names some of the state, nothing is
+            recomputed: clients keep the named arrays, and with a codec send the others uncoded, as `separate` does.
         facts: the model's declared properties; see `Facts`.
         setup: set by psgdsim.
     """
@@ -445,6 +451,11 @@ class Model:
     def has_shared_state(self) -> bool:
         """Whether the parameters that strategies see include the model's state."""
         return self.stateful_apply is not None and self.state in ("shared", "separate")
+
+    @property
+    def recomputes_state(self) -> bool:
+        """Whether evaluations and exports recompute the model's state from training samples."""
+        return self.stateful_apply is not None and (self.setup.rescores_state or not self.has_shared_state)
 
     @property
     def is_random(self) -> bool:

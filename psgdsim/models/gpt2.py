@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
-from psgdsim.base.output.log import warn
 from psgdsim.models.hub import CONFIG
-from psgdsim.models.weights import Shapes
+from psgdsim.models.weights import Shapes, array_names, weight_files
 
 _PARAMETER_NAMES: Final = {
     "wte.weight": "tokens",
@@ -77,6 +77,18 @@ def from_gpt2(settings: dict[str, int], arrays: dict[str, Any], shapes: Shapes, 
     return converted
 
 
+def unchecked_heads(source: str, width: int, heads: int) -> Iterator[str]:
+    """Yield a problem if GPT-2's weights have no settings beside them, and `heads` is not GPT-2's usual number."""
+    if width == _HEAD_WIDTH * heads or weight_files(source)[0].with_name(CONFIG).exists():
+        return
+    if any(name.removeprefix("transformer.") == "wte.weight" for name in array_names(source)):
+        usual = "" if width % _HEAD_WIDTH else f"write `model.heads: {width // _HEAD_WIDTH}`, or "
+        yield (
+            f"model.heads: expected one for every {_HEAD_WIDTH} of the width, as in GPT-2; got {heads}, which no shape "
+            f"can confirm; {usual}put the checkpoint's {CONFIG} beside the weights"
+        )
+
+
 def _convert_name(name: str) -> str:
     block = re.fullmatch(r"h\.(\d+)\.(.+)", name)
     if block is None:
@@ -87,12 +99,6 @@ def _convert_name(name: str) -> str:
 def _check_config(file: Path, settings: dict[str, int]) -> None:
     """Compare the settings; the number of heads does not show in any shape."""
     if not file.exists():
-        if settings["width"] != _HEAD_WIDTH * settings["heads"]:
-            warn(
-                "weights-mismatch",
-                f"model.heads: without a {CONFIG}, {settings['heads']} heads cannot be checked, but GPT-2 has one for "
-                f"every {_HEAD_WIDTH} of its width; correct it, or put the checkpoint's {CONFIG} beside the weights",
-            )
         return
     try:
         config = dict(json.loads(file.read_bytes()))

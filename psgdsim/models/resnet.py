@@ -56,7 +56,7 @@ def resnet(
         norm: `group` normalises groups of channels per image; `batch` normalises each channel over a worker's batch.
         state: how `batch` handles its statistics. `recomputed`: they are not sent, and each evaluation recomputes them
             from training samples. `shared`: running means are sent with the parameters and averaged whenever the
-            strategy averages. `auto`: the strategy decides.
+            strategy averages. `auto`: evaluated as with `recomputed`, and sent if the strategy averages.
         dtype: type of the parameters and of the arithmetic; `mixed` keeps float32 parameters and computes in bfloat16.
     """
     if depth % 6 != 2:

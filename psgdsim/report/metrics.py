@@ -11,6 +11,7 @@ from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.base.lazy import np
 from psgdsim.base.output.log import logger, warn
 from psgdsim.core.columns import ACTIVITIES
+from psgdsim.core.metrics.base import RESULT_KEY
 from psgdsim.core.privacy import EPSILON_COLUMN
 from psgdsim.report.large_models import metric_label_suffix
 from psgdsim.report.personal import metric_column
@@ -190,7 +191,7 @@ def middle_run(results: Sequence[StoredRun], metric: str) -> StoredRun:
 
 
 def metric_over(result: StoredRun, metric: str, x: Quantity) -> tuple[np.ndarray, np.ndarray]:
-    """Return the quantity and the best model's metric at each evaluation, or a recorded value's mean in each step."""
+    """Return the quantity and the metric at each evaluation, or a recorded value's mean in each step."""
     metric = metric_column(result, metric)
     steps, times, values = (_evaluation_series if is_evaluated([result], metric) else _step_series)(result, metric)
     if x == "step":
@@ -268,13 +269,14 @@ def _samples_until(result: StoredRun, steps: np.ndarray, times: np.ndarray) -> n
 
 
 def _evaluation_series(result: StoredRun, metric: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return the steps, the times [s] and the best model's values of the evaluations."""
+    """Return the steps, the times [s] and the values of the evaluations; see `result_metrics`."""
     evals = progress.evals_with(result, metric)
     order = np.argsort(evals["step"], kind="stable")
-    steps, starts = np.unique(evals["step"][order], return_index=True)
-    column = evals.get(metric, np.full(len(order), math.nan))
-    best = np.fmin if is_minimised([result], metric) else np.fmax
-    return steps, np.maximum.reduceat(evals["time"][order], starts), best.reduceat(column[order], starts)
+    if RESULT_KEY in evals:
+        order = order[evals[RESULT_KEY][order] == 1]
+    steps, starts, counts = np.unique(evals["step"][order], return_index=True, return_counts=True)
+    column = evals[metric][order] if metric in evals else np.full(len(order), math.nan)
+    return steps, np.maximum.reduceat(evals["time"][order], starts), np.add.reduceat(column, starts) / counts
 
 
 def _step_series(result: StoredRun, name: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:

@@ -20,14 +20,11 @@ def sites_table(summary: Mapping[str, Any]) -> TextTable:
     if len(sites) > MAX_SHOWN_SITES:
         rows.append((format_count(len(sites) - MAX_SHOWN_SITES, "more site"), *[""] * (2 + len(metrics))))
     totals = {split: sum(site[split] for site in sites.values()) for split in ("train", "test")}
-    label = f"all but {num}" if (num := final.get("missing_sites")) else "all"
-    if summary.get("scores_clients"):
-        label += ", as a mean"
+    label = "all, as a mean" if summary.get("scores_clients") else "all"
     head = ("site", "training samples", "test samples", *(name.replace("_", " ") for name in metrics))
-    counts = dict.fromkeys(totals) if num else totals
-    return TextTable(head, [*rows, _cells(label, counts, final, metrics)], [len(rows)], range(1, len(head)))
+    return TextTable(head, [*rows, _cells(label, totals, final, metrics)], [len(rows)], range(1, len(head)))
 
 
 def _cells(name: str, counts: Mapping[str, Any], scores: Mapping[str, Any], metrics: list[str]) -> tuple[str, ...]:
-    sizes = ("" if counts[split] is None else f"{counts[split]:,}" for split in ("train", "test"))
+    sizes = (f"{counts[split]:,}" for split in ("train", "test"))
     return name, *sizes, *("-" if scores.get(metric) is None else f"{scores[metric]:.4f}" for metric in metrics)

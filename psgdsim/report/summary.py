@@ -231,7 +231,9 @@ def _format_trade_off(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -
 
 
 def _format_models(num: int | None) -> str | None:
-    return None if num is None else f"{num}, trained at once; the metrics are those of the best"
+    return (
+        None if num is None else f"{num}, trained at once; the metrics are means over seeds, at the best learning rate"
+    )
 
 
 def _format_devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:

@@ -11,7 +11,7 @@ from typing import Final
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, format_list, name_hint
 from psgdsim.base.io import model_metadata
-from psgdsim.base.io.file_list import check_folder, checked
+from psgdsim.base.io.file_list import check_folder
 from psgdsim.base.io.model_metadata import ModelMetadata, TrainingStage
 from psgdsim.base.output.log import logger, messages_to, warn
 from psgdsim.base.output.wording import cli_or_python
@@ -19,10 +19,10 @@ from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.models.base import Model
-from psgdsim.runs.results import StoredRun, load_run, personal
+from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.outputs import check_output
 from psgdsim.runs.results.read import merge_user_objects
-from psgdsim.runs.results.trained import rebuild_task, scaled_outputs_note, with_running_stats
+from psgdsim.runs.results.trained import rebuild_task, result_params, scaled_outputs_note, with_running_stats
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE_FILE
 from psgdsim.runs.tracking.follow import follow
@@ -86,6 +86,8 @@ def save_model(
 ) -> None:
     """Save a run's final model, including frozen parameters and the running means used in evaluation.
 
+    Of several models, this is the first seed at the chosen learning rate.
+
     The model is built again, so the run's data, plugins and initial weights must be where the scenario says. A plugin
     is imported only if you have run it before; import any other yourself.
 
@@ -102,7 +104,7 @@ def save_model(
         model: the model object passed to the run, if not importable.
         data: likewise.
         best: whether to save the best evaluated model instead; the run needs `evaluate.keep_best`.
-        client: the client whose personal model to save instead; the run needs `strategy.local_parameters`. Pass a name
+        client: the client whose personal model to save; required with `strategy.local_parameters`. Pass a name
             in the data's `group`, or a rank; a number is a name if some names could be ranks.
         announce: called with each line about the checks made, and about how to load the export.
 
@@ -121,10 +123,9 @@ def save_model(
     if client is not None and best:
         raise ScenarioError("expected either the best model or a client's; a run keeps only the last personal models")
     with messages_to(announce):
-        params = _shared_params(run, best=best) if client is None else run.params
-    task = rebuild_task(run.folder, merge_user_objects(folder, model, data), needs_data=to != "safetensors")
-    if client is not None:
-        with messages_to(announce):
+        params = result_params(run, best=best) if client is None else run.params
+        task = rebuild_task(run, merge_user_objects(folder, model, data), needs_data=to != "safetensors")
+        if client is not None:
             params = _personal_params(run, task, str(client))
     prepared = task.model.setup.prepared
     writers = {"safetensors": lambda arrays, file: weights.save(file, arrays)} if prepared is None else prepared.writers
@@ -190,14 +191,3 @@ def _write_metadata(path: Path, metadata: ModelMetadata) -> None:
         logger.info(f"its last layer undoes scale_target, so it gives {metadata.target.names[0]} itself")
     elif metadata.target is not None:
         warn("export-differs", scaled_outputs_note(metadata.target))
-
-
-def _shared_params(run: StoredRun, *, best: bool) -> Params:
-    """Return the last or the best parameters."""
-    if (file := checked(run.folder / personal.FILE)).exists() and personal.local_parameters(personal.read(file)):
-        client_flag = cli_or_python("--client", "client=")
-        warn(
-            "personal-models",
-            f"the server's model has the initial values of local_parameters; {client_flag} saves a personal one",
-        )
-    return run.best_params if best else run.params

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.grouping import group_pairs
-from psgdsim.base.io import checkpoint
+from psgdsim.base.io import checkpoint, personal_file
 from psgdsim.base.io.file_list import check_folder
 from psgdsim.base.lazy import jax
 from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.metrics.base import WORKERS_KEY, BestEvaluation
 from psgdsim.core.stop_rules import TargetScore
 from psgdsim.core.trace import Outcome, RunJournal
-from psgdsim.runs.results import StoredRun, best, load_run, named_params, personal
+from psgdsim.runs.results import StoredRun, best, load_run, named_params
 from psgdsim.runs.results.summary import CLIENT_COLUMN, WORKER_COLUMNS
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment
@@ -95,8 +95,8 @@ def _fill_in_values(outcome: Outcome, experiment: Experiment, run: StoredRun, jo
     )
     outcome.engine, outcome.devices = run.summary["engine"], run.summary["devices"]
     outcome.values_from = run.folder.name
-    if (run.folder / personal.FILE).exists():
-        outcome.personal = personal.read(run.folder / personal.FILE)
+    if (run.folder / personal_file.FILE).exists():
+        outcome.personal = personal_file.read(run.folder / personal_file.FILE)
     if "best" in run.summary:
         journal.keep_best(BestEvaluation(**run.summary["best"]), checkpoint.read(run.folder / best.FILE).tree)
 

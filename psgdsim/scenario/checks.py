@@ -168,6 +168,7 @@ def build_metric_set(scenario: ScenarioFields, model: Model, *, has_test_samples
         of_workers,
         needs_replicas=needs_replicas,
         scores_mean=scores_mean,
+        settings=strategy.models.settings(scenario.world_size),
         of_loss=of_loss,
         is_private=is_private,
     )

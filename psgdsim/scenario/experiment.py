@@ -352,6 +352,7 @@ class Experiment:
 
     def personal_models(self, models: Sequence[Params], personal: PersonalParams) -> dict[int, list[Params]]:
         """Return each worker's models: the server's, with the worker's local parameters, and what `evaluate=` reads."""
+        personal = self.task.model.setup.personal | personal
         broadcast = personal.get(self.world_size, {}).get(BROADCAST)
 
         def of_worker(model: Params, local: Mapping[str, Any]) -> Params:
@@ -362,6 +363,10 @@ class Experiment:
             return own | {key: state for key, state in states.items() if state is not None}
 
         return {rank: [of_worker(model, personal.get(rank, {})) for model in models] for rank in range(self.world_size)}
+
+    def initial_replicas(self, models: Sequence[Params]) -> dict[int, list[Params]]:
+        """Return each worker's initial models; nothing if all begin with the same."""
+        return self.personal_models(models, {}) if self.task.model.setup.personal else {}
 
     @cached_property
     def redundancy(self) -> float:
@@ -654,7 +659,7 @@ def _with_metrics(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
     if on_test and not has_test_samples:
         got = f"data {scenario.data.kind!r} has none"
         raise ScenarioError(f"scenario {scenario.name!r}: {on_test[0]} needs test samples; {got}")
-    if not measures.goals:
+    if not (measures.goals or measures.settings):
         return task
     if task.dataset.sites:
         measures = replace(measures, test_shards=[np.asarray(site.test_ids, int) for site in task.dataset.sites])

@@ -289,6 +289,7 @@ def evaluate_only(experiment: Experiment, journal: RunJournal | None) -> Outcome
         evaluations.evaluate_initial()
         outcome.evals = evaluations.rows()
         outcome.models = to_numpy(experiment.initial_models())
+        outcome.personal = experiment.task.model.setup.personal
     except Exception as error:  # a user's model may raise anything
         outcome.error = wrap_program_error(error, "in the evaluation of the initial model")
     return outcome

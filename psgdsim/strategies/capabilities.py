@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Literal
 
@@ -206,6 +206,8 @@ class Models:
             `Task.apply`. Other updates may make a variance negative.
         seed_offsets: `(world_size)` -> the first argument of `Task.init` for each model that is trained, so that the
             initial models can be evaluated.
+        settings: `(world_size)` -> a label for each model; by default all are alike. Models with one label are seeds,
+            whose metrics are averaged. The label with the lowest training loss is the result.
         shard: how groups of workers divide the model `sized`, or the `timed_as` model; None if each worker has the
             whole model.
     """
@@ -222,6 +224,7 @@ class Models:
     shares_worker_state: bool = False
     sends_state_uncoded: bool = False
     has_own_copies: bool = False
+    settings: Callable[[int], Sequence[Hashable]] = lambda _world_size: ()
 
 
 Weighting = Literal["gradients", "steps", "mean", "equal"]

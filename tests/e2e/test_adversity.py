@@ -53,8 +53,8 @@ def test_the_best_of_several_models_is_not_one_that_diverged(tmp_path):
     rates = "[0.1, 0.2, 0.3, 0.1, 0.1, 0.1, 0.1, 1e38]"
     overrides = [f"strategy.learning_rates={rates}", "max_steps=6"]
     result = psgdsim.run("scenarios/ccdc_8nodes_sweep.yaml", out=tmp_path / "run", overrides=overrides)
-    accuracies = [model["test_accuracy"] for model in result.summary["models"]]
-    assert result.summary["final"]["test_accuracy"] == max(accuracies)
+    best = min(result.summary["models"][:7], key=lambda model: model["train_loss"])
+    assert result.summary["final"]["test_accuracy"] == pytest.approx(best["test_accuracy"])
     assert result.summary["models"][7]["train_loss"] is None
 
 

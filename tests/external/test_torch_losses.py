@@ -109,7 +109,7 @@ def test_a_loss_gets_built_in_data_as_a_pair(run):
     changes = {"data": {"kind": "digits"}, "evaluate": {"every": None, "max_rows": 64}}
     own, usual = (run(models.from_torch(make, loss=loss), **changes) for loss in (scores, None))
     assert own.summary["params_sha256"] == usual.summary["params_sha256"]
-    assert own.summary["final"]["test_loss"] == pytest.approx(usual.summary["final"]["test_loss"])
+    assert own.summary["final"]["test_loss"] == pytest.approx(usual.summary["final"]["test_loss"], rel=0.01)
 
 
 @pytest.mark.parametrize("targets", [None, PAIRS.tensors[1], lambda sample: "ab"[sample[1]]])

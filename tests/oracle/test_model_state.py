@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from dataclasses import replace
 
 import jax
 import numpy as np
@@ -17,8 +18,8 @@ from psgdsim.models import from_flax
 from psgdsim.models.layers import cross_entropy
 from psgdsim.models.plain import plain
 from psgdsim.scenario import from_dict
+from psgdsim.scenario.building.state_scoring import with_state_scoring
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.rules import warnings_before
 
 DATA = {"kind": "synthetic_classification", "num_features": 4, "num_samples": 96}
 SOURCE = "a loop over the batches"
@@ -73,22 +74,56 @@ def test_settings_that_would_distort_shared_state_are_refused(changes, error, ti
 
 
 @pytest.mark.parametrize(
-    ("state", "changes", "is_sent", "is_warned"),
+    ("state", "changes", "is_sent"),
     [
-        ("auto", {}, True, False),
-        ("auto", {"strategy": {"kind": "asgd"}}, False, False),
-        ("auto", {"strategy": {"kind": "fedavg", "proximal": 0.1}}, False, False),
-        ("auto", {"codec": {"kind": "terngrad"}}, False, False),
-        ("auto", {"optimizer": {"kind": "schedule_free"}}, False, False),
-        ("auto", {"strategy": {"kind": "ssgd"}, "faults": [{"kind": "byzantine", "ranks": [1]}]}, False, False),
-        ("recomputed", {}, False, False),
-        ("shared", {"strategy": {"kind": "demo"}}, True, True),
+        ("auto", {}, True),
+        ("auto", {"strategy": {"kind": "asgd"}}, False),
+        ("auto", {"strategy": {"kind": "fedavg", "proximal": 0.1}}, False),
+        ("auto", {"codec": {"kind": "terngrad"}}, False),
+        ("auto", {"optimizer": {"kind": "schedule_free"}}, False),
+        ("auto", {"strategy": {"kind": "ssgd"}, "faults": [{"kind": "byzantine", "ranks": [1]}]}, False),
+        ("recomputed", {}, False),
     ],
 )
-def test_the_strategy_says_whether_a_state_is_sent_unless_the_model_does(state, changes, is_sent, is_warned, tiny):
+def test_the_strategy_says_whether_a_state_is_sent_unless_the_model_does(state, changes, is_sent, tiny):
     experiment = build(from_dict({**tiny, "model": {"kind": "centred_for_test", "state": state}, **changes}))
     assert ("state" in jax.eval_shape(lambda: experiment.task.init.function(0, None).params)) == is_sent
-    assert any("does not just average it" in line for line in warnings_before(experiment)) == is_warned
+
+
+def test_a_shared_state_is_refused_where_it_is_not_averaged(tiny, tmp_path):
+    tiny |= {"model": {"kind": "centred_for_test", "state": "shared"}, "strategy": {"kind": "asgd"}}
+    with pytest.raises(ScenarioError, match="write `state: auto`"):
+        psgdsim.run(tiny, out=tmp_path / "run")
+
+
+def test_a_codec_that_changes_nothing_does_not_change_the_scores(tiny, tmp_path):
+    tiny |= {"model": {"kind": "centred_for_test"}, "data": DATA, "strategy": "all_reduce", "evaluate": {"every": None}}
+    sent, recomputed = (
+        psgdsim.run(tiny | {"codec": codec}, out=tmp_path / name)
+        for name, codec in {"sent": "identity", "recomputed": {"kind": "top_k", "ratio": 1.0}}.items()
+    )
+    assert ["state" in run.params for run in (sent, recomputed)] == [True, False]
+    assert sent.summary["final"] == pytest.approx(recomputed.summary["final"], rel=1e-4)
+    assert sent.summary["model_state"] == "recomputed"
+
+
+def test_a_state_that_training_reads_is_scored_as_it_is(tiny):
+    def reading(params, rows, _key):
+        return (rows - params["state"]) @ params["weight"], params["state"] + 1
+
+    scenario = from_dict({**tiny, "model": {"kind": "centred_for_test"}, "data": DATA})
+    task = build(scenario).task
+    reader = plain(
+        replace(scenario.model.build(), stateful_apply=reading, state="shared"), (4,), task.dataset.num_outputs
+    )
+    assert task.model.recomputes_state
+    assert not with_state_scoring(scenario, task.dataset, reader).recomputes_state
+
+
+def test_a_local_normalisation_with_numbered_running_means_is_refused(tiny, tmp_path):
+    tiny |= {"model": {"kind": "resnet", "depth": 8, "width": 2, "norm": "batch"}, "data": {"kind": "digits"}}
+    with pytest.raises(ScenarioError, match=r"as in `strategy.local_parameters: \['scale', 'state'\]`"):
+        psgdsim.run(tiny | {"strategy": {"kind": "fedavg", "local_parameters": ["scale"]}}, out=tmp_path / "run")
 
 
 @pytest.mark.parametrize(
@@ -114,7 +149,8 @@ def test_where_all_rows_are_zero_an_averaged_state_decays_as_that_of_one_worker(
 
 def test_compare_warns_of_mixed_shared_and_recomputed_model_state(tiny, tmp_path):
     tiny |= {"model": {"kind": "centred_for_test"}, "data": DATA}
-    runs = [psgdsim.run({**tiny, "strategy": {"kind": kind}}, out=tmp_path / kind) for kind in ("ssgd", "asgd")]
+    states = ({"model": tiny["model"] | {"state": state}} for state in ("shared", "auto"))
+    runs = [psgdsim.run(tiny | model, out=tmp_path / str(i)) for i, model in enumerate(states)]
     assert [run.summary["model_state"] for run in runs] == ["shared", "recomputed"]
     assert "running means" in psgdsim.compare(*(run.folder for run in runs)).remarks[0]
     assert psgdsim.compare(runs[0].folder).remarks == ()

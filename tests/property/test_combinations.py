@@ -33,7 +33,7 @@ from instruments.run_folders import assert_same_results, retimed
 import psgdsim
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
-from psgdsim.base.io import file_list
+from psgdsim.base.io import file_list, personal_file
 from psgdsim.base.output.diagnostics import SILENCE_VARIABLE
 from psgdsim.base.system import budget
 from psgdsim.cli import main
@@ -41,7 +41,6 @@ from psgdsim.core.delay_causes import RANDOM_DELAYS
 from psgdsim.report.explain import what_if
 from psgdsim.report.explain.records import simulate_timing
 from psgdsim.report.explain.tcp_limits import TCP_WINDOW
-from psgdsim.runs.results import personal
 from psgdsim.runs.results.provenance import is_outdated
 from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.retiming import is_timing_independent
@@ -105,7 +104,7 @@ def _assert_same(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
     assert got.summary["final"] == expected.summary["final"]
     assert got.summary.get("updates_per_step") == expected.summary.get("updates_per_step")
     if (expected.folder / "personal.npz").exists():
-        np.testing.assert_equal(*(personal.read(run.folder / personal.FILE) for run in (got, expected)))
+        np.testing.assert_equal(*(personal_file.read(run.folder / personal_file.FILE) for run in (got, expected)))
 
 
 def _assert_listed(folder: Path) -> None:

@@ -55,7 +55,6 @@ WARNING_CODES: Final = {
     "skipped-faults": ("faults", "Some faults did not happen."),
     "slow-broadcast": ("strategy.algorithm", "Another algorithm would be much faster."),
     "stale-result": ("", "A result's files have changed or cannot be updated."),
-    "state-not-averaged": ("model", "The strategy does not simply average the model's state."),
     "suspect-column": ("data", "A column may not be read as meant."),
     "suspect-data": ("data", "Another sign that the data is not read as meant."),
     "suspect-model": ("model", "Another sign that the model is not computed as meant."),

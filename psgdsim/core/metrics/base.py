@@ -6,6 +6,7 @@ import math
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import groupby
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.lazy import np
@@ -27,12 +28,15 @@ ERROR_KEY: Final = "problem"
 """The key of a row's error message, if a metric has failed."""
 
 MISSING_SITES_KEY: Final = "missing_sites"
-"""The key of the number of sites that a row's totals lack, if any; such a row ends no run and is never the best."""
+"""The key of the number of sites that were away, if any; such a row has no totals, and uses up no patience."""
+
+RESULT_KEY: Final = "is_result"
+"""In a run of several models, the key that is 1 for the models whose mean metrics are the result, and otherwise 0."""
 
 STANDARD_GOALS: Final[Mapping[str, Goal]] = {"train_loss": "min", "test_loss": "min", "test_accuracy": "max"}
 """The metrics that every evaluation reports."""
 
-_NON_METRIC_KEYS: Final = frozenset({"time", "step", "model", WORKERS_KEY, ERROR_KEY})
+_NON_METRIC_KEYS: Final = frozenset({"time", "step", "model", RESULT_KEY, WORKERS_KEY, ERROR_KEY})
 
 RESERVED_NAMES: Final = frozenset(
     {
@@ -155,6 +159,30 @@ def metric_values(row: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in row.items() if name not in _NON_METRIC_KEYS}
 
 
+def result_models(rows: Sequence[Mapping[str, Any]]) -> list[int]:
+    """Return the indices of those rows of one evaluation that make up the result."""
+    return [index for index, row in enumerate(rows) if row.get(RESULT_KEY, 1)]
+
+
+def result_metrics(rows: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the metrics of one evaluation: those of its model, or the means over the seeds of several.
+
+    Example:
+        >>> result_metrics([{"f1": 0.25, "is_result": 1}, {"f1": 0.75, "is_result": 1}, {"f1": 1.0, "is_result": 0}])
+        {'f1': 0.5}
+    """
+    first, *others = (metric_values(rows[index]) for index in result_models(rows))
+    if not others:
+        return first
+    return {name: mean_over_seeds([row.get(name) for row in (first, *others)]) for name in first}
+
+
+def mean_over_seeds(values: Sequence[float | None]) -> float | None:
+    """Return the mean of a metric over models; None if a model has no value."""
+    known = [value for value in values if value is not None]
+    return sum(known) / len(known) if len(known) == len(values) else None
+
+
 class MetricCriterion(NamedTuple):
     """A column of evaluations by which models are judged."""
 
@@ -168,13 +196,14 @@ class MetricCriterion(NamedTuple):
         return value if self.goal == "max" else -value
 
     def best(self, rows: Iterable[Mapping[str, Any]]) -> float | None:
-        """Return the best value in the rows, or None if no row has a value."""
-        values = (row.get(self.metric) for row in rows if not row.get(MISSING_SITES_KEY))
+        """Return the best result among the evaluations that the rows belong to, or None if none has a value."""
+        evaluations = (list(of_step) for _, of_step in groupby(rows, lambda row: row.get("step")))
+        values = (result_metrics(of_step).get(self.metric) for of_step in evaluations)
         return max(values, key=self.merit, default=None)
 
 
 class BestEvaluation(NamedTuple):
-    """The best model of one evaluation, by a metric."""
+    """An evaluation's result in a metric, and the model that stands for it: among several seeds, the first."""
 
     metric: str
     goal: Goal
@@ -184,9 +213,11 @@ class BestEvaluation(NamedTuple):
 
     @classmethod
     def from_rows(cls, criterion: MetricCriterion, step: int, rows: Sequence[EvaluationRow]) -> BestEvaluation | None:
-        """Return the best of the models in an evaluation's rows; None if none has a finite value."""
-        values, value = [row.get(criterion.metric) for row in rows], criterion.best(rows)
-        return cls(*criterion, value, step, values.index(value)) if value is not None and math.isfinite(value) else None
+        """Return the result in an evaluation's rows; None unless its value is finite."""
+        value = criterion.best(rows)
+        if value is None or not math.isfinite(value):
+            return None
+        return cls(*criterion, value, step, result_models(rows)[0])
 
     def beats(self, other: BestEvaluation | None) -> bool:
         """Whether this model is better than another one; of two equally good ones, the earlier is better."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import StrategyError
 from psgdsim.base.lazy import jax, jnp, np
@@ -47,12 +47,12 @@ def mean_models(model: Model, replicas: Replicas) -> list[MeanModel]:
 
 def mean_model(model: Model, versions: Sequence[Params]) -> MeanModel:
     """Return the mean of the workers' versions of one model."""
-    structure = jax.tree.structure(versions[0])
+    structure: Any = jax.tree.structure(versions[0])
     arrays = zip(*map(structure.flatten_up_to, versions), strict=True)
     return mean_of_stacks(model, structure, list(arrays))
 
 
-def mean_of_stacks(model: Model, structure: jax.tree_util.PyTreeDef, stacks: Sequence[Sequence[Array]]) -> MeanModel:
+def mean_of_stacks(model: Model, structure: Any, stacks: Sequence[Sequence[Array]]) -> MeanModel:
     """Return the mean model, given for each leaf of `structure` the arrays of all workers."""
     means = [_mean_array(stack) for stack in stacks]
     variances = structure.unflatten(map(_total_variance, stacks, means))

@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, format_error, format_value
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.lazy import np
 from psgdsim.base.user_code.repeatable import RepeatableFunction
 from psgdsim.base.user_code.sources import is_built_in
-from psgdsim.core.metrics.base import STANDARD_GOALS, WORKERS_KEY, EvaluationRow, Goal, Metric
+from psgdsim.core.metrics.base import (
+    RESULT_KEY,
+    STANDARD_GOALS,
+    WORKERS_KEY,
+    EvaluationRow,
+    Goal,
+    Metric,
+    MetricCriterion,
+    mean_over_seeds,
+)
 from psgdsim.core.metrics.mean_model import DISTANCE_COLUMN
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES, worker_statistics
 from psgdsim.core.privacy import EPSILON_COLUMN, PrivacyAccountant
@@ -64,6 +74,7 @@ class MetricSet:
         test_shards: the ids of each worker's test samples, for the columns in `of_workers`.
         needs_replicas: whether workers have different models, and an evaluation needs every worker's model.
         scores_mean: whether workers have different models, whose mean is the run's result.
+        settings: the setting of each trained model; see `Models.settings`.
         of_loss: the goal of each further value of a model's `UserLoss`, by column name.
         is_private: whether the strategy declares a privacy budget.
         scores_own_models: whether clients with local parameters also score their models before the server averages.
@@ -77,6 +88,7 @@ class MetricSet:
     test_shards: Sequence[np.ndarray] = ()
     needs_replicas: bool = False
     scores_mean: bool = False
+    settings: Sequence[Hashable] = ()
     of_loss: Mapping[str, Goal] = field(default_factory=dict)
     is_private: bool = False
     scores_own_models: bool = False
@@ -107,11 +119,21 @@ class MetricSet:
         """
         if self.scores_mean:
             rows = [row | {DISTANCE_COLUMN: distances[i] if distances else 0.0} for i, row in enumerate(rows)]
+        if len(rows) > 1:
+            rows = self._mark_result(rows)
         if (public := self.public_columns) is not None:
             rows = [dict.fromkeys(STANDARD_GOALS) | {name: row.get(name) for name in public} for row in rows]
         return [
             row | ({} if self.accountant is None else {EPSILON_COLUMN: self.accountant.epsilon(step)}) for row in rows
         ]
+
+    def _mark_result(self, rows: Sequence[EvaluationRow]) -> list[EvaluationRow]:
+        """Mark the seeds of the setting with the lowest mean training loss; the test samples choose nothing."""
+        settings = self.settings if len(self.settings) == len(rows) else [None] * len(rows)
+        losses = group_pairs(zip(settings, (row.get("train_loss") for row in rows), strict=True))
+        merit = MetricCriterion("train_loss", "min").merit
+        chosen = max(losses, key=lambda setting: merit(mean_over_seeds(losses[setting])))
+        return [row | {RESULT_KEY: int(setting == chosen)} for row, setting in zip(rows, settings, strict=True)]
 
     def for_data(self, dataset: Dataset, seed: int = 0) -> MetricSet:
         """Return the measures with `for_data` applied, and seeded; a `ValueError` says what does not fit."""

@@ -246,8 +246,8 @@ def _find_refusals(model: Model, network: TorchNetwork, code: UserCode) -> Itera
     start = f"training changes the buffers {format_names(buffers, 3)}"
     if not code.accepts_initial_buffers:
         yield (
-            f"{start}, which this strategy or codec does not keep: give from_torch state='shared' to send them anyway, "
-            "or state='recomputed' if training does not read them"
+            f"{start}, which this strategy or codec does not keep: use one that averages them, such as all_reduce, "
+            "local_sgd or fedavg without a codec; or give from_torch state='recomputed' if training does not read them"
         )
     elif trial_passes.reads_own_buffers(network):
         yield f"{start} and reads them, but state='recomputed' resets them in each step: expected state='shared'"
@@ -288,6 +288,7 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
         info,
         frozen=network.frozen_arrays,
         classes=network.classes,
+        reads_state=bool(network.learnt_buffers()),
         formats_with_units=network.formats_with_units,
         optional_parameters=optional_parameters,
     )

@@ -78,7 +78,8 @@ class RankEvaluations:
     def copy_personal(self, mesh: PeerMesh, saved: PersonalParams) -> None:
         """Let a server keep copies of the personal models, starting from the copies in a checkpoint."""
         if self._experiment.keeps_local and self._node.role == "server":
-            self._node.personal_copies = PersonalCopies(self._request_models, lambda: mesh.lost, self._own_entry, saved)
+            known = self._task.model.setup.personal | saved
+            self._node.personal_copies = PersonalCopies(self._request_models, lambda: mesh.lost, self._own_entry, known)
 
     def _own_entry(self) -> PersonalParams:
         return {self._node.rank: dict(self._node.local)} if self._node.local else {}
@@ -95,7 +96,7 @@ class RankEvaluations:
     async def evaluate_start(self) -> EvalRows:
         """Evaluate the initial models."""
         models = await asyncio.get_running_loop().run_in_executor(self._executor, self._experiment.initial_models)
-        return await self._evaluate(0, _Observation(models, {}))
+        return await self._evaluate(0, _Observation(models, self._experiment.initial_replicas(models)))
 
     async def begin_observation(self, step: int) -> None:
         """Start to collect the workers' latest models for their mean, if that is the result; training goes on."""

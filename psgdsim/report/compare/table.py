@@ -348,12 +348,11 @@ def parse_grouping_keys(
 def _comparison_warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanking) -> Iterator[str]:
     states = {run.result.summary.get("model_state") for run in runs} - {None}
     if "recomputed" in states and len(states) > 1:
-        yield (
-            "some runs are evaluated with running means, which lag, and some not: give the model the state 'recomputed'"
-        )
+        yield ("some runs are evaluated with running means, which lag, and some not: give all models one `state`")
     if ranking.metric is not None and any(num_models(run.result) > 1 for run in runs):
         yield Diagnostic(
-            "comparison-method", "a run with several models has the metrics of its best one, and the throughput of one"
+            "comparison-method",
+            "a run with several models has their mean metrics over seeds, and the throughput of one",
         )
     real = [run.result for run in runs_in_mode(runs, "real")]
     if runs_in_mode(runs, "sim") and not all(is_emulated(result) or is_calibrated(result) for result in real):

@@ -383,7 +383,7 @@ def _loss_figure(run: StoredRun) -> Figure:
     }
     _add_curve(figure, *series.loss_curve(run), options)
     num_models = len(np.unique(run.evals["model"]))
-    name = f"test, best of {num_models} models" if num_models > 1 else "test"
+    name = f"test, result of {num_models} models" if num_models > 1 else "test"
     _add_curve(figure, *metric_over(run, "test_loss", "time"), curve_options(curve_style(1), name))
     figure.update_xaxes(rangemode="tozero")
     return figure

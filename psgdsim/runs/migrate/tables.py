@@ -10,7 +10,7 @@ from psgdsim.base.io.file_list import DamagedFile, read_list
 from psgdsim.base.io.files import read_json_object
 from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.base.lazy import np
-from psgdsim.runs.migrate.summaries import is_of_first_releases
+from psgdsim.runs.migrate.summaries import ScenarioReader, is_of_first_releases
 
 _NUMERIC_COLUMNS: Final = {
     "steps.csv": ("rank", "step", "time", "loss", "bytes"),
@@ -22,7 +22,7 @@ _NUMERIC_COLUMNS: Final = {
 """Columns that every release has written."""
 
 
-def upgrade_table(path: Path, table: dict[str, np.ndarray]) -> dict[str, np.ndarray]:
+def upgrade_table(path: Path, table: dict[str, np.ndarray], read_scenario: ScenarioReader) -> dict[str, np.ndarray]:
     """Return a run's table in today's form; raise `DamagedFile` if it is not the one that was written."""
     if path.name in read_list(path.parent):
         return table
@@ -31,7 +31,22 @@ def upgrade_table(path: Path, table: dict[str, np.ndarray]) -> dict[str, np.ndar
     if path.name == "steps.csv" and is_of_first_releases(summary):
         # Only a strategy could record a column of that name then, and with a meaning of its own.
         return {"recorded_samples" if name == "samples" else name: column for name, column in table.items()}
+    if path.name == "evals.csv" and "is_result" not in table and "model" in table and table["model"].any():
+        return _with_result_column(table, read_scenario(path.parent))
     return table
+
+
+def _with_result_column(evals: dict[str, np.ndarray], scenario: Mapping[str, Any]) -> dict[str, np.ndarray]:
+    """Mark the learning rate with the lowest training loss in each evaluation; otherwise all models are seeds."""
+    rates = scenario.get("strategy", {}).get("learning_rates")
+    if not rates:
+        return evals
+    rate_of_row, is_result = np.take(rates, evals["model"]), np.zeros(len(evals["step"]), int)
+    for step in np.unique(evals["step"]):
+        groups = [(evals["step"] == step) & (rate_of_row == rate) for rate in rates]
+        losses = np.nan_to_num([evals["train_loss"][rows].mean() for rows in groups], nan=np.inf)
+        is_result[groups[losses.argmin()]] = 1
+    return evals | {"is_result": is_result}
 
 
 def _check_table(path: Path, table: Mapping[str, np.ndarray], summary: Mapping[str, Any]) -> None:
@@ -54,7 +69,8 @@ def _lacking_rows(name: str, table: Mapping[str, np.ndarray], summary: Mapping[s
     if name in ("steps.csv", "worker_evals.csv") and table["step"].max(initial=0) < summary["steps"]:
         return f"rows up to step {summary['steps']}"
     if name == "evals.csv":
-        final = {key: value for key, value in summary["final"].items() if key in table and value is not None}
+        last = summary.get("models", [summary["final"]])[-1]
+        final = {key: value for key, value in last.items() if key in table and value is not None}
         return next((f"a last {key} of {value}" for key, value in final.items() if value not in table[key]), None)
     if name == "links.csv":
         return next((f"the link {link}" for link in summary.get("links", ()) if link not in table["name"]), None)

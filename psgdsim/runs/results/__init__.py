@@ -33,6 +33,7 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base.arrays import trees
+from psgdsim.base.io import personal_file
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.io.csv_files import rows_to_csv, write_table
 from psgdsim.base.io.file_list import rewriting
@@ -44,7 +45,7 @@ from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.core.trace import LinkBin, LinkReport, Outcome, TraceEvent
 from psgdsim.core.views.rules import format_rank_list
 from psgdsim.runs.chrome_trace import chrome_trace, json_chunks
-from psgdsim.runs.results import network, personal
+from psgdsim.runs.results import network
 from psgdsim.runs.results.read import StoredRun as StoredRun
 from psgdsim.runs.results.read import load_run as load_run
 from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, worker_rows
@@ -137,7 +138,7 @@ def _file_writers(
     return {
         **({} if meaning.is_plain else {MEANING: lambda path: write_text(path, meaning.as_json())}),
         **({"params.npz": write_params} if outcome.models else {}),
-        **({personal.FILE: lambda path: personal.write(path, outcome.personal)} if outcome.personal else {}),
+        **({personal_file.FILE: lambda path: personal_file.write(path, outcome.personal)} if outcome.personal else {}),
         "evals.csv": partial(_write_rows, EVAL_COLUMNS, model_evals),
         **({"worker_evals.csv": partial(_write_rows, WORKER_COLUMNS, per_worker)} if any(per_worker()) else {}),
         "links.csv": lambda path: write_text(path, rows_to_csv(LinkReport._fields, outcome.links)),

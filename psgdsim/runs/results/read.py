@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PsgdsimError, RunError, name_hint
-from psgdsim.base.io import checkpoint
+from psgdsim.base.io import checkpoint, personal_file
 from psgdsim.base.io.csv_files import read_table
 from psgdsim.base.io.file_list import DamagedFile, check_files, checked, read_list, suppress_unless_damaged
 from psgdsim.base.lazy import np
@@ -25,7 +25,7 @@ from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.types import WORKER_STATE, PersonalParams
 from psgdsim.runs.migrate.summaries import upgrade_summary
 from psgdsim.runs.migrate.tables import upgrade_table
-from psgdsim.runs.results import backup, best, personal
+from psgdsim.runs.results import backup, best
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.liveness import is_alive
 from psgdsim.scenario.stored import has_personal_models, scenario_data
@@ -164,7 +164,7 @@ class StoredRun:
             PsgdsimError: there is no such client, or the run has no personal models.
         """
         rank = self._client_rank(client)
-        local = personal.local_parameters(self._require_personal("strategy.local_parameters"))
+        local = personal_file.local_parameters(self._require_personal("strategy.local_parameters"))
         if not local:
             raise PsgdsimError(f"{self.folder}: expected a run with strategy.local_parameters; see client_state")
         if rank not in local:
@@ -222,17 +222,18 @@ class StoredRun:
             return self._personal_params
         except FileNotFoundError:
             expected = f"a completed run with {needed}"
-            raise MissingFile(f"{self.folder / personal.FILE}: no such file; expected {expected}") from None
+            raise MissingFile(f"{self.folder / personal_file.FILE}: no such file; expected {expected}") from None
 
     @cached_property
     def _personal_params(self) -> PersonalParams:
-        with reading(checked(self.folder / personal.FILE)) as path:
-            return personal.read(path)
+        with reading(checked(self.folder / personal_file.FILE)) as path:
+            return personal_file.read(path)
 
     def module(self, *, model: Model | None = None, data: Data | None = None, client: int | str | None = None) -> Any:
         """Return the trained PyTorch module, in eval mode; each call builds a new module.
 
-        The module includes frozen parameters and the running means used in evaluation. As for `save_model`, the run's
+        The module includes frozen parameters and the running means used in evaluation. With `scale_target`, a hook
+        gives its outputs the target's units. As for `save_model`, the run's
         data, plugins and initial weights must be where the scenario says. A plugin is imported only if you have run it
         before; import any other yourself.
 
@@ -243,16 +244,16 @@ class StoredRun:
             client: the client whose personal model to return, as in `client_params`.
 
         Raises:
-            PsgdsimError: the model is not a PyTorch module or cannot be built, or the run has no single final model.
+            PsgdsimError: the model is not a PyTorch module or cannot be built, or the run has only personal models.
 
         Example:
             >>> import psgdsim
             >>> net = psgdsim.load_run("runs/net").module()  # doctest: +SKIP
         """
-        from psgdsim.runs.results.trained import rebuild_module
+        from psgdsim.runs.results.trained import rebuild_module, result_params
 
-        params = self.params if client is None else self.client_params(client)
-        return rebuild_module(self.folder, params, merge_user_objects(self, model, data))
+        params = result_params(self) if client is None else self.client_params(client)
+        return rebuild_module(self, params, merge_user_objects(self, model, data))
 
     def to_pandas(self) -> dict[str, pd.DataFrame]:
         """Return the available tables as data frames, by name: `steps`, `evals`, `links` and so on.
@@ -292,7 +293,7 @@ class StoredRun:
     def _read_final_table(self, name: str) -> dict[str, np.ndarray]:
         with reading(checked(self.folder / name)) as path:
             table = read_table(path)
-        return upgrade_table(path, table)
+        return upgrade_table(path, table, scenario_data)
 
     def _warn_if_resumed(self, name: str) -> None:
         """Warn that a file is newer than `summary`, which is never reloaded."""

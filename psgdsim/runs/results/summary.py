@@ -13,7 +13,7 @@ from typing import Any, Final, Literal
 from psgdsim._version import __version__
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import Interrupted, RunError, error_notes
-from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, metric_values
+from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, metric_values, result_metrics, result_models
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe_dataset
 from psgdsim.data.sites.report import site_entries
@@ -162,7 +162,7 @@ def _site_entries(experiment: Experiment, finals: Sequence[dict[str, Any]]) -> d
     dataset = experiment.task.dataset
     if not dataset.sites:
         return {}
-    table = max(finals, key=_model_rank_key, default={}).get(WORKERS_KEY, {})
+    table = finals[result_models(finals)[0]].get(WORKERS_KEY, {}) if finals else {}
     sites = site_entries(dataset.agreement)
     for rank, entry in enumerate(sites.values()):
         entry["final"] = {name: values[rank] for name, values in table.items() if name != "samples"}
@@ -255,8 +255,8 @@ def last_evaluation(evals: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def final_metrics(evals: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """Return the metrics of the last evaluation, for the best model if there are several."""
-    return metric_values(max(last_evaluation(evals), key=_model_rank_key, default=dict.fromkeys(FINAL_METRICS)))
+    """Return the metrics of the last evaluation."""
+    return result_metrics(last_evaluation(evals)) if evals else dict.fromkeys(FINAL_METRICS)
 
 
 def eval_rows(evals: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
@@ -273,15 +273,6 @@ def worker_rows(evals: Iterable[dict[str, Any]], clients: Sequence[str] = ()) ->
             yield {**start, "worker": worker, **name, **dict(zip(table, values, strict=True))}
 
 
-def _model_rank_key(row: dict[str, Any]) -> tuple[float, float]:
-    """Rank a model by test accuracy, then by training loss; a diverged model comes last."""
-    accuracy, loss = row["test_accuracy"], row["train_loss"]
-    has_loss = loss is not None and math.isfinite(loss)
-    if accuracy is None:
-        accuracy = -1.0
-    return accuracy, -loss if has_loss else -math.inf
-
-
 def replace_nonfinite(value: Any) -> Any:
     """Replace NaN and infinities, which JSON cannot represent, with None in plain data."""
     if isinstance(value, dict):
@@ -295,7 +286,7 @@ def _model_entries(experiment: Experiment) -> dict[str, Any]:
     """Return how the model's state was treated, and which of its own functions have replaced psgdsim's."""
     model = experiment.task.model
     entries = {
-        "model_state": model.stateful_apply is not None and model.state,
+        "model_state": "recomputed" if model.recomputes_state else model.stateful_apply is not None and model.state,
         "own_aggregate": model.server_rule is not None,
         "scores_clients": model.scores_clients,
     }

@@ -49,11 +49,11 @@ def points(run: StoredRun, *, has_bytes: bool = True) -> list[MetricPoint]:
 
 
 def _metrics_by_step(evals: Mapping[str, np.ndarray]) -> Iterator[tuple[int, dict[str, float]]]:
-    """Yield each step that was evaluated, with the metrics of the best model."""
+    """Yield each step that was evaluated, with the metrics of its result."""
     rows = (dict(zip(evals, row, strict=True)) for row in zip(*(c.tolist() for c in evals.values()), strict=True))
     for step, models in groupby(rows, itemgetter("step")):
         model_rows = [
             {**row, "test_accuracy": row["test_accuracy"] if row["test_accuracy"] >= 0 else None} for row in models
         ]
-        best = {name: value for name, value in final_metrics(model_rows).items() if value is not None}
-        yield step, {"time_s": model_rows[0]["time"], **best}
+        metrics = {name: value for name, value in final_metrics(model_rows).items() if value is not None}
+        yield step, {"time_s": model_rows[0]["time"], **metrics}

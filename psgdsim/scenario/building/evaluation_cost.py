@@ -59,8 +59,7 @@ def affordable_gaps(scenario: Scenario, strategy: Strategy, task: Task, steps_pe
     has_call_per_worker = strategy.models.is_personal or task.model.scores_clients
     calls = _WORK_PER_CALL * (scenario.world_size if has_call_per_worker else num_models)
     per_step = TRAINING_SHARE * _GRADIENT_PASSES * samples_per_step * per_sample
-    if task.model.stateful_apply is not None:
-        calls += task.model.facts.state_batches * STATE_ROWS * per_sample
+    calls += num_models * _work_before_scoring(task, scenario.world_size)
 
     def gap(num_samples: int, free_work: float) -> int:
         return round_gap((num_samples * per_sample + calls - free_work) / per_step)
@@ -78,7 +77,17 @@ def _needs_training_samples(scenario: Scenario, task: Task) -> bool:
     criteria = (scenario.evaluate.keep_best, scenario.target and scenario.target.metric)
     is_judged_by_them = any(name and name.startswith("train_") for name in criteria)
     has_model_metrics = any(spec.build().of_model is not None for spec in scenario.evaluate.metrics)
-    return is_judged_by_them or has_model_metrics or bool(task.dataset.sites)
+    chooses_a_rate = bool(task.measures.settings)
+    return is_judged_by_them or chooses_a_rate or has_model_metrics or bool(task.dataset.sites)
+
+
+def _work_before_scoring(task: Task, world_size: int) -> float:
+    """Return the cost of making the model to score: the mean of the workers' models, and its running means."""
+    work = world_size * num_parameters(task) * _WORK_PER_INPUT if task.measures.scores_mean else 0.0
+    if task.model.recomputes_state:
+        num_states = 1 + world_size if task.measures.needs_replicas and task.measures.of_workers else 1
+        work += num_states * task.model.facts.state_batches * (STATE_ROWS * _work_per_sample(task) + _WORK_PER_CALL)
+    return work
 
 
 def _num_evaluated(task: Task, inputs: object) -> int:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from psgdsim.base.errors import PsgdsimError, format_list
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import model_metadata
 from psgdsim.base.io.file_list import checked
 from psgdsim.base.io.model_metadata import ColumnScale, ModelMetadata, TrainingStage
@@ -79,8 +79,6 @@ def _align_classes(data: Dataset, outputs: tuple[str, ...]) -> Dataset:
     if source is None or len(outputs) != len(order):
         return data
     source.classes = [name for _, name in sorted(zip(order, data.class_names, strict=True))]
-    if changes := model_metadata.renamed_classes(outputs, source.classes):
-        source.warn("weights-mismatch", f"outputs of the initial weights get other classes: {format_list(changes, 4)}")
     if order == sorted(order):
         return data
     source.class_counts = [counts for _, counts in sorted(zip(order, source.class_counts, strict=False))]
@@ -94,10 +92,6 @@ def _align_inputs(data: Dataset, scale: ColumnScale | None) -> Dataset:
     if source is None or scale is None or scale == current:
         return data
     if current is None or sorted(scale.names) != sorted(current.names):
-        source.warn(
-            "weights-mismatch",
-            f"the initial weights were trained on these standardized inputs: {format_list(scale.names)}",
-        )
         return data
     source.guess("the inputs have the order and the scale that the initial weights were trained with")
     train, test = (_rescale_columns(split, current, scale) for split in (data.train_inputs, data.test_inputs))
@@ -110,8 +104,8 @@ def _align_target(data: Dataset, start: ModelMetadata) -> Dataset:
     scale = start.target
     if source is None or scale is None or scale == current:
         return data
-    if current is None and not start.has_units and data.train_targets.dtype.kind == "f":
-        source.warn("weights-mismatch", "the initial weights predict a scaled target: set scale_target: true")
+    if current is None and not start.has_units and source.target == f"{scale.names[0]}, a number":
+        current = ColumnScale(scale.names, (0.0,), (1.0,))  # the weights predict a scaled target
     if current is None or current.names != scale.names:
         return data
     source.guess("the target has the scale that the initial weights were trained with")

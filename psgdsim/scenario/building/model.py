@@ -30,7 +30,9 @@ from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.building.custom_training import custom_round_obstacle
 from psgdsim.scenario.building.earlier_run import with_earlier_run
 from psgdsim.scenario.building.initial_metadata import align_dataset, initial_metadata_of
+from psgdsim.scenario.building.personal_start import with_personal_start
 from psgdsim.scenario.building.sites import SiteAccess, load_sites
+from psgdsim.scenario.building.state_scoring import with_state_scoring
 from psgdsim.scenario.building.streams import check_streams, data_demand, data_spec
 from psgdsim.scenario.checks import evaluation_conflicts, resolve_auto_state
 from psgdsim.scenario.fields import Evaluation
@@ -99,7 +101,8 @@ def _needs_group_partition(scenario: Scenario, dataset: Dataset) -> bool:
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:
     """Return the model, with parameters that can be sent in a message."""
     try:
-        return _with_local_state(scenario, dataset) or _build_model(scenario, dataset)
+        model = _with_local_state(scenario, dataset) or _build_model(scenario, dataset)
+        return with_personal_start(scenario, with_state_scoring(scenario, dataset, model))
     except ValueError as error:
         refusal = _model_error(scenario, error)
         if dataset.sites and dataset.has_batches:

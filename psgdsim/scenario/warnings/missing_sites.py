@@ -9,15 +9,10 @@ from psgdsim.scenario.experiment import Experiment
 
 
 def missing_sites_warning(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Return a warning if some totals are not of all sites."""
+    """Return a warning if some evaluations have no totals."""
     if not experiment.task.dataset.sites:
         return None
     steps = list(dict.fromkeys(row["step"] for row in outcome.evals if row.get(MISSING_SITES_KEY)))
     if not steps:
         return None
-    schedule = experiment.task.schedule
-    judged = "; these end no run and are never the best" if schedule.has_target or schedule.keep_best else ""
-    return (
-        f"data.sites: sites were away at the evaluations of step {format_list(steps, 5)}, whose totals are of the "
-        f"others (the column {MISSING_SITES_KEY}){judged}"
-    )
+    return f"data.sites: sites were away at the evaluations of step {format_list(steps, 5)}, which so have no totals"

@@ -20,9 +20,7 @@ from psgdsim.core.task import Task
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import dataset_warnings
 from psgdsim.data.sites.report import site_warnings
-from psgdsim.models import tuning
 from psgdsim.models.base import split_state
-from psgdsim.models.weights import run_folder_of
 from psgdsim.scenario.building.tcp_preset import network_notes
 from psgdsim.scenario.codec_facts import kinds_for_matrices
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
@@ -30,7 +28,6 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.fitting.nesting import nested_specs
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
-from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings import own_code, recovery
 from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
@@ -41,12 +38,10 @@ from psgdsim.scenario.warnings.ring_latencies import lv08_warning, unchunked_rin
 from psgdsim.scenario.warnings.skipped_faults import skipped_fault_warning
 from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast_warning
 from psgdsim.scenario.warnings.uncertain_times import uncertain_time_warning
-from psgdsim.strategies.federated.sharing import ParameterSharing
 
 MAX_LISTED: Final = 3
 """The maximum number of items listed in one warning."""
 
-_EVALUATION: Final = "the training loss is"
 
 CheckBefore = Callable[[Experiment], str | None]
 CheckAfter = Callable[[Experiment, Outcome], str | None]
@@ -135,16 +130,6 @@ def _share_sent(codec: PartSpec, task: Task) -> float:
         return 0.0
 
 
-def _state_not_averaged(experiment: Experiment) -> str | None:
-    model = experiment.task.model
-    if not model.has_shared_state or model.state == "separate" or experiment.strategy.models.averages_state:
-        return None
-    return (
-        f"model: its state is shared, but strategy {experiment.scenario.strategy.kind!r} does not just average it, so "
-        "evaluations may be wrong or NaN: use state recomputed"
-    )
-
-
 def _buckets_without_stages(experiment: Experiment) -> str | None:
     strategy, task = experiment.scenario.strategy, experiment.task
     has_buckets = experiment.strategy.updates.is_in_pieces and strategy.parameters.get("bucket_size") is not None
@@ -153,22 +138,6 @@ def _buckets_without_stages(experiment: Experiment) -> str | None:
     return (
         "strategy.bucket_size: this model computes its gradient in one call; a simulation assumes that its arrays are "
         "ready from the last to the first, by their multiplications, and real mode sends them without overlap"
-    )
-
-
-def _numbered_state_is_averaged(experiment: Experiment) -> str | None:
-    """Warn that the patterns of local layers miss state that is only numbered, as in `resnet` and equinox."""
-    local, task = experiment.scenario.strategy.parameters.get("local_parameters"), experiment.task
-    if not (local and task.model.has_shared_state and experiment.strategy.models.is_personal):
-        return None
-    state = split_state(task.backward.shapes)[1]
-    are_numbered = all(name.partition("/")[2].partition("/")[0].isdecimal() for name in state)
-    if not are_numbered or state.keys() - ParameterSharing(local).shared_params(task.backward.shapes):
-        return None
-    return (
-        "strategy.local_parameters: the model's state is not named after its layers "
-        f"({tuning.format_names(state, 2)}), so all of it is averaged; add the pattern 'state' to keep it on the "
-        "clients, as in FedBN"
     )
 
 
@@ -196,27 +165,16 @@ def _single_group(experiment: Experiment) -> str | None:
     )
 
 
-def _without_personal_models(experiment: Experiment) -> str | None:
-    """Warn that a run as `weights` brings only the server's model."""
-    folder = run_folder_of(experiment.task.model.setup.tuning.weights)
-    if folder is None or not has_personal_models(folder):
-        return None
-    return f"model.weights: the personal models of {folder} are not loaded; its local_parameters start untrained"
-
-
 CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
     _similar_host_names: "similar-names",
     _ignored_sweep: "sweep-not-run",
     unscaled_compute_warning: "unscaled-compute",
     _vectors_for_matrices: "weak-compression",
     _negligible_compression: "weak-compression",
-    _state_not_averaged: "state-not-averaged",
     _buckets_without_stages: "no-overlap",
-    _numbered_state_is_averaged: "personal-models",
     slow_broadcast_warning: "slow-broadcast",
     _exceeds_device_memory: "low-memory",
     _single_group: "single-group",
-    _without_personal_models: "personal-models",
     **own_code.CHECKS_BEFORE,
 }
 """Checks before a run, with their codes. Each returns a warning that names the key and the fix, or None."""
@@ -240,11 +198,6 @@ def divergence_warning(experiment: Experiment, outcome: Outcome) -> str | None:
         return None
     rows = (row for report in outcome.reports for row in report.rows)
     first_bad = min(((row["step"], row["rank"]) for row in rows if not _is_finite(row.get("loss"))), default=None)
-    if where == _EVALUATION and not first_bad and experiment.task.model.has_shared_state:
-        return Diagnostic(
-            "state-not-averaged",
-            "the evaluation is NaN, but the training is not: a shared variance may be negative; use state recomputed",
-        )
     if experiment.has_stand_ins:
         when = f", first in step {first_bad[0]}" if first_bad else ""
         return f"the training has diverged: the script's loss is NaN or infinity{when}"
@@ -270,7 +223,7 @@ def _nonfinite_results(outcome: Outcome) -> Iterator[str]:
             yield f"the loss of rank {report.rank} is"
     finals = [row for row in outcome.evals if row["step"] == outcome.evals[-1]["step"]]  # one for each model
     if not all(_is_finite(row["train_loss"]) for row in finals):
-        yield _EVALUATION
+        yield "the training loss is"
 
 
 def _is_finite(value: Any) -> bool:

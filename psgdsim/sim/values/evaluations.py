@@ -94,7 +94,8 @@ class SimEvaluations:
         """Evaluate the initial models, if requested by the scenario."""
         self._log.add(self._saved.at(0))
         if self._task.schedule.evaluates_start and not self._log.rows:
-            self._deferred.append(ModelSnapshot(0.0, 0, self._experiment.initial_models()))
+            models = self._experiment.initial_models()
+            self._deferred.append(ModelSnapshot(0.0, 0, models, self._experiment.initial_replicas(models)))
 
     def add(
         self,

@@ -37,7 +37,7 @@ def coded_shuffle(
     With `ccdc`, ranks sum the gradients of their blocks, cut the sums into K shards and exchange the missing shards as
     XORs of raw float bits. This code trains J = C(K, r+1) models at once, or one if r = K-1. Each subset of r+1 ranks
     has a model, whose batch is cut into r+1 blocks. Each block is on all of these ranks but one. Rank q sums shard q of
-    each model, and multicasts its sums.
+    each model, and multicasts its sums. The run reports the mean metrics over the seeds, and exports the first model.
 
     All codes gain most where the network copies multicasts (`topology.multicast: native` or `relay`). None takes a
     codec; `gradient_coding` with `pieces` does. docs/gradient_coding.md says when a code pays.
@@ -56,7 +56,8 @@ def coded_shuffle(
             of `ccdc`); `cdc_all_gather`, encode without summing: every rank gets the gradient of every block; `ndc`,
             each holder of a block sends one slice of it. A matrix or a code of your own replaces the coefficients of
             `linear`, with r pieces.
-        learning_rates: one for each model; null for the optimizer's.
+        learning_rates: one for each model; null for the optimizer's. The rate with the lowest training loss is the
+            result.
         seeds: one for each model, added to the scenario's; by default 0, 1, ..., or 0 for all if there are
             `learning_rates`.
         assignment: which ranks compute which blocks, for `linear` and `ndc`.
@@ -108,6 +109,7 @@ def coded_shuffle(
             evaluates_average=True,
             averages_state=True,
             seed_offsets=lambda world_size: [offset for offset, _ in jobs(world_size)],
+            settings=lambda _world_size: learning_rates or (),
         ),
         updates=Updates(is_encoded=False),
         recovery=Recovery(needs_all="each group decodes with packets of all its members"),

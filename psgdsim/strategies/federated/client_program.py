@@ -72,8 +72,8 @@ class _FederatedClient:
             job = node.spawn(self._train_and_reply(call))
 
     def _restore_local(self) -> None:
-        """Begin with the local parameters and the state of a resumed run; after a restart there are none."""
-        saved = self._node.saved_local()
+        """Begin with the local parameters and the state of a resumed run, or else with those of `model.weights`."""
+        saved = self._node.saved_local() or self._task.model.setup.personal.get(self._node.rank, {})
         self._node.keep_local(saved)
         params = trees.replace_leaves(self._start_state.params, saved)
         opt_state = saved.get(WORKER_STATE, self._start_state.opt_state)

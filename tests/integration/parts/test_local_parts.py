@@ -152,7 +152,7 @@ def test_later_calls_need_the_cell_and_warn_of_a_change():
         what_if("a", "max_steps=1")
         psgdsim.save_model("a", "a.safetensors")
         psgdsim.resume("a", overrides="max_steps=3", changed_code=True)
-    assert len([line for line in lines if f"{ENTRY} has changed since the run began" in line]) == 3
+    assert len([line for line in lines if f"{ENTRY} has changed since the run began" in line]) == 2  # not the export
 
 
 def test_an_extension_is_not_reused_for_a_changed_cell():

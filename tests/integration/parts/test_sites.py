@@ -382,7 +382,7 @@ def test_a_metric_without_sums_has_only_the_scores_of_the_sites(tmp_path, comman
     )
 
 
-def test_a_total_without_a_site_says_so_and_reaches_no_target(command):
+def test_an_evaluation_without_a_site_has_no_total_and_reaches_no_target(command):
     changes = {
         "strategy": {**FEDAVG, "on_peer_loss": "drop", "quorum": 0.5},
         "faults": [{"kind": "crash", "rank": 1, "at_step": 2}],
@@ -392,7 +392,8 @@ def test_a_total_without_a_site_says_so_and_reaches_no_target(command):
     summary = psgdsim.load_run("run").summary
     assert (summary["ended_by"], summary["final"]["missing_sites"]) == ("max_steps", 1)
     assert summary["sites"]["dream"]["final"]["test_accuracy"] is None
-    assert "all but 1" in said
+    assert summary["final"]["test_accuracy"] is summary["final"]["train_loss"] is None
+    assert "no totals" in said
 
 
 def test_a_strategy_of_ones_own_cannot_read_another_sites_block():

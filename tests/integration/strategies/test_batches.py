@@ -14,7 +14,6 @@ from psgdsim.data.digits import digits
 from psgdsim.errors import ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.strategies.federated.sharing import ParameterSharing
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}
@@ -141,10 +140,3 @@ def test_dropout_leaves_the_times_of_buckets_as_they_are(tiny, tmp_path):
 def test_the_pattern_of_a_layer_takes_its_state(pattern, state):
     others = {"params/head/kernel": 0, state.replace("norm", "other"): 1}
     assert ParameterSharing((pattern,)).shared_params({"params/norm/scale": 2, state: 3, **others}) == others
-
-
-@pytest.mark.parametrize(("patterns", "is_said"), [(["*.scale"], True), (["*.scale", "state"], False)])
-def test_state_that_no_layer_pattern_can_take_is_pointed_out(tiny, patterns, is_said):
-    changes = {"model": {"kind": "resnet", "depth": 8, "norm": "batch"}}
-    experiment = build(from_dict(tiny | changes | {"strategy": FEDAVG | {"local_parameters": patterns}}))
-    assert any("add the pattern 'state'" in line for line in warnings_before(experiment)) is is_said

@@ -67,12 +67,36 @@ def test_a_client_that_never_trained_or_has_crashed_has_the_initial_values(resta
 
 
 def test_a_personal_model_is_exported(whole, tmp_path):
-    said = []
-    psgdsim.save_model(whole.folder, tmp_path / "own", client=1, announce=said.append)
-    psgdsim.save_model(whole.folder, tmp_path / "shared", announce=said.append)
+    psgdsim.save_model(whole.folder, tmp_path / "own", client=1)
     np.testing.assert_equal(load_file(tmp_path / "own"), whole.client_params(1))
-    np.testing.assert_equal(load_file(tmp_path / "shared"), whole.params)
-    assert ["client= saves a personal one" in line for line in said] == [True]
+    with pytest.raises(PsgdsimError, match=r"expected a client, .* add client="):
+        psgdsim.save_model(whole.folder, tmp_path / "shared")
+
+
+@pytest.mark.parametrize("max_steps", [0, 2])
+def test_the_same_clients_continue_from_their_personal_models(max_steps, whole, tmp_path):
+    still = {"max_steps": max_steps, "optimizer": {"kind": "sgd", "learning_rate": 1e-30}}
+    still |= {"model": PERSONAL["model"] | {"weights": str(whole.folder)}, "evaluate": {"at_start": True}}
+    run = psgdsim.run(PERSONAL | still, out=tmp_path / "run")
+    assert run.evals["test_loss_mean"] == pytest.approx(whole.summary["final"]["test_loss_mean"])
+    assert biases(run) == biases(whole)
+
+
+@pytest.mark.parametrize(
+    ("changes", "needed"),
+    [
+        ({"strategy": {"kind": "fedavg"}}, r"`strategy.local_parameters: \['bias'\]`"),
+        ({"data": SCENARIO["data"]}, "the same"),
+    ],
+)
+def test_other_clients_must_ask_for_the_servers_model(changes, needed, whole, tmp_path):
+    def run_from(weights):
+        model = PERSONAL["model"] | {"weights": str(weights)}
+        return psgdsim.run(PERSONAL | changes | {"model": model, "max_steps": 1}, out=tmp_path / "run")
+
+    with pytest.raises(PsgdsimError, match=f"has personal models, and needs {needed}.*params.npz"):
+        run_from(whole.folder)
+    assert run_from(whole.folder / "params.npz").summary["steps"] == 1
     with pytest.raises(PsgdsimError, match="either the best model or a client's"):
         psgdsim.save_model(whole.folder, tmp_path / "best", client=1, best=True)
 

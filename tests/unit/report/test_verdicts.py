@@ -166,5 +166,5 @@ def test_one_model_is_never_compared_with_another(tmp_path):
     falling = page("falling", (0.49, 1.0))
     assert " rose " not in falling
     figure = json.loads(re.search("<h2>Loss</h2>.*?json'>(.*?)</script>", falling)[1])
-    assert (figure["data"][1]["name"], figure["data"][1]["y"]) == ("test, best of 2 models", [0.5, 0.49])
+    assert (figure["data"][1]["name"], figure["data"][1]["y"]) == ("test, result of 2 models", [1.25, 0.745])
     assert "The training loss of model 0 rose from 0.5 to 0.9." in page("rising", (0.9, 0.4))

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-import numpy as np
 import pytest
 from builders.scenarios import small_scenario
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.output.log import messages_to
 from psgdsim.codecs import Codec, register_codec
-from psgdsim.models.gpt2 import from_gpt2
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.fitting.parts import check_fit
@@ -76,14 +73,6 @@ def test_contiguous_blocks_of_a_shuffled_table_get_a_warning(in_order, tmp_path)
     data = {"kind": "table", "path": str(tmp_path / "t.csv"), "target": "y", "in_order": in_order}
     assert ("set data.in_order: true" in said(data=data | {"partition": {"kind": "contiguous"}})) != in_order
     assert "in_order" not in said(data=data)
-
-
-@pytest.mark.parametrize(("heads", "is_said"), [(4, True), (12, False)])
-def test_unusual_heads_of_a_gpt2_without_a_configuration_get_a_warning(heads, is_said, tmp_path):
-    shapes, lines = {"blocks.0.attention.input_bias": (1,), "tokens": (2, 768)}, []
-    with messages_to(lines.append):
-        from_gpt2({"width": 768, "depth": 1, "heads": heads}, {"wte.weight": np.zeros((2, 768))}, shapes, tmp_path)
-    assert any("heads cannot be checked" in line for line in lines) == is_said
 
 
 @register_strategy("warned_codec_state")
