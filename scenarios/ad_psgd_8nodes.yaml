@@ -1,7 +1,7 @@
 # Question: how much does one slow worker hold back asynchronous gossip (AD-PSGD)?
 # See: hardly at all. One worker is four times slower here, yet the others make 150 steps in 3 s, as they do without it
-# (--set compute.delay='0 s'). The test accuracy of the first worker is 0.93 instead of 0.94. Methods that wait lose
-# more: synchronous gossip (d_psgd) makes 42 steps and reaches 0.90, and a ring all-reduce makes 36 steps and reaches
+# (--set compute.delay='0 s'). The test accuracy of the workers' mean model is 0.94 either way. Methods that wait
+# lose: synchronous gossip (d_psgd) makes 42 steps and reaches 0.92, and a ring all-reduce makes 36 steps and reaches
 # 0.89.
 name: ad-psgd-8-nodes
 seed: 1

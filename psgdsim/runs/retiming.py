@@ -71,7 +71,9 @@ def retime(
             times[step] = time
             return experiment.task.schedule.score(evals.get(step, ()), log.since_best)
 
-        outcome = Simulation(waiting_from(experiment, max(evals, default=0)), values=shapes, verdict=verdict, may_skip=may_skip).run()
+        outcome = Simulation(
+            waiting_from(experiment, max(evals, default=0)), values=shapes, verdict=verdict, may_skip=may_skip
+        ).run()
         if isinstance(outcome.error, Interrupted):
             raise outcome.error
         if outcome.error is not None or times.keys() != {0, *evals}:

@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
+from psgdsim.base.errors import TargetPassed
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import PyTree
 from psgdsim.core.node import snapshot
-from psgdsim.base.errors import TargetPassed
 from psgdsim.core.stop_rules import EvaluationTimer, LastStepDecision
 from psgdsim.core.trace import WRITE_EVENT
 from psgdsim.scenario.building.device_memory import state_nbytes

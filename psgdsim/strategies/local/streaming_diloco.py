@@ -128,7 +128,8 @@ def streaming_diloco(
         check=partial(_check_codec, reducer),
         steps=Steps(
             period=period,
-            changes_model=changes_model, may_drift=True,
+            changes_model=changes_model,
+            may_drift=True,
             turns=turns if turns.shortest <= period else None,
             has_own_optimizer=True,
         ),

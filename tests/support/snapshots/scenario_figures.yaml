@@ -1,9 +1,9 @@
 # The figures in the `# See:` lines of scenarios/, and the runs that they come from: scenario -> run -> figures.
 # scenario_figures.py explains the notation.
 ad_psgd_8nodes:
-  "": steps=150 accuracy=0.93
+  "": steps=150 accuracy=0.94
   "compute.delay=0 s": steps=150 accuracy=0.94
-  "strategy={kind: d_psgd, graph: ring}": steps=42 accuracy=0.90
+  "strategy={kind: d_psgd, graph: ring}": steps=42 accuracy=0.92
   "strategy={kind: all_reduce, algorithm: ring}": steps=36 accuracy=0.89
 all_reduce_16nodes:
   "max_steps=2": extra_ms=0.53
@@ -118,7 +118,7 @@ five_methods:
 gloo_4nodes:
   "": accuracy=0.93
 gossip_16nodes:
-  "": s=2.9 accuracy=0.90
+  "": s=2.9 accuracy=0.94
   "strategy={kind: all_reduce, algorithm: ring}": s=20.4 accuracy=0.94
   "strategy={kind: sgp}": s=4.5 accuracy=0.94
 gradient_coding_8nodes:
@@ -216,7 +216,7 @@ stochastic_coding_8nodes:
 stragglers_16nodes:
   "": s=18.1 accuracy=0.94
   "strategy={kind: parameter_server, sync: backup, backup: 2}": s=7.9 accuracy=0.94
-  "strategy={kind: ad_psgd}": s=6.5 accuracy=0.93
+  "strategy={kind: ad_psgd}": s=6.5 accuracy=0.95
   "strategy={kind: local_sgd, period: 8}": s=14.4 accuracy=0.94
 strategies_8nodes_sweep:
   "": s~5.8
