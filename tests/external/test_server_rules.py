@@ -233,7 +233,7 @@ ALL_LOCAL = {"strategy": FEDAVG | {"local_parameters": ["*"]}}
         ({}, ALL_LOCAL | {"codec": "sign"}, "no update is sent"),
         ({}, ALL_LOCAL | {"faults": [{"kind": "byzantine", "ranks": [0]}]}, "local_parameters leaves none"),
         ({"aggregate": _with_velocity()}, {}, r"changes the Python variable 'velocity'.*server\.state\["),
-        ({"aggregate": _with_attribute}, {}, r"hidden state.*server\.state"),
+        ({"aggregate": _with_attribute}, {}, r"attribute 'calls'.*server\.state"),
         ({"aggregate": lambda net, *_: net.state_dict()}, {}, "got a state_dict"),
         ({"aggregate": lambda net, *_: {"x": net[0].bias.data.add_(1)[0]}}, LOCAL, "changes '0.bias', which strategy"),
         ({"aggregate": lambda _net, replies, _: replies[7]}, {}, r"IndexError.*test_server_rules\.py.*in round 1"),
@@ -358,7 +358,8 @@ def test_a_strategy_reads_a_clients_samples_in_the_form_of_its_model(run):
         await psgdsim.strategies.all_reduce().worker(node, task)
 
     clients = data.from_torch(*([loader.dataset for loader in split] for split in (own.CLIENTS, own.TESTS)))
-    with strategies.register_temporarily("reading", lambda: psgdsim.strategies.Strategy(worker)):
+    reading = psgdsim.strategies.Strategy(worker, updates=psgdsim.strategies.Updates(weighting="gradients"))
+    with strategies.register_temporarily("reading", lambda: reading):
         for model in ({}, {"loss": own.entropy}):
             run(model, clients, strategy={"kind": "reading"}, max_steps=1)
             np.testing.assert_array_equal(seen[1][0], own.CLIENTS[1].dataset.tensors[0])

@@ -111,19 +111,35 @@ class PlainAttributes:
     """A copy of the numbers, texts and arrays that a module's layers have beside their parameters and buffers."""
 
     def __init__(self, module: Any) -> None:
-        self._saved = [
-            (f"{path}.{name}".lstrip("."), vars(layer), name, copy.deepcopy(value))
-            for path, layer in module.named_modules()
-            for name, value in vars(layer).items()
+        self._layers = {f"{path}.".lstrip("."): vars(layer) for path, layer in module.named_modules()}
+        self._names = {prefix: set(attributes) for prefix, attributes in self._layers.items()}
+        self._saved = {
+            (prefix, name): copy.deepcopy(value)
+            for prefix, attributes in self._layers.items()
+            for name, value in attributes.items()
             if name not in _torch_attributes() and _is_plain(value)
-        ]
+        }
+
+    def changed(self) -> list[str]:
+        """Return the names of the attributes that have changed, or are new."""
+        return [prefix + name for prefix, name in self._changes()]
 
     def restore(self) -> list[str]:
-        """Undo all changes, and return the names of the changed attributes."""
-        changed = [entry for entry in self._saved if not _is_same(entry[1].get(entry[2]), entry[3])]
-        for _, attributes, name, value in changed:
-            attributes[name] = value
-        return [path for path, *_ in changed]
+        """Undo all changes, and return what `changed` did before."""
+        changed = self.changed()
+        for prefix, name in self._changes():
+            if (prefix, name) in self._saved:
+                self._layers[prefix][name] = self._saved[prefix, name]
+            else:
+                del self._layers[prefix][name]
+        return changed
+
+    def _changes(self) -> list[tuple[str, str]]:
+        layers = self._layers
+        new = [
+            (prefix, name) for prefix, names in self._names.items() for name in sorted(layers[prefix].keys() - names)
+        ]
+        return new + [key for key, value in self._saved.items() if not _is_same(layers[key[0]].get(key[1]), value)]
 
 
 @functools.cache

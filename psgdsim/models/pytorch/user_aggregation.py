@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -42,6 +42,7 @@ class TorchServerRule:
 
     def __init__(self, aggregate: AggregateFn, network: TorchNetwork) -> None:
         self._aggregate, self._network = aggregate, network
+        self._set_by_forward: set[str] = set()
 
     def __call__(self, before: ServerStep, replies: Sequence[ClientReply], context: ServerContext) -> ServerStep:
         """Run the function; raise `PsgdsimError` if it fails."""
@@ -79,22 +80,25 @@ class TorchServerRule:
         attributes = PlainAttributes(self._network.module)
         try:
             yield
+            self._find_set_by_forward(attributes.changed())
         finally:
             changed = attributes.restore()
-        if changed and (own := [name for name in changed if name not in self._set_by_forward]):
+        self._find_set_by_forward(changed)
+        if own := [name for name in changed if name not in self._set_by_forward]:
             raise PsgdsimError(
-                f"it changes the module's attribute {own[0]!r}, which reaches no client and is not saved. Put the "
-                "value into server.broadcast, or register it as a buffer and name that in from_torch(state=[...])"
+                f"it changes the module's attribute {own[0]!r}, which reaches no client and is not saved. Keep the "
+                "value in server.state, send it in server.broadcast, or make it a buffer and name that in state=[...]"
             )
 
-    @cached_property
-    def _set_by_forward(self) -> list[str]:
-        """The attributes that a pass of the module sets itself, such as its last activations."""
+    def _find_set_by_forward(self, changed: list[str]) -> None:
+        """Record the attributes that a pass of the module changes itself, such as its last activations."""
+        if self._set_by_forward.issuperset(changed):
+            return
         attributes, buffers = PlainAttributes(self._network.module), [*self._network.module.buffers()]
         with swap_data(buffers, torch.clone), torch.no_grad():
             for is_training in (False, True):
                 self._network.probe(is_training=is_training)
-        return attributes.restore()
+        self._set_by_forward.update(attributes.restore())
 
     def _unpack(self, packed: Any) -> dict[Any, Any]:
         return worker_state.unpack_state(np.asarray(packed), self._network.device)
