@@ -6,7 +6,6 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
 from psgdsim.base.lazy import jax, np
 from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.building.schedule import check_length
-from psgdsim.scenario.building.training_checks import check_training
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.refusals import check_new_experiment
 from psgdsim.scenario.schema import Scenario
@@ -54,7 +53,6 @@ def dry_run(scenario: Scenario) -> Experiment:
     check_new_experiment(experiment)
     check_sim_support(experiment)
     check_privacy(scenario, experiment.task)
-    check_training(scenario, experiment.strategy, experiment.task)
     check_length(scenario, experiment.strategy, experiment.task)
     try:
         _trace_gradient(experiment)

@@ -42,7 +42,6 @@ from psgdsim.scenario.building.privacy import has_noise
 from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.building.schedule import check_length
 from psgdsim.scenario.building.sites import SiteAccess, absent_sites, access_for_timing
-from psgdsim.scenario.building.training_checks import check_training
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.relay import relay_warnings
 from psgdsim.scenario.experiment import Experiment, build
@@ -124,8 +123,6 @@ class StrategyWorkload(Workload):
             with device_context(self.scenario, self.mode):
                 experiment = reused or build(effective, clock=time.perf_counter, is_timed=is_timed, access=access)
             experiment = experiment.in_real_mode() if self.mode == "real" else experiment
-            if start.identity is None:  # a resumed run cannot change its code
-                check_training(effective, experiment.strategy, experiment.task)
             check_privacy(effective, experiment.task)
             check_length(effective, experiment.strategy, experiment.task)
             if start.identity is None:  # a resumed run cannot change its keys

@@ -14,6 +14,7 @@ from psgdsim.base.user_code.content_hash import factory_digest
 from psgdsim.base.user_code.functions import code_names
 from psgdsim.scenario.building.custom_training import unused_optimizer_keys
 from psgdsim.scenario.building.start_checks import check_weights_and_state
+from psgdsim.scenario.building.training_checks import check_training
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.fitting.idle_keys import changed_keys, check_strategy_keys
@@ -39,6 +40,7 @@ def check_new_experiment(experiment: Experiment) -> None:
         _check_bypassed_optimizer(experiment)
         _check_islands(experiment)
         _check_period(experiment)
+        check_training(experiment.scenario, experiment.strategy, experiment.task)
         check_weights_and_state(experiment.scenario, experiment.strategy, experiment.task)
 
 

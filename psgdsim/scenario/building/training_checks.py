@@ -32,7 +32,7 @@ NEGLIGIBLE: Final = 1e-3
 def check_training(scenario: Scenario, strategy: Strategy, task: Task) -> None:
     """Raise `ScenarioError` for the first reason against the run."""
     for problem in _problems(scenario, strategy, task):
-        raise ScenarioError(f"scenario {scenario.name!r}: {problem}")
+        raise ScenarioError(problem)
 
 
 def _problems(scenario: Scenario, strategy: Strategy, task: Task) -> Iterator[str]:
