@@ -33,7 +33,7 @@ JOB_KEYS: Final = {
 }
 """By family, the keys that describe the job instead of the method, and that a fair comparison holds fixed."""
 
-_HOMONYMS: Final = {
+_HOMONYMS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
     "strategy": {
         "decoupled_diloco": ("quorum",),
         "demo": ("k", "chunk", "decay", "bits"),

@@ -154,7 +154,8 @@ def test_object_state_mutated_by_a_run_does_not_prevent_reuse(bare):
     assert is_reused()
     space["SCALE"] = 2.0
     assert not is_reused()
-    assert "given as model has changed" in log(psgdsim.resume("run", overrides="max_steps=8", **objects))
+    resumed = psgdsim.resume("run", overrides="max_steps=8", changed_code=True, **objects)
+    assert "given as model has changed" in log(resumed)
 
 
 def test_jobs_and_forks_need_importable_objects(bare, monkeypatch):
