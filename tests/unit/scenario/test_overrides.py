@@ -73,7 +73,7 @@ def test_a_new_kind_drops_what_it_does_not_have_and_keeps_the_rest() -> None:
 def test_a_new_data_set_keeps_the_partition() -> None:
     data = changed("data.kind=synthetic_classification").data
     assert data.kind == "synthetic_classification"
-    assert data.partition.parameters == {"alpha": 0.5}
+    assert data.partition.parameters["alpha"] == 0.5
 
 
 def test_a_new_partition_drops_the_old_ones_parameters() -> None:

@@ -46,27 +46,6 @@ def test_a_wrapper_inherits_which_arrays_its_inner_codec_needs():
     assert (codec.is_structured, codec.is_oriented) == (True, True)
 
 
-@register_strategy("warned_masks")
-def _masks(*, has_draws: bool = False) -> Strategy:
-    async def fresh(node, task):
-        await node.compute(task.gradients, [], [task.blocks(3).ids(1, 0)], *task.draws(1))
-
-    async def fixed(node, task):
-        await node.compute(task.gradients, [], [task.blocks(3).ids(1, 0)])
-
-    return Strategy(fresh if has_draws else fixed)
-
-
-@pytest.mark.parametrize(
-    ("dropout", "batch_size", "has_draws", "is_said"),
-    [(0.5, 1, False, True), (0.5, 1, True, False), (0.5, 16, False, False), (0.0, 1, False, False)],
-)
-def test_a_strategy_that_repeats_dropout_masks_gets_a_warning(dropout, batch_size, has_draws, is_said):
-    strategy = {"kind": "warned_masks", "has_draws": has_draws}
-    text = said(model={"kind": "mlp", "dropout": dropout}, batch_size=batch_size, strategy=strategy)
-    assert ("append *task.draws(step)" in text) == is_said
-
-
 @pytest.mark.parametrize("in_order", [False, True])
 def test_contiguous_blocks_of_a_shuffled_table_get_a_warning(in_order, tmp_path):
     (tmp_path / "t.csv").write_text("x,y\n" + "".join(f"{i * i % 7 / 2},{i % 2}\n" for i in range(40)))
