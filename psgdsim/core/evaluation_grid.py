@@ -34,6 +34,11 @@ def next_grid_point(step: int, min_gap: int = 1) -> int:
     return last_grid_point(step, min_gap) + _gap_after(step, min_gap)
 
 
+def is_resolved(earliest: float, seen: float) -> bool:
+    """Whether something that was `seen` at a step or time, and cannot be before `earliest`, is within a tenth."""
+    return RESOLUTION * (seen - earliest) <= earliest
+
+
 def _gap_after(step: int, min_gap: int) -> int:
     widest = _ROUND_NUMBERS[bisect_right(_ROUND_NUMBERS, max(1, step // RESOLUTION)) - 1]
     return max(min_gap, widest)

@@ -30,7 +30,12 @@ from psgdsim.runs.console import ConsoleCallbacks, console
 from psgdsim.runs.execute import PreparedRun, execute, prepare
 from psgdsim.runs.folder import RunStart
 from psgdsim.runs.importing import require_importable
-from psgdsim.runs.migrate.checkpoints import conversion_note, lacking_processes, may_lack_processes
+from psgdsim.runs.migrate.checkpoints import (
+    conversion_note,
+    lacking_processes,
+    may_lack_processes,
+    with_unchanged_calls,
+)
 from psgdsim.runs.migrate.identities import unchecked_input_warnings
 from psgdsim.runs.migrate.releases import first_release
 from psgdsim.runs.preflight import read_hosts, refuse_if_ended
@@ -61,6 +66,7 @@ from psgdsim.scenario.building.privacy import noise_depends_on_rounds
 from psgdsim.scenario.building.schedule import cuts_round
 from psgdsim.scenario.building.schedule_lengths import schedules_of_run_length
 from psgdsim.scenario.file_digests import has_changed
+from psgdsim.scenario.fitting.parts import fitted
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.inputs import input_files
@@ -162,6 +168,9 @@ def _resume(
         require_importable(scenario_objects(resolved), [resolved], "real mode")
     prepared = stack.enter_context(prepare(resolved, mode, start, machines, callbacks.stage))
     state = _starting_state(before, state, prepared, has_new_rules=_has_new_stop_rules(stored, resolved))
+    if state is not None and mode == "sim":
+        ranks = with_unchanged_calls(state.ranks, prepared.experiment, is_refitted=fitted(resolved) != resolved)
+        state = state._replace(ranks=ranks)
     state = _before_short_round(before, state, prepared)
     _log_starting_point(path, state, mode)
     spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
@@ -341,7 +350,7 @@ def _mark_short_round(
         f"the old limit has cut a round short at step {step}, so the result differs from a new run of this length; "
         "start a new run to compare it with others"
     )
-    warnings = (*start.warnings, Diagnostic("changed-schedule", text, "strategy.period"))
+    warnings = (*start.warnings, Diagnostic("changed-schedule", text))
     return prepared._replace(identity=replace(prepared.identity, inputs=inputs)), start._replace(warnings=warnings)
 
 

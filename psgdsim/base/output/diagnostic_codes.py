@@ -1,6 +1,6 @@
 """The codes of warnings and notes, with each code's usual scenario key and meaning.
 
-Summaries store the codes and users silence them, so a code is never renamed or removed.
+Summaries store the codes and users silence them, so a code is never renamed or given another meaning.
 """
 
 from typing import Final
@@ -9,7 +9,7 @@ WARNING_CODES: Final = {
     "ambiguous-client": ("", "A number is both a rank and a client's name."),
     "changed-input": ("", "A file, plugin or object has changed since the run began, or cannot be compared."),
     "changed-machines": ("", "A run continues on other machines or devices."),
-    "changed-schedule": ("optimizer.schedule", "An extended run outlasts its schedule, or has a short round."),
+    "changed-schedule": ("strategy.period", "An extended real run keeps a round that its old limit cut short."),
     "chat-template": ("data", "The chat template drops or adds text."),
     "constant-compute": ("compute", "Workers with equal times never drift apart, as real ones do."),
     "device-choice": ("", "A GPU is unused, or only one of PyTorch and jax uses it."),
@@ -40,7 +40,7 @@ WARNING_CODES: Final = {
     "placement": ("hosts", "The machines differ from those that the scenario describes."),
     "privacy": ("strategy.privacy", "An exported model is not private, because its noise follows from the seed."),
     "proxied-ranks": ("hosts", "Ranks communicate through the coordinator."),
-    "rare-evaluations": ("evaluate", "Evaluations are too rare to rank the runs."),
+    "rare-evaluations": ("evaluate", "Evaluations are too rare to rank the runs, or to time a target."),
     "reduced-parallelism": ("", "Fewer cores or processes compute than the machine has."),
     "renamed-columns": ("", "A recorded value is stored under another name."),
     "same-experiment": ("", "Rows of a sweep are one experiment, or a row is another method than its name."),
@@ -94,3 +94,9 @@ NOTE_CODES: Final = {
 }
 
 CODES: Final = WARNING_CODES | NOTE_CODES
+
+STORED_CODES: Final = (
+    *("batch-of-one", "batch-size-mismatch", "divided-island", "early-model", "feedback-twice", "frozen-state"),
+    *("idle-clients", "loss-convention", "momentum-twice", "rounded-period", "scored-worker", "state-not-averaged"),
+)
+"""The codes that only stored runs have; their reports still show these warnings, unless they are silenced."""

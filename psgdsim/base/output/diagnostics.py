@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Final, Self
 
 from psgdsim.base.errors import PsgdsimError, closest_name, format_value
-from psgdsim.base.output.diagnostic_codes import CODES, NOTE_CODES
+from psgdsim.base.output.diagnostic_codes import CODES, NOTE_CODES, STORED_CODES
 
 SILENCE_VARIABLE: Final = "PSGDSIM_SILENCE"
 
@@ -78,7 +78,7 @@ def check_silenced_codes() -> None:
             raise PsgdsimError(
                 f"{SILENCE_VARIABLE}: expected CODE or CODE:KEY as in a warning; got {format_value(label)}"
             )
-        if code not in CODES:
+        if code not in (*CODES, *STORED_CODES):
             example = closest_name(code, CODES) or "no-effect"
             raise PsgdsimError(
                 f"{SILENCE_VARIABLE}: expected codes of warnings, such as {example}; got {format_value(code)}"

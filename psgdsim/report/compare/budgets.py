@@ -11,7 +11,7 @@ from psgdsim.base.errors import PsgdsimError, format_value
 from psgdsim.base.io.model_metadata import is_protected
 from psgdsim.base.lazy import np
 from psgdsim.base.units import SIZE, TIME, horizon, time_text
-from psgdsim.core.evaluation_grid import RESOLUTION
+from psgdsim.core.evaluation_grid import is_resolved
 from psgdsim.report.metrics import Quantity, metric_over
 from psgdsim.report.units import bytes_text
 from psgdsim.runs.results import StoredRun
@@ -86,8 +86,7 @@ def score_within(run: StoredRun, metric: str, budget: Budget) -> ScoreWithin:
         return last
     if spent[num_within] <= _NEGLIGIBLE_EXCESS * budget.amount:
         return ScoreWithin(float(values[num_within]), steps[num_within])
-    is_resolved = spent_before * (1 + 1 / RESOLUTION) >= budget.amount
-    return last if is_resolved else last._replace(next_value=float(values[num_within]))
+    return last if is_resolved(spent_before, budget.amount) else last._replace(next_value=float(values[num_within]))
 
 
 _NO_SCORE: Final = ScoreWithin(math.nan, math.nan)

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import format_count
 from psgdsim.base.lazy import np
-from psgdsim.core.evaluation_grid import RESOLUTION
+from psgdsim.core.evaluation_grid import is_resolved
 from psgdsim.report.compare.budgets import score_within
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.report.compare.ranking import GroupRanking, format_setting_names
@@ -42,8 +42,7 @@ class _TargetCrossing(NamedTuple):
     @property
     def is_coarse(self) -> bool:
         """Whether a model that was not scored may have reached the target more than a tenth earlier."""
-        earliest = self.step_before + self.period
-        return RESOLUTION * (self.step - earliest) > earliest
+        return not is_resolved(self.step_before + self.period, self.step)
 
 
 def other_end(ranking: GroupRanking, run: StoredRun) -> float:

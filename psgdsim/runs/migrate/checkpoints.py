@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from psgdsim._version import is_older_version
 from psgdsim.base.io.row_file import Row
@@ -14,6 +14,9 @@ from psgdsim.base.types import Array
 from psgdsim.runs.migrate.releases import LAST_WITH_OLD_RULES, first_release
 from psgdsim.runs.migrate.states import RELEASE_KEY
 from psgdsim.runs.migrate.summaries import ScenarioReader, global_batch_size
+
+if TYPE_CHECKING:
+    from psgdsim.scenario.experiment import Experiment
 
 Ranks = dict[int, Any]
 
@@ -42,6 +45,28 @@ def _with_calls_version(ranks: Ranks, release: str) -> Ranks:
     if is_older_version(release, "0.22") or "has_timeline_budget" not in ranks[0]:
         return ranks
     return {**ranks, 0: {"calls": 1, **ranks[0]}}
+
+
+def with_unchanged_calls(ranks: Ranks, experiment: Experiment, *, is_refitted: bool) -> Ranks:
+    """Let a simulation of 0.22 to 0.27 continue, unless 0.28 has corrected something that the run uses.
+
+    Args:
+        ranks: the ranks' entries in its checkpoint.
+        experiment: the run, as it is built today.
+        is_refitted: whether today's fitting changes the scenario's codec, optimizer or strategy.
+    """
+    task, scenario = experiment.task, experiment.scenario
+    corrections = (
+        is_refitted,
+        task.measures.scores_mean,
+        task.block_weights or task.step_factors or task.model.setup.batch_weight or task.scored_blocks,
+        task.model.is_opaque and task.optimizer.is_structured,  # it skips unused parameters
+        task.model.is_random and not scenario.strategy.part.is_built_in,  # dropout has other masks
+        experiment.is_server_driven and scenario.faults,  # a worker that returns continues in its data
+    )
+    if ranks[0].get("calls") != 1 or any(corrections):
+        return ranks
+    return {**ranks, 0: {**ranks[0], "calls": 2}}
 
 
 def _samples_so_far(rank: int, step: int, scenario: Mapping[str, Any]) -> int:

@@ -76,7 +76,7 @@ def _needs_training_samples(scenario: Scenario, task: Task) -> bool:
     """Whether every evaluation must score the training samples too."""
     criteria = (scenario.evaluate.keep_best, scenario.target and scenario.target.metric)
     is_judged_by_them = any(name and name.startswith("train_") for name in criteria)
-    has_model_metrics = any(spec.build().of_model is not None for spec in scenario.evaluate.metrics)
+    has_model_metrics = any(metric.of_model is not None for metric in task.measures.metrics.values())
     chooses_a_rate = bool(task.measures.settings)
     return is_judged_by_them or chooses_a_rate or has_model_metrics or bool(task.dataset.sites)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from functools import partial
 
 from psgdsim.base.errors import ScenarioError
@@ -12,7 +13,7 @@ from psgdsim.core.task import Task
 from psgdsim.scenario.building.evaluation_cost import affordable_gaps
 from psgdsim.scenario.building.privacy import private_epoch
 from psgdsim.scenario.building.schedule_lengths import check_schedule_lengths
-from psgdsim.scenario.checks import metric_goals
+from psgdsim.scenario.checks import build_metric_set, metric_goals
 from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.schema import Scenario
 from psgdsim.strategies.base import Strategy
@@ -21,7 +22,8 @@ from psgdsim.strategies.base import Strategy
 def find_pace(scenario: Scenario, strategy: Strategy, task: Task) -> Pace:
     """Return the lengths that follow from the size of this machine's data."""
     steps_per_epoch = private_epoch(scenario) or strategy.steps.per_epoch(task, scenario.world_size)
-    return Pace(steps_per_epoch, *affordable_gaps(scenario, strategy, task, steps_per_epoch))
+    measured = replace(task, measures=build_metric_set(scenario, task.model))
+    return Pace(steps_per_epoch, *affordable_gaps(scenario, strategy, measured, steps_per_epoch))
 
 
 def build_schedule(scenario: Scenario, strategy: Strategy, task: Task, pace: Pace) -> Schedule:

@@ -30,6 +30,7 @@ from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings import own_code, recovery
+from psgdsim.scenario.warnings.coarse_target import coarse_target_warning
 from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
 from psgdsim.scenario.warnings.learning import no_learning_warning
 from psgdsim.scenario.warnings.long_links import long_link_warning
@@ -397,6 +398,7 @@ def _lost_state_template(experiment: Experiment, outcome: Outcome) -> str | None
 CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     divergence_warning: "diverged",
     no_learning_warning: "not-learning",
+    coarse_target_warning: "rare-evaluations",
     _idle_attackers: "late-events",
     missing_sites_warning: "missing-sites",
     _idle_server_rule: "no-effect",

@@ -25,7 +25,7 @@ from psgdsim.sim.values.parallel import ParallelBackend
 from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.sim.values.vectorized import VectorizedBackend
 
-CALLS_VERSION: Final = 1
+CALLS_VERSION: Final = 2
 """The version of the calls that simulated programs make; raise it with any change of their number or order."""
 
 _CALLS_KEY: Final = "calls"
