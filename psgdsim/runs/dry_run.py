@@ -29,6 +29,7 @@ def is_needed(scenario: Scenario) -> bool:
         and not (scenario.target or evaluate.metrics or evaluate.per_worker or evaluate.keep_best)
         and not (strategy.check_task or strategy.needs.plain_ring or scenario.plugins or scenario.timed_as)
         and not scenario.strategy.parameters.get("drop_last")
+        and not (model.setup.tuning.weights or model.stateful_apply)
         and not (strategy.steps.epochs and scenario.epochs)
         and not any(spec.part.family == "schedule" and spec.kind != "constant" for spec in iter_specs(parts))
         and not (strategy.updates.fragments > 1 or strategy.updates.island > 1)

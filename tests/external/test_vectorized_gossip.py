@@ -38,4 +38,4 @@ def test_gossip_equals_a_plain_loop_in_pytorch():
     outcome = run_sim(experiment)
     assert outcome.ways == ["vectorized", "group clock"]
     for got, expected in zip(jax.tree.leaves(outcome.models), replicas, strict=True):
-        np.testing.assert_allclose(got, expected[0], atol=1e-6)
+        np.testing.assert_allclose(got, expected.mean(0), atol=1e-6)

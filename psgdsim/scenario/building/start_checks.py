@@ -45,7 +45,8 @@ def _other_classes(scenario: Scenario, task: Task) -> Iterator[str]:
 
 def _other_inputs(task: Task) -> Iterator[str]:
     expected, got = task.inherited.inputs, task.dataset.input_scale
-    if expected is None or task.dataset.source is None or (got and sorted(got.names) == sorted(expected.names)):
+    is_unknown = got is None and task.dataset.source is None  # the user's own loader may have scaled them
+    if expected is None or is_unknown or (got and sorted(got.names) == sorted(expected.names)):
         return
     yield (
         f"model.weights: expected data with the inputs that they were trained on, {format_list(expected.names)}; got "

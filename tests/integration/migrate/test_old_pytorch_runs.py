@@ -65,7 +65,8 @@ def test_a_real_run_keeps_its_model_and_compresses_by_todays_layout(layouts):
 def test_a_server_continues_with_the_running_means_that_it_shares_today(norms, release, caplog):
     folder = norms / f"local_norm_{release}"
     before = psgdsim.load_run(folder)
-    np.testing.assert_array_equal(before.module(client=0).head.weight.detach(), before.params["head.weight"])
+    client = 0 if (folder / "personal.npz").exists() else None  # 0.3 has saved only the server's model
+    np.testing.assert_array_equal(before.module(client=client).head.weight.detach(), before.params["head.weight"])
     assert ("kept no running means" in caplog.text) == (release == "0_22_0")
     new = psgdsim.run(folder / "scenario.yaml", overrides="max_steps=4", out=norms / "new")
     run = psgdsim.resume(folder, overrides="max_steps=4")

@@ -179,8 +179,8 @@ def test_accuracy_picture_shows_the_chosen_one_of_several_models(tiny: dict[str,
     strategy = {"kind": "coded_shuffle", "redundancy": 1, "learning_rates": [0.3, 0.01, 1e-6]}
     result = _run(tiny, tmp_path / "run", strategy=strategy)
     (line,) = report.plot_accuracy({"ccdc": result}, x="step").get_lines()
-    assert len(result.evals["test_accuracy"]) == 3
-    assert list(line.get_ydata()) == [result.evals["test_accuracy"][result.evals["train_loss"].argmin()]]
+    losses, accuracies = (result.evals[name].reshape(-1, 3) for name in ("train_loss", "test_accuracy"))
+    assert list(line.get_ydata()) == [row[best] for row, best in zip(accuracies, losses.argmin(axis=1), strict=True)]
 
 
 def test_accuracy_over_something_else_is_an_error() -> None:
