@@ -49,8 +49,8 @@ sweep:
     - {codec: {kind: ef21, codec: {kind: top_k, ratio: 0.01}}}                                   # 3.7 MB, 4.5 s
     - {codec: {kind: momentum_correction, codec: {kind: top_k, ratio: 0.01}}, optimizer.learning_rate: 0.02}   # 1.23 MB, 1.5 s
     - {codec: {kind: dgc, ratio: 0.01}, optimizer.learning_rate: 0.02}                           # 1.41 MB, 1.72 s
-    - {codec: {kind: error_feedback, codec: {kind: random_k, ratio: 0.01}}}                      # 1.73 MB, 3.96 s
+    - {codec: {kind: error_feedback, codec: {kind: random_k, ratio: 0.01}}}                      # 1.92 MB, 4.38 s
     - {codec: {kind: error_feedback, codec: {kind: threshold, value: 0.02}}}                     # 1.56 MB, 1.73 s
     - {codec: {kind: error_feedback, codec: {kind: power_sgd}}}                                  # 3.38 MB, 1.65 s
-    - {codec: {kind: error_feedback, codec: {kind: count_sketch, columns: 2000}}}                # 83.4 MB, 11.1 s
-    - {codec: {kind: fetch_sgd, columns: 2000}, strategy.algorithm: ring}                        # 34.1 MB, 1.71 s
+    - {codec: {kind: error_feedback, codec: {kind: count_sketch, columns: 2000}}}                # 125 MB, 16.6 s
+    - {codec: {kind: fetch_sgd, columns: 2000}, strategy.algorithm: ring}                        # 39.8 MB, 1.99 s

@@ -86,7 +86,8 @@ def distance(models):
 def test_no_step_shrinks_the_distance_by_less_than_the_second_eigenvalue(graph):
     settings = dict(graph)
     factor = second_eigenvalue(MixingGraph(settings.pop("graph"), **settings).mixing(12))
-    distances = [distance(train({"kind": "d_psgd", **graph}, 12, **APART, max_steps=steps)[0]) for steps in (1, 2, 3)]
+    strategy = {"kind": "d_psgd", "graph_seed": 0, **graph}
+    distances = [distance(train(strategy, 12, **APART, max_steps=steps)[0]) for steps in (1, 2, 3)]
     assert distances[1] <= factor * distances[0] * (1 + 1e-5)
     assert distances[2] <= factor * distances[1] * (1 + 1e-5)
 

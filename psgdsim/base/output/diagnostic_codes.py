@@ -43,7 +43,7 @@ WARNING_CODES: Final = {
     "rare-evaluations": ("evaluate", "Evaluations are too rare to rank the runs, or to time a target."),
     "reduced-parallelism": ("", "Fewer cores or processes compute than the machine has."),
     "renamed-columns": ("", "A recorded value is stored under another name."),
-    "same-experiment": ("", "Rows of a sweep are one experiment, or a row is another method than its name."),
+    "same-experiment": ("", "Rows of a sweep are one experiment."),
     "replaced-setting": ("", "One setting or part replaces another."),
     "same-batches": ("data", "Several sites have the same data."),
     "script-mistake": ("script", "A script trains wrongly or wastefully without an error, or may hang."),

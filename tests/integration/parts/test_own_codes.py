@@ -145,9 +145,10 @@ def test_each_seed_draws_another_code_unless_its_seed_is_given(strategy):
     [
         (with_server("bernoulli"), "identity", []),
         (with_server("bernoulli", code_seed=3), "identity", ["the code_seed of gradient_coding"]),
-        ({"kind": "d_psgd", "graph": "random_regular", "degree": 2}, "identity", ["the graph_seed of d_psgd"]),
+        ({"kind": "d_psgd", "graph": "random_regular", "degree": 2}, "identity", []),
         ("d_psgd", "identity", []),
-        ("all_reduce", "random_k", ["the seed of random_k"]),
+        ("all_reduce", "random_k", []),
+        ("all_reduce", {"kind": "random_k", "seed": 3}, ["the seed of random_k"]),
     ],
 )
 def test_a_sweep_names_the_draws_that_its_seeds_share(strategy, codec, named):

@@ -207,7 +207,10 @@ def test_check_loads_no_data_where_the_file_decides(tiny):
 
 LIKELY_CAUSES = {
     "demo moves every parameter": {"strategy": {"kind": "demo"}, "optimizer": {"kind": "sgd", "learning_rate": 3.0}},
-    "to the parameters themselves": {"strategy": {"kind": "d_psgd"}, "codec": {"kind": "top_k", "ratio": 0.002}},
+    "to the parameters themselves": {
+        "strategy": {"kind": "d_psgd"},
+        "codec": {"kind": "ef21", "codec": {"kind": "top_k", "ratio": 0.002}},
+    },
     "(1e-06) is too low": {"optimizer": {"kind": "sgd", "learning_rate": 1e-6}},
     "rose from": BOWL | {"optimizer": {"kind": "sgd", "learning_rate": 2.2}},
     "the byzantine workers": {"faults": [{"kind": "byzantine", "ranks": [0, 1]}]},
