@@ -290,11 +290,9 @@ def test_a_set_variable_without_an_early_effect_is_refused_too(need):
 
 
 @pytest.mark.real
-def test_a_variable_that_differs_in_every_process_only_gives_a_warning():
-    said = []
-    result = psgdsim.sweep(SCENARIO, RATES, model=_late_model("probed_pid").model, jobs=2, announce=said.append)
-    assert [run.summary["status"] for run in result.runs] == ["completed"] * 2
-    assert "differ from this process in probed_pid.PROCESS" in "".join(said)
+def test_a_variable_that_differs_in_every_process_is_refused():
+    with pytest.raises(PsgdsimError, match=r"differ from this process in probed_pid\.PROCESS"):
+        psgdsim.sweep(SCENARIO, RATES, model=_late_model("probed_pid").model, jobs=2)
 
 
 @pytest.mark.real
