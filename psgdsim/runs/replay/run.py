@@ -48,7 +48,7 @@ class Replay:
         num_hashed: the number of kernel results that were compared with recorded hashes; all were equal.
         num_messages: the number of messages received; all matched the recorded checksums.
         metrics: an evaluation of each model.
-        models: the run's result, or before its end the first counting rank's parameters, as pytrees of numpy arrays.
+        models: the run's result, or with `until` the first counting rank's parameters, as pytrees of numpy arrays.
         processes: each with `rank`, `incarnation`, `status`, `step`, `state` and `waits`.
         unread: the messages that were sent but not received, by destination rank.
     """
@@ -110,7 +110,7 @@ def _replay_record(run: StoredRun, experiment: Experiment, until: int | None) ->
             first = max(counting, key=lambda node: (node.step, node.has_ended))
             if until is None or first.step < until:
                 _check_end(first, _stuck_reason(stuck, nodes, store), run, until)
-            is_mean = is_complete and experiment.task.measures.scores_mean
+            is_mean = until is None and experiment.task.measures.scores_mean
             models = _final_means(experiment, first, nodes) if is_mean else trees.to_host(list(first.models))
             if is_complete and not _is_mean_between_steps(experiment, run):
                 _check_final_models(models, run)
@@ -232,7 +232,7 @@ def _check_end(first: ReplayNode, stuck_reason: str, run: StoredRun, until: int 
 def _final_means(experiment: Experiment, first: ReplayNode, nodes: Sequence[ReplayNode]) -> list[Any]:
     """Return the mean models of the workers that took part until the end."""
     latest = {node.rank: node for node in nodes if node.rank < experiment.world_size}
-    if experiment.strategy.is_lock_step:
+    if experiment.strategy.recovery.elasticity is not None:
         latest = {rank: node for rank, node in latest.items() if node.step == first.step}
     replicas = {rank: node.models for rank, node in latest.items() if node.models}
     return [mean.params for mean in mean_models(experiment.task.model, replicas)]

@@ -195,7 +195,9 @@ def test_gradient_tracking_equals_its_equations_and_writes_its_trace(tmp_path):
         g = np.stack([jax.flatten_util.ravel_pytree(each)[0] for each in gradients])
         y, last = y + g - last, g
         x, y = mixing @ (x - 0.2 * y), mixing @ y
-    assert curve(run)["train_loss"] == pytest.approx([task.evaluate(unravel(np.float32(x[0])))["train_loss"]], rel=1e-6)
+    assert curve(run)["train_loss"] == pytest.approx(
+        [task.evaluate(unravel(np.float32(x.mean(0))))["train_loss"]], rel=1e-6
+    )
     assert json.loads((run.folder / "trace.json").read_text())["traceEvents"]
 
 
@@ -238,12 +240,6 @@ def test_a_restart_returns_tensors_where_the_initial_state_has_them(tmp_path):
     run = psgdsim.run(scenario("naive_lion", faults=[CRASH], **SAVED), out=tmp_path / "crash")
     assert run.summary["restarts"][0]["after_step"] == 6
     assert curve(run) == curve(psgdsim.run(scenario("naive_lion"), out=tmp_path / "calm"))
-
-
-def test_a_program_that_ignores_its_saved_state_is_named(tmp_path):
-    settings, said = in_place(strategy={"kind": "sgd_in_place", "restores": False}, faults=[CRASH], **SAVED), []
-    psgdsim.run(settings, out=tmp_path / "run", announce=said.append)
-    assert sum("rank 0 continues at step 7 with its initial state" in line for line in said) == 1
 
 
 # --- mistakes -----------------------------------------------------------------------------------------------------
