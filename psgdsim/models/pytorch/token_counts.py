@@ -8,6 +8,7 @@ import functools
 import math
 import operator
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psgdsim.base.arrays.tensors import to_numpy
@@ -91,7 +92,8 @@ def _guess_count_fn(network: UserLossNetwork, *, has_own_loss: bool) -> CountFn 
     return _count_targets if is_pair and any(_paths_with_ignored(batch[1], (1,))) else None
 
 
-class _TargetCount(NamedTuple):
+@dataclass(frozen=True)
+class _TargetCount:
     """Counts the targets other than -100 in one tensor of a batch; a causal model's shift drops the first column."""
 
     path: _Path
