@@ -247,6 +247,14 @@ TWINS = {
             "codec={kind: error_feedback, codec: {kind: top_k, ratio: 0.1}}",
         ],
     ),
+    "weighted gradients of unequal shards": (
+        BASE,
+        [*SMALL, "data={kind: digits, partition: {kind: quantity_skew, alpha: 1.0}}"],
+    ),
+    "weighted steps of unequal shards": (
+        BASE,
+        [*SMALL, "data={kind: digits, partition: {kind: quantity_skew, alpha: 1.0}}", "strategy={kind: d_psgd}"],
+    ),
     "a model without accuracy": (BASE, ["world_size=3", "max_steps=3", "model={kind: quadratic}", "data={kind: none}"]),
     "redundant blocks, adam, another model": (
         BASE,
