@@ -9,7 +9,7 @@ from typing import Final
 RESOLUTION: Final = 10
 """The gap between two points of the grid is at most the step divided by this number."""
 
-_ROUND_NUMBERS: Final = tuple(digit * 10**power for power in range(19) for digit in (1, 2, 5))
+_ROUND_NUMBERS: Final[tuple[int, ...]] = tuple(digit * 10**power for power in range(19) for digit in (1, 2, 5))
 
 
 def round_gap(steps: float) -> int:

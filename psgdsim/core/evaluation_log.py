@@ -5,13 +5,16 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Collection, Mapping, Sequence
 from operator import itemgetter
+from typing import TYPE_CHECKING
 
 from psgdsim.base.io.row_file import Row, RowFile
 from psgdsim.base.io.row_series import RowSeries
 from psgdsim.base.types import Params
 from psgdsim.core.metrics.base import EvaluationRow
 from psgdsim.core.stop_rules import Schedule
-from psgdsim.core.task import Task
+
+if TYPE_CHECKING:
+    from psgdsim.core.task import Task
 
 
 class EvaluationLog:

@@ -56,7 +56,8 @@ def other_end(ranking: GroupRanking, run: StoredRun) -> float:
 
 def has_range(ranking: GroupRanking, group: SeedGroup) -> bool:
     """Whether the evaluations leave the measure of any run of a setting open."""
-    return not np.array_equal(*_range_ends(ranking, group), equal_nan=True)
+    measures, other_ends = _range_ends(ranking, group)
+    return not np.array_equal(measures, other_ends, equal_nan=True)
 
 
 def is_unresolved(ranking: GroupRanking, group: SeedGroup, best: SeedGroup) -> bool:

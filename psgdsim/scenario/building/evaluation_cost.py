@@ -57,7 +57,7 @@ def affordable_gaps(scenario: Scenario, strategy: Strategy, task: Task, steps_pe
     num_models = len(strategy.models.seed_offsets(scenario.world_size))
     per_sample = num_models * _work_per_sample(task)
     has_call_per_worker = strategy.models.is_personal or task.model.scores_clients
-    calls = _WORK_PER_CALL * (scenario.world_size if has_call_per_worker else num_models)
+    calls: float = _WORK_PER_CALL * (scenario.world_size if has_call_per_worker else num_models)
     per_step = TRAINING_SHARE * _GRADIENT_PASSES * samples_per_step * per_sample
     calls += num_models * _work_before_scoring(task, scenario.world_size)
 

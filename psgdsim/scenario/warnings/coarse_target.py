@@ -16,7 +16,7 @@ def coarse_target_warning(experiment: Experiment, outcome: Outcome) -> str | Non
         return None
     last = outcome.evals[-1]
     before = next((row for row in reversed(outcome.evals) if row["step"] < last["step"]), {"step": 0, "time": 0.0})
-    if is_resolved(schedule.next_change(before["step"]), last["step"]):
+    if is_resolved(schedule.next_change(int(before["step"])), last["step"]):
         return None
     return (
         f"the target was reached between {time_text(before['time'])} and {time_text(last['time'])}, because "
