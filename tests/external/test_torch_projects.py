@@ -119,7 +119,8 @@ def average(nets, weights, into):
 
 def assert_equal(result, net, start, record_property):
     found, expected = result.module().state_dict(), net.state_dict()
-    names = [name for name in expected if expected[name].is_floating_point()]
+    # The result's running means are recomputed for its final parameters.
+    names = [name for name in expected if expected[name].is_floating_point() and "running_" not in name]
     difference, moved = (
         max((each[name] - expected[name]).abs().max().item() for name in names) for each in (found, start)
     )
@@ -137,7 +138,8 @@ def test_there_are_twelve_projects_with_five_lines_of_glue_at_most():
 @pytest.mark.parametrize("name", NAMES)
 def test_all_reduce_is_the_projects_loop_with_averaged_gradients(name, batches, tmp_path, record_property):
     project = Project(name)
-    result, net, _, of_workers = trained(project, batches, tmp_path)
+    result, net, shards, of_workers = trained(project, batches, tmp_path)
+    sizes = [len(shard) for shard in shards] if isinstance(project.own.train[0], torch.utils.data.Subset) else [1, 1]
     start, step = copy.deepcopy(net.state_dict()), project.optimizer(net, 0)
     assert [len(each) for each in of_workers] == [3, 3]
     for pair in zip(*of_workers, strict=True):
@@ -146,7 +148,7 @@ def test_all_reduce_is_the_projects_loop_with_averaged_gradients(name, batches, 
             project.backward(replica, *batch)
         average(replicas, (0.5, 0.5), net)
         for own, first, second in zip(*(each.parameters() for each in (net, *replicas)), strict=True):
-            own.grad = None if first.grad is None else (first.grad + second.grad) / 2
+            own.grad = None if first.grad is None else (sizes[0] * first.grad + sizes[1] * second.grad) / sum(sizes)
         step(is_round=True)
     assert_equal(result, net, start, record_property)
 
