@@ -15,5 +15,4 @@ codec: {kind: identity}                                     # no compression
 topology: {kind: star, bandwidth: 100 Mbit/s, latency: 200 us, multicast: native}  # one switch
 compute: {kind: shifted_exponential, shift: 20 ms, mean: 5 ms, rows: 16}  # time for 16 samples
 epochs: 5
-evaluate: {every: 1 epoch}
 execution: exact                                            # the same bits as a real run

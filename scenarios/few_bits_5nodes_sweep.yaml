@@ -1,5 +1,5 @@
 # Question: which method with built-in compression needs the fewest bytes?
-# See: Signum with a majority vote, the last setting below, reaches a test accuracy of 0.95 with 1.51 MB. An
+# See: Signum with a majority vote, the last setting below, reaches a test accuracy of 0.95 with 1.39 MB. An
 # uncompressed all-reduce needs 160 steps and 98.9 MB. Most of the bytes of 1-bit Adam are sent during its warm-up. The
 # learning rates are not tuned.
 # To compare the methods: psgdsim sweep few_bits_5nodes_sweep
@@ -15,13 +15,12 @@ topology: {kind: star, bandwidth: 10 Mbit/s, latency: 200 us}
 compute: {kind: constant, time: 5 ms, rows: 32}
 max_steps: 1000
 target_accuracy: 0.95
-evaluate: {every: 10 steps}
 sweep:
   settings:   # each comment gives the steps and the total traffic
-    - {strategy: {kind: choco_sgd}, codec: {kind: scaled_sign}, execution: exact}               # 200 steps, 5.28 MB
+    - {strategy: {kind: choco_sgd}, codec: {kind: scaled_sign}, execution: exact}               # 140 steps, 3.7 MB
     - {strategy: {kind: bidirectional}, codec: {kind: ef21, codec: {kind: scaled_sign}}}        # 170 steps, 4.49 MB
-    - {strategy: {kind: marina, probability: 0.05}, codec: {kind: qsgd, levels: 1}}             # 160 steps, 24.0 MB
-    - {strategy: {kind: one_bit_adam, warmup_steps: 10}, optimizer.learning_rate: 0.001}        # 50 steps, 7.10 MB
-    - strategy: {kind: bidirectional, downlink: {kind: sign}, aggregation: {kind: median}}      # 60 steps, 1.51 MB
+    - {strategy: {kind: marina, probability: 0.05}, codec: {kind: qsgd, levels: 1}}             # 160 steps, 24 MB
+    - {strategy: {kind: one_bit_adam, warmup_steps: 10}, optimizer.learning_rate: 0.001}        # 42 steps, 6.91 MB
+    - strategy: {kind: bidirectional, downlink: {kind: sign}, aggregation: {kind: median}}      # 55 steps, 1.39 MB
       codec: {kind: worker_momentum, codec: {kind: sign}}
       optimizer.learning_rate: 0.002

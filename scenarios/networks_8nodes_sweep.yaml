@@ -1,7 +1,7 @@
 # Question: which method is fastest in a cluster, in an office, and between homes?
-# See: in a cluster, an uncompressed ring all-reduce is the first to reach a test accuracy of 0.9, in 0.37 s. Between
-# homes it takes 12.2 s. There, top-k with a hundredth of the values takes 1.4 s, and local SGD that averages after
-# every eighth step takes 2.1 s.
+# See: in a cluster, an uncompressed ring all-reduce is the first to reach a test accuracy of 0.9, in 0.34 s. Between
+# homes it takes 11.3 s. There, top-k with a hundredth of the values takes 1.4 s, and local SGD that averages after
+# every eighth step takes 1.9 s.
 # To run each method on each network: psgdsim sweep networks_8nodes_sweep
 name: networks-8-nodes-sweep
 seed: 1
@@ -15,7 +15,6 @@ topology: {kind: star, bandwidth: 1 Gbit/s, latency: 50 us}
 compute: {kind: constant, time: 5 ms, rows: 16}
 max_steps: 1000
 target_accuracy: 0.9
-evaluate: {every: 10 steps}
 sweep:
   settings:   # every method runs on every network
     method:

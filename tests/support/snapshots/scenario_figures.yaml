@@ -49,9 +49,9 @@ codecs_8nodes:
   "": MB=21.4 s=5.5 accuracy=0.94
   "codec={kind: identity}": MB=168 s=15.8 accuracy=0.94
 codecs_8nodes_sweep:
-  "": MB~58.7
+  "": MB~54.5
   "row 25": MB~0.87
-  "row 19": steps~50
+  "row 19": steps~42
 coded_speedup:
   "": ms=105
   "row 3": ms=605
@@ -110,7 +110,7 @@ federated_10clients_sweep:
   "row 4": s~16.9 MB~0.657
 few_bits_5nodes_sweep:
   "": steps~160 MB~98.9
-  "row 5": MB~1.51
+  "row 5": MB~1.39
 five_methods:
   "": s~10
   "strategy={kind: diloco, period: 16}; optimizer.learning_rate=0.01": s~3.4
@@ -146,14 +146,14 @@ models_8nodes_sweep:
   "max_steps=2": speedup=1.8
   "row 6; max_steps=2": speedup=4.2
 networks_8nodes_sweep:
-  "row 1": s~0.37
-  "row 3": s~12.2
+  "row 1": s~0.34
+  "row 3": s~11.3
   "row 6": s~1.4
-  "row 9": s~2.1
+  "row 9": s~1.9
 optimizers_8nodes_sweep:
-  "": steps~50 MB~73.6
-  "row 9": steps~30
-  "row 5": steps~110 MB~21.0
+  "": steps~42 MB~61.8
+  "row 9": steps~26
+  "row 5": steps~95 MB~18.1
   "row 11": steps~60 MB~8.83
 overlap_8nodes:
   "max_steps=2": ms=46
@@ -220,8 +220,8 @@ stragglers_16nodes:
   "strategy={kind: local_sgd, period: 8}": s=14.4 accuracy=0.94
 strategies_8nodes_sweep:
   "": s~5.8
-  "row 7": s~2.2 MB~11.8
-  "row 8": s~15
+  "row 7": s~2.0 MB~11.8
+  "row 8": s~3.1 MB~1.7
   "row 9": s~17
 top_k_8nodes:
   "": up~2.5 s~22.4 accuracy=0.96
