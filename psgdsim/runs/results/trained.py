@@ -6,7 +6,7 @@ import math
 from collections.abc import MutableMapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from psgdsim import scenario
 from psgdsim._version import LAST_CORRECTION, is_older_version
@@ -26,7 +26,6 @@ from psgdsim.runs.migrate.releases import first_release, release_advice
 from psgdsim.runs.migrate.scenarios import rebuild_obstacle
 from psgdsim.runs.migrate.states import upgrade_params
 from psgdsim.runs.results.identity import OBJECT_PREFIX, RunIdentity, read_identity
-from psgdsim.runs.results.read import StoredRun
 from psgdsim.scenario.building.initial_metadata import run_metadata
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.building.sites import stored_access
@@ -40,6 +39,34 @@ from psgdsim.scenario.stored import scenario_data
 
 LOSS_TOLERANCE: Final = 1e-3
 """The relative difference between two evaluations of one model that another machine's rounding explains."""
+
+
+class RunFiles(Protocol):
+    """The parts of a `StoredRun` that describe its model."""
+
+    @property
+    def folder(self) -> Path:
+        """The run folder."""
+
+    @property
+    def summary(self) -> dict[str, Any]:
+        """The content of `summary.json`."""
+
+    @property
+    def evals(self) -> dict[str, np.ndarray]:
+        """The columns of `evals.csv`."""
+
+    @property
+    def params(self) -> dict[str, np.ndarray]:
+        """The final parameters."""
+
+    @property
+    def best_params(self) -> dict[str, np.ndarray]:
+        """The parameters of the best evaluated model."""
+
+    @property
+    def clients(self) -> dict[str, int]:
+        """Each client's rank, by name."""
 
 
 def stored_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:
@@ -59,7 +86,7 @@ def requested_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:
     return scenario.read(stored, to_assignments({"compute": identity.settings["compute"]}))
 
 
-def result_params(run: StoredRun, *, best: bool = False) -> Params:
+def result_params(run: RunFiles, *, best: bool = False) -> Params:
     """Return the last or the best parameters; of several models, the first seed at the chosen learning rate.
 
     Raises:
@@ -75,21 +102,21 @@ def result_params(run: StoredRun, *, best: bool = False) -> Params:
     return run.best_params if best else _final_params(run)
 
 
-def _final_params(run: StoredRun) -> Params:
+def _final_params(run: RunFiles) -> Params:
     if run.summary.get("num_models", 1) == 1:
         return run.params
     prefix = f"model{_result_index(run)}/"
     return {name.removeprefix(prefix): array for name, array in run.params.items() if name.startswith(prefix)}
 
 
-def _result_index(run: StoredRun) -> int:
+def _result_index(run: RunFiles) -> int:
     """Return the first of the models that make up a run's last result."""
     evals = run.evals
     is_result = (evals["step"] == evals["step"].max(initial=0)) & (evals.get(RESULT_KEY, 1) == 1)
     return int(min(evals["model"][is_result], default=0))
 
 
-def rebuild_task(run: StoredRun, objects: UserObjects, *, needs_data: bool = False) -> Task:
+def rebuild_task(run: RunFiles, objects: UserObjects, *, needs_data: bool = False) -> Task:
     """Rebuild a run's task; the frozen parameters must be the same as during training.
 
     With `needs_data`, the data's tokenizer and class names must also match the run's.
@@ -141,7 +168,7 @@ def _changes(identity: RunIdentity, resolved: scenario.Scenario, *, includes_dat
     return [*identity.changed_parts(), *map(identity.describe_change, changed)]
 
 
-def _confirm_model(run: StoredRun, task: Task, changes: list[str]) -> None:
+def _confirm_model(run: RunFiles, task: Task, changes: list[str]) -> None:
     """Refuse changed inputs, unless the final model still has the loss that the run has reported."""
     if not changes:
         return
@@ -157,7 +184,7 @@ def _confirm_model(run: StoredRun, task: Task, changes: list[str]) -> None:
         )
 
 
-def _comparable_loss(run: StoredRun, task: Task) -> float | None:
+def _comparable_loss(run: RunFiles, task: Task) -> float | None:
     """Return the final model's training loss, if this process would compute it as the run has."""
     is_outdated = is_older_version(first_release(run.folder), LAST_CORRECTION)
     if run.summary["status"] != "completed" or is_outdated or task.dataset.sites:
@@ -191,7 +218,7 @@ def scaled_outputs_note(scale: model_metadata.ColumnScale) -> str:
 
 
 @pins_digests
-def rebuild_module(run: StoredRun, params: Params, objects: UserObjects) -> Any:
+def rebuild_module(run: RunFiles, params: Params, objects: UserObjects) -> Any:
     """Return a new PyTorch module with the final parameters of a run."""
     folder, task = run.folder, rebuild_task(run, objects)
     prepared = task.model.setup.prepared
