@@ -144,7 +144,7 @@ def _record(**values):
     return dataclasses.make_dataclass("Record", values)(**values)
 
 
-def _evaluate_all(models, _replicas):
+def _evaluate_all(models, _replicas, _absent=()):
     return [{"train_loss": float(model["w"][1]), "test_accuracy": 0.5} for model in models]
 
 
@@ -183,6 +183,7 @@ def build(text):
             measures=MetricSet(),
             steps=lambda: itertools.count(1),
             first_step=1,
+            draws=lambda _number: (),
         ),
         strategy=Strategy(PROGRAMS[program], is_lock_step=program != "roams"),
         topology=topology,
