@@ -183,7 +183,7 @@ def test_a_saved_model_is_the_evaluated_one_for_pytorch_and_for_psgdsim(keys, to
     assert all(array.any() for name, array in result.params.items() if not name.startswith("unused"))
     save_model(result.folder, tmp_path / "model.safetensors")
     net = modules.Odd((1, 8, 8), 10) if "lora" in keys else modules.cnn(10, 0.25)
-    task = task_of(cnn, kind=keys["kind"], weights=str(tmp_path / "model.safetensors"))
+    task = task_of(cnn | {"max_steps": 0}, kind=keys["kind"], weights=str(tmp_path / "model.safetensors"))
     images, labels = images_of(torch, task, slice(None))
     outputs = loaded(torch, net, load_file(tmp_path / "model.safetensors")).eval()(images)
     expected = pytest.approx(result.summary["final"]["train_loss"], abs=1e-5)
