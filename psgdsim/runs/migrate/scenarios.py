@@ -61,7 +61,8 @@ def _without_weighted(partition: Any) -> Any:
 
 
 def _is_of_run(file: Path) -> bool:
-    return file.name == "scenario.yaml" and file.with_name("fingerprint.json").exists()
+    beside = ("fingerprint.json", "summary.json", "checkpoints")  # the first releases wrote no fingerprint
+    return file.name == "scenario.yaml" and any(file.with_name(name).exists() for name in beside)
 
 
 def upgrade_stored_scenario(data: Mapping[str, Any], file: Path) -> dict[str, Any]:

@@ -43,7 +43,7 @@ def norms(tmp_path, monkeypatch):
 
 def test_a_simulation_is_computed_again_with_todays_layout(layouts):
     new = psgdsim.run(layouts / "sim" / "scenario.yaml", overrides="max_steps=4", out=layouts / "new")
-    extended = psgdsim.resume(layouts / "sim", overrides="max_steps=4")
+    extended = psgdsim.resume(layouts / "sim", overrides="max_steps=4", changed_code=True)
     assert extended.summary["params_sha256"] == new.summary["params_sha256"]
 
 
@@ -52,7 +52,7 @@ def test_a_real_run_keeps_its_model_and_compresses_by_todays_layout(layouts):
     before = psgdsim.load_run(layouts / "real")
     params, old_nbytes = before.params, before.summary["bytes"]["payload_total"]
     new = psgdsim.run(layouts / "real" / "scenario.yaml", out=layouts / "new").summary
-    run = psgdsim.resume(layouts / "real", overrides="max_steps=4")
+    run = psgdsim.resume(layouts / "real", overrides="max_steps=4", changed_code=True)
     assert run.summary["bytes"]["payload_total"] == old_nbytes + new["bytes"]["payload_total"] != 2 * old_nbytes
     expected = psgdsim.load_run(layouts / "real extended").params
     # Adam's steps depend on no layout. A run from the start would have made others.

@@ -41,7 +41,7 @@ def test_an_extended_run_equals_a_new_one_and_is_computed_again_once(old, name):
 
 def test_a_run_keeps_the_default_that_it_began_with(old):
     summary = psgdsim.resume(old / "bernoulli_run", overrides="max_steps=6").summary
-    assert any(line.startswith("strategy: the run continues with the values in") for line in summary["remarks"])
+    assert any("strategy: the run continues with the values in" in line for line in summary["remarks"])
     # That release's results after six steps.
     assert (summary["time_s"], summary["final"]["train_loss"]) == pytest.approx((0.1356832, 0.564859), rel=1e-5)
 

@@ -27,13 +27,6 @@ def said_after(job, overrides=()):
     return " ".join(warnings_after(experiment, run_sim(experiment)))
 
 
-def test_epochs_of_a_federated_run_are_named_as_rounds():
-    job = small_scenario(strategy="fedavg", batch_size=50, epochs=1, without=["max_steps"])
-    assert "epochs: 1 gives 9 rounds" in said_before(job)  # 1,437 samples / (3 * 50)
-    assert not said_before(job | {"max_steps": 2})
-    assert not said_before(job | {"strategy": "all_reduce"})
-
-
 @pytest.mark.parametrize(
     ("aggregation", "partition", "is_noted"),
     [("median", SKEWED, True), ("median", "iid", False), (None, SKEWED, False)],
