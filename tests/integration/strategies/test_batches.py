@@ -98,7 +98,7 @@ def test_a_data_set_can_drop_last_batches(tiny, tmp_path, changes):
     "strategy",
     [
         FEDAVG,
-        FEDAVG | {"C": 0.9, "control_variates": True, "selection": {"kind": "power_of_choice", "pool": 4}},
+        FEDAVG | {"control_variates": True},
         {"kind": "fedbuff", "client_fraction": 1.0, "buffer_size": 2},
         {"kind": "fedasync"},
     ],

@@ -74,7 +74,7 @@ def test_invalid_strategy_settings_are_refused(parameters, message):
 
 def plain_loop(scenario, fraction, epochs, batch_size):
     """Return the model of FedAvg in a plain loop."""
-    task = build(from_dict({**BASE, "topology": FREE, **scenario})).task
+    task = build(from_dict({**BASE, "topology": FREE, "strategy": "fedavg", **scenario})).task
     num = scenario["world_size"]
     shards = task.partition.split(task.dataset.train_targets, num, rng.stream(task.seed, "partition"))
     assert len({len(shard) for shard in shards}) > 2
@@ -118,7 +118,7 @@ def test_fedavg_matches_a_reference_loop(optimizer, fraction, epochs, full_batch
 
 def test_all_clients_with_all_their_rows_at_once_are_gradient_descent(run):
     result = run({"client_fraction": 1.0, "local_epochs": 1, "full_batch": True}, **NETWORK)
-    task = build(from_dict({**BASE, "topology": FREE, **NETWORK})).task
+    task = build(from_dict({**BASE, "topology": FREE, "strategy": "fedavg", **NETWORK})).task
     state, rows = task.init.function(0, None), np.arange(93, dtype=np.int32)
     for _ in range(4):
         state = task.apply.function(state, task.gradients.function([state.params], [rows])[1][0])
