@@ -14,6 +14,7 @@ from typing import Any, Final
 from psgdsim import scenario
 from psgdsim._version import LAST_CORRECTION, __version__
 from psgdsim.base.errors import PsgdsimError, ResumeMismatchError, ScenarioError, format_list
+from psgdsim.base.io.file_list import is_as_listed
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import cli_or_python
@@ -438,7 +439,7 @@ def _refuse_edits(folder: Path, original: RunIdentity, stored: Scenario) -> None
     """Refuse a `scenario.yaml` that was edited after the run began."""
     old = {**original.settings, **original.derived}
     new = non_default_settings(stored)
-    if original.version != __version__:  # the fingerprint omits that version's defaults, which are unknown here
+    if original.version != __version__ or is_as_listed(folder / "scenario.yaml"):  # a default may have changed
         new = _only_keys_of(old, stored.model_dump(mode="json"))
     for key in sorted({*old, *new} - CHANGEABLE_ON_RESUME):
         if old.get(key) != new.get(key):

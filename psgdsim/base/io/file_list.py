@@ -100,6 +100,12 @@ def checked(path: Path) -> Path:
     return path
 
 
+def is_as_listed(path: Path) -> bool:
+    """Whether a file is in its folder's list, and unchanged."""
+    entry = read_list(path.parent).get(path.name)
+    return entry is not None and _find_problem(path, entry) is None
+
+
 def check_folder(folder: Path) -> None:
     """Check all listed files. As in git, a file with its listed size and time is not read."""
     listed = read_list(folder)
