@@ -113,7 +113,7 @@ STOP_RULES: list[Settings] = [
     {"max_time": "1 s"},
     {"epochs": 1},
     {"target_accuracy": 0.2, "evaluate.every": "2 steps"},
-    {"target": {"metric": "train_loss", "value": 2.0}, "evaluate.every": "2 steps"},
+    {"target": {"metric": "train_loss", "value": 2.0}, "evaluate.every": "auto"},
     {"target": {"metric": "train_loss", "patience": 1}, "evaluate.every": "2 steps"},
 ]
 FINE_TUNINGS: list[Settings] = [
