@@ -48,7 +48,7 @@ def scale_ranks(codec: PartSpec, factor: float) -> PartSpec:
     Example:
         >>> from psgdsim.scenario.spec import read_spec
         >>> scale_ranks(read_spec(codecs, {"kind": "error_feedback", "codec": {"kind": "power_sgd"}}), 32)
-        error_feedback(codec=power_sgd(rank=64))
+        error_feedback(codec=power_sgd(rank=64, error_feedback=None))
     """
     parameters = {name: _scale_nested_ranks(value, factor) for name, value in codec.parameters.items()}
     if key := _rank_key(codec):
