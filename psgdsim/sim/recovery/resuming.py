@@ -34,6 +34,9 @@ _CALLS_KEY: Final = "calls"
 _TIMING_KEY: Final = "timing"
 """The key of `_timing_signature` in a checkpoint."""
 
+_TIME_LIMIT_KEY: Final = "max_time"
+"""The `max_time` that has ended the run at the step of a checkpoint."""
+
 _NO_REPLAY_KEY: Final = "obstacle"
 """The key of `ResumableBackend.no_replay_reason` in a checkpoint."""
 
@@ -85,7 +88,9 @@ def has_short_round(saved: RunState, experiment: Experiment) -> bool:
     """Return whether a checkpoint has values of a round that an earlier limit has ended early."""
     if no_replay_reason(saved) or has_different_calls(saved) or has_different_timing(saved, experiment):
         return False
-    old_ends = {*previous_end_steps(saved)} - {experiment.task.schedule.last_step}
+    schedule = experiment.task.schedule
+    is_out_of_time = schedule.max_time is not None and saved.ranks[0].get(_TIME_LIMIT_KEY) == schedule.max_time
+    old_ends = {*previous_end_steps(saved)} - {saved.step if is_out_of_time else schedule.last_step}
     return any(cuts_round(experiment.strategy, experiment.task, experiment.world_size, step) for step in old_ends)
 
 
@@ -229,5 +234,7 @@ class ResumeManager:
         if step >= last_step or any(log.step >= last_step for log in self._logs if self._schedule.spare_checkpoint):
             ends.add(int(last_step))  # a rank that is ahead may already have begun to end its short round
         ranks[0]["ends"] = sorted(ends)
+        if step < last_step and step in self._end_steps and self._schedule.max_time is not None:
+            ranks[0][_TIME_LIMIT_KEY] = self._schedule.max_time
         ranks[0] |= {_CALLS_KEY: CALLS_VERSION, _TIMING_KEY: self._timing}
         self._journal.save(RunState(step, ranks, evals))
