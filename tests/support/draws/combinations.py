@@ -27,8 +27,10 @@ COMMON = {"bucket_size": 0.45, "shard": 0.3, "chunk": 0.35, "channels": 0.2}
 
 COMPANIONS = {
     "channels": "chunk",
+    "graph_seed": "degree",
     "outer_learning_rate": "period",
     "outer_momentum": "period",
+    "selection": "client_fraction",
     "timeout": "quorum",
     "weights": "edges",
 }

@@ -30,7 +30,7 @@ def conductor(progress=None):
         num_ranks=2,
         counting_ranks=range(2),
         strategy=Strategy(None),
-        task=SimpleNamespace(schedule=Schedule(last_step=6)),
+        task=SimpleNamespace(schedule=Schedule(last_step=6), measures=SimpleNamespace(scores_mean=False)),
         scenario=SimpleNamespace(
             world_size=2,
             num_servers=0,
