@@ -97,7 +97,7 @@ def count_sketch(
         ratio: share of the values that is decoded, k/D.
         seed: seed of the hash functions; null for the scenario's.
     """
-    sketch = Sketch(rows, columns, ratio, seed or 0)
+    sketch = Sketch(rows, columns, ratio, 0 if seed is None else seed)
 
     def encode(update: jax.Array, state: Any, _key: jax.Array) -> tuple[jax.Array, Any]:
         return sketch.project(update), state
@@ -158,7 +158,7 @@ def fetch_sgd(
         momentum: momentum factor, m, as in `dgc`.
         seed: seed of the hash functions; null for the scenario's.
     """
-    sketch = Sketch(rows, columns, ratio, seed or 0)
+    sketch = Sketch(rows, columns, ratio, 0 if seed is None else seed)
     kept = DEFAULT_MOMENTUM if momentum is None else momentum
 
     def init(like: jax.Array) -> tuple[Any, Any]:
