@@ -89,7 +89,7 @@ STEPPING_ALONE = {
     "sgp": {},
     "easgd": {},
     "ad_psgd": {},
-    "fedavg": {},
+    "fedavg": {"local_epochs": 1},
 }
 
 

@@ -106,7 +106,7 @@ def test_the_summary_counts_how_stale_gradients_were(run):
 def test_the_server_ends_the_run_by_its_own_time(run):
     result = run("async", max_time="450 ms", max_steps=100, evaluate={"every": None})
     np.testing.assert_allclose(rows_of(result, 4)["time"], [0.1, 0.2, 0.3, 0.4, 0.5], rtol=1e-12)
-    assert [round(time, 9) for time in result.evals["time"]] == [0.5]
+    assert [round(time, 9) for time in result.evals["time"]] == [0.4, 0.5]  # the last model within the time, too
     assert result.summary["steps"] == 5
 
 

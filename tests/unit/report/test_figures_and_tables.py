@@ -194,7 +194,7 @@ def test_the_target_of_the_scenario_is_the_default(tmp_path):
     for folder in folders:
         (folder / "scenario.yaml").write_text(SCENARIO + "target: {metric: test_loss, value: 0.45}\n")
     assert "<dt>to test loss 0.45</dt><dd>2 s</dd>" in page_text(folders)
-    assert "metric='test_loss', target=0.45" in psgdsim.compare(*folders).remarks[0]
+    assert str(psgdsim.compare(*folders)) == str(psgdsim.compare(*folders, metric="test_loss", target=0.45))
 
 
 def test_the_dashboard_filters_and_overlays_runs(tmp_path):
