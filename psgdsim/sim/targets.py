@@ -2,8 +2,8 @@
 
 Ranks in lock step must all end with the same step, so they usually wait for the verdict of each evaluation. That costs
 nothing where the step has just brought them together. In gossip, it would take away the lead of fast workers, and so
-make the method look slow. Such a run is first simulated without waiting. If it passes its target, it is simulated again,
-and waits only at that step.
+make the method look slow. Such a run is first simulated without waiting. If it passes its target, it is simulated
+again, and waits only at that step.
 """
 
 from __future__ import annotations

@@ -220,8 +220,8 @@ def feedback(**codec):
     return {"kind": "error_feedback", "codec": codec}
 
 
-TOP_K, SHARED = feedback(kind="top_k", k=2), feedback(kind="random_k", k=2, shared=True)
-SKETCH = {"rows": 1, "columns": 50, "ratio": 0.3}
+TOP_K, SHARED = feedback(kind="top_k", k=2), feedback(kind="random_k", k=2, shared=True, seed=0)
+SKETCH = {"rows": 1, "columns": 50, "ratio": 0.3, "seed": 0}
 CODED = {
     "all_reduce": (CASES["all_reduce"][0], TOP_K, coded_gradients, lambda: Senders(largest)),
     "momentum": (

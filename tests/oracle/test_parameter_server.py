@@ -96,9 +96,8 @@ def test_wait_mode_averages_over_all_workers_despite_a_restart(tmp_path):
     result = psgdsim.run({**scenario, "faults": faults}, out=tmp_path / "run")
 
     def by_step(states, gradient):
-        for step in range(1, 7):  # back after two steps, it begins again with the rows of its first
-            steps = [step, step if step <= 2 else step - 2, step, step]
-            yield mean([gradient(states[-1].params, each, block) for block, each in enumerate(steps)])
+        for step in range(1, 7):  # the worker that returns continues in its rows
+            yield mean([gradient(states[-1].params, step, block) for block in range(4)])
 
     np.testing.assert_allclose(result.params["weight"], train(scenario, by_step)["weight"], rtol=1e-6)
 

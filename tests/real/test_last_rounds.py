@@ -46,9 +46,7 @@ def test_an_evaluation_that_may_end_the_run_ends_no_round(tiny, tmp_path):
     ended = train(tiny, tmp_path, "local_sgd", max_time="1 s", **changes)
     whole = train(tiny, tmp_path, "local_sgd", max_steps=ended.summary["steps"], **changes)
     assert ended.summary["final"] == whole.summary["final"]
-    losses = ended.evals["test_loss"].tolist()
-    assert len(set(losses[:-1])) == 1  # that of the first model
-    assert losses[-1] < losses[0]
+    assert ended.evals["step"].tolist() == [ended.summary["steps"]]  # no earlier step has changed the model
 
 
 @pytest.mark.real

@@ -11,7 +11,6 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.refusals import check_new_experiment
-from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.sim.run import run_sim
 from psgdsim.testing import search_faults
 from psgdsim.testing.faults import churn_scenario
@@ -33,14 +32,14 @@ def crash(rank, at_step, **keys):
     return {"kind": "crash", "rank": rank, "at_step": at_step, **keys}
 
 
-def test_two_islands_break_in_one_round_while_the_third_passes_its_barriers():
+def test_two_islands_break_in_one_round_while_the_third_goes_on_to_its_evaluation():
     barriers = {"evaluate": {"every": "1 step"}, "target": {"metric": "train_loss", "value": 0}}
     slow = {"kind": "fixed_slow_set", "time": "30 ms", "delay": "1 s", "ranks": [0, 4]}
     faults = [{"kind": "crash", "rank": 1, "at": "0.5 s"}, {"kind": "crash", "rank": 6, "at": "1.5 s"}]
     got = run(spec("diloco", replicas=4), faults, world_size=12, max_steps=4, compute=slow, **barriers)
     assert views_of(got) == [(0, list(range(12))), (3, [8, 9, 10, 11])]
     assert [len(report.rows) for report in got.reports] == [0] * 4 + [1] * 4 + [4] * 4
-    assert got.evals[1]["time"] == 1.5  # rank 4 does not finish its gradient first
+    assert [row["step"] for row in got.evals] == [4]
 
 
 def test_a_cut_through_an_island_takes_it_out_until_the_cut_ends():
@@ -82,9 +81,9 @@ def test_the_search_for_faults_finds_no_flaw():
     assert search_faults([sharded], 6) is None
 
 
-def test_a_min_workers_that_one_group_meets_gets_a_warning():
-    experiment = build(from_dict(scenario(ISLANDS | {"min_workers": 2})))
-    assert any("the size of a group, 2, because it counts ranks" in line for line in warnings_before(experiment))
+def test_a_min_workers_that_one_group_meets_is_refused(tmp_path):
+    with pytest.raises(ScenarioError, match="the size of a group, 2, because it counts ranks"):
+        psgdsim.run(scenario(ISLANDS | {"min_workers": 2}), out=tmp_path / "run")
 
 
 @pytest.mark.parametrize("engine", [by_group_clock, by_messages])
