@@ -34,7 +34,7 @@ def deferred(accuracy=0.5, is_urgent=False):
     told = []
 
     async def evaluate(step, models):
-        return [{"test_accuracy": accuracy}, {"test_accuracy": None}]
+        return [{"test_accuracy": accuracy - 0.1}, {"test_accuracy": accuracy + 0.1}]
 
     async def tell(step, time, rows):
         told.append((step, time, len(rows)))

@@ -66,15 +66,14 @@ def test_a_report_ranks_and_judges_as_compare_does(tmp_path, gains, paces, argum
     assert verdict(page) == (f"The best is {first}." if is_clear else f"Too close to call: {first}; {second}.")
 
 
-def test_runs_that_stop_at_their_target_are_judged_by_the_command_that_compare_names(tmp_path):
+def test_runs_that_stop_at_their_target_are_judged_by_their_time_to_it(tmp_path):
     paces = {"a": 1, "b": 2}
     folders = [made(tmp_path, name, seed, paces[name] + seed / 10, (0.5, 0.9)) for name in paces for seed in range(3)]
     for folder in folders:
         (folder / "scenario.yaml").write_text(SCENARIO + "target_accuracy: 0.85\n")
         accept_edits(folder)
-    assert psgdsim.compare(*folders).remarks[0].endswith("rank them with target=0.85")
+    assert as_cells(psgdsim.compare(*folders)) == as_cells(psgdsim.compare(*folders, target=0.85))
     page = page_text(folders)
-    assert "their final values do not rank them" in page
     assert (first_table(page), verdict(page)) == (as_cells(psgdsim.compare(*folders, target=0.85)), "The best is a.")
 
 
