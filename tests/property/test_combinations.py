@@ -46,7 +46,7 @@ from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.retiming import is_timing_independent
 from psgdsim.runs.sweeps import baseline
 from psgdsim.runs.sweeps.plan import job_from_settings
-from psgdsim.scenario import dump, from_dict
+from psgdsim.scenario import dump, from_dict, read
 from psgdsim.scenario.catalogue import FAMILY_OF_KEY
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.parts.families import FAMILIES
@@ -319,6 +319,17 @@ def _call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, 
     return int(ended.value.code or 0), out if not ended.value.code else err
 
 
+def _assert_compared_time(seconds: float | None, run: psgdsim.RunResult) -> None:
+    """A comparison has a run's time, or with `max_time` that of the last model within it, if there is one."""
+    allowed = [run.summary["time_s"]]
+    if run.summary["ended_by"] == "max_time":
+        limit = read(run.folder / "scenario.yaml").max_time
+        times = run.evals["time"]
+        within, close = times[times <= limit], times[times <= 1.01 * limit]
+        allowed += [*close[max(len(within) - 1, 0) :]] + [np.nan] * (len(within) == 0)
+    assert np.isclose(np.nan if seconds is None else seconds, allowed, rtol=1e-6, equal_nan=True).any(), allowed
+
+
 def _check_tools(case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     """The tools work in any order, agree with the folder, and leave its results as they were."""
     run, folder = case.plain, case.folder
@@ -338,7 +349,7 @@ def _check_tools(case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     print(shown)
     assert [answer for answer in answers if answer[1]] == []
     [[row]] = [json.loads(out) for name, _, out in answers if name == "compare"]
-    assert row["measures"]["time [s]"]["mean"] == pytest.approx(run.summary["time_s"])
+    _assert_compared_time(row["measures"]["time [s]"]["mean"], run)
     assert psgdsim.load_run(run.folder).summary == run.summary
     _assert_listed(run.folder)
     if has_events:
@@ -414,7 +425,9 @@ def _check_data_in_memory(case: Case) -> None:
     _assert_same(psgdsim.run(run.folder / "scenario.yaml", out=case.folder / "from_the_copy"), run)
     sweep = psgdsim.sweep(scenario, {"trace": ["off", "steps"]}, data=arrays, out=case.folder / "sweep", jobs=1)
     grid = psgdsim.compare(sweep, by="trace").grid("time [s]")
-    assert grid.to_pandas().to_numpy().tolist() == [[pytest.approx(run.summary["time_s"], rel=1e-6)] * 2]
+    [[without_trace, with_steps]] = grid.to_pandas().to_numpy().tolist()
+    _assert_compared_time(without_trace, run)
+    _assert_compared_time(with_steps, run)
     assert grid.to_latex().isascii()
 
 

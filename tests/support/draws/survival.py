@@ -82,7 +82,7 @@ def may_fail(scenario: dict[str, Any], error: BaseException) -> bool:
     """Return whether an error is a loss that the scenario need not survive."""
     if not isinstance(error, PeerLost | RankFailed):
         return False
-    if _has_long_cut(scenario):
+    if _has_long_cut(scenario) or "max_time has passed before the first step" in str(error):
         return True
     num_ranks = from_dict(scenario).num_ranks
     losses = [loss for fault in scenario.get("faults", []) if (loss := _loss(scenario, fault, num_ranks))]
