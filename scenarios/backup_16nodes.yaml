@@ -1,7 +1,7 @@
 # Question: how many backup workers pay off if compute times have a long tail?
-# See: the server does not wait for the slowest two of its 16 workers, and 20 epochs take 7.8 s. They take 18.6 s
-# without backup workers, and 7.2 s with four (--set strategy.backup=4). The test accuracy is about 0.95 each time. Late
-# gradients are sent but not used, so the traffic grows from 335 MB to 371 MB with two backup workers, and to 418 MB
+# See: the server does not wait for the slowest two of its 16 workers, and 20 epochs take 8.8 s. They take 22.9 s
+# without backup workers, and 8.0 s with four (--set strategy.backup=4). The test accuracy is about 0.95 each time. Late
+# gradients are sent but not used, so the traffic grows from 375 MB to 412 MB with two backup workers, and to 469 MB
 # with four.
 name: backup-16-nodes
 seed: 1

@@ -14,7 +14,6 @@ topology: {kind: star, bandwidth: 10 Mbit/s, latency: 100 us}
 compute: {kind: constant, time: 20 ms}
 target: {metric: train_loss, value: 0.05}
 max_steps: 300
-evaluate: {every: 4 steps}
 sweep:
   seeds: 5
   grid:

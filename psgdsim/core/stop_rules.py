@@ -10,7 +10,7 @@ from operator import itemgetter
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.units import horizon
-from psgdsim.core.evaluation_grid import last_grid_point, next_grid_point
+from psgdsim.core.evaluation_grid import Grid
 from psgdsim.core.metrics.base import MISSING_SITES_KEY, MetricCriterion
 
 TargetScore = float | Literal["stalled"] | None
@@ -44,23 +44,23 @@ class ServerVerdict(NamedTuple):
         return self.continues or step < self.step
 
 
-class Pace(NamedTuple):
+class StepIntervals(NamedTuple):
     """The lengths that depend on the size of the data; a real run's coordinator decides them for all ranks.
 
     Attributes:
         steps_per_epoch: the steps that use as many samples as the training set has.
-        min_gap: the fewest steps between two evaluations on the default grid, which bounds their cost.
-        min_full_gap: the same for the evaluations that include the training loss.
+        grid: the steps of the default evaluations, as close as their cost allows.
+        full_grid: the same for the evaluations that include the training loss.
     """
 
     steps_per_epoch: float = 1
-    min_gap: int = 1
-    min_full_gap: int = 1
+    grid: Grid = Grid()
+    full_grid: Grid = Grid()
 
     @property
-    def gaps(self) -> set[int]:
-        """The smallest gap of each grid; the evaluations lie on all of these."""
-        return {self.min_gap, self.min_full_gap}
+    def grids(self) -> set[Grid]:
+        """The grids on which the evaluations lie."""
+        return {self.grid, self.full_grid}
 
     def steps(self, epochs: int) -> int:
         """Return the whole number of steps that is closest to some epochs."""
@@ -89,7 +89,7 @@ class Schedule:
         evaluate_seconds: the time between evaluations [s], or None. An `EvaluationTimer` then chooses among the steps
             of `evaluate_every`.
         last_ended: returns the last step that the rank has ended, if the driver may skip steps.
-        pace: the length of an epoch, and the gaps of the grid.
+        intervals: the length of an epoch, and the grids.
         has_grid: whether the models are evaluated on the growing grid, besides `evaluate_every` and the end.
         changes_model: whether the scored model changes in a step. An evaluation that is due waits for such a step.
         spare_checkpoint: a step before the last round, if `last_step` cuts that short; an extension resumes there.
@@ -108,7 +108,7 @@ class Schedule:
     former_ends: tuple[int, ...] = ()
     evaluate_seconds: float | None = None
     last_ended: Callable[[], int] | None = None
-    pace: Pace = Pace()  # noqa: RUF009 (immutable)
+    intervals: StepIntervals = StepIntervals()  # noqa: RUF009 (immutable)
     has_grid: bool = False
     changes_model: Callable[[int], bool] = _any_step
     spare_checkpoint: int | None = None
@@ -149,13 +149,13 @@ class Schedule:
             return True
         if not self.changes_model(step):
             return False
-        return self._is_regular(step) or any(self._is_on_grid(step, gap) for gap in self.pace.gaps)
+        return self._is_regular(step) or any(self._is_on_grid(step, grid) for grid in self.intervals.grids)
 
     def is_brief(self, step: int, time: float) -> bool:
         """Whether an evaluation after a step that ends at `time` [s] omits the training loss, to bound its cost."""
-        if self.pace.min_full_gap == self.pace.min_gap or self.is_end(step, time, None):
+        if self.intervals.full_grid == self.intervals.grid or self.is_end(step, time, None):
             return False
-        is_full = self._is_regular(step) or self._is_on_grid(step, self.pace.min_full_gap)
+        is_full = self._is_regular(step) or self._is_on_grid(step, self.intervals.full_grid)
         return self.is_evaluation(step) and not is_full
 
     def next_evaluation(self, step: int) -> float:
@@ -164,7 +164,7 @@ class Schedule:
         if self.evaluate_every is not None:
             due = min(due, step - step % self.evaluate_every + self.evaluate_every)
         if self.has_grid:
-            due = min(due, *(next_grid_point(step, gap) for gap in self.pace.gaps))
+            due = min(due, *(grid.next_point(step) for grid in self.intervals.grids))
         change = self.next_change(step)
         if change >= due or self.is_evaluation(int(change)):  # an earlier one may still be waiting for this change
             return change
@@ -186,8 +186,8 @@ class Schedule:
         every = self.evaluate_every
         return every is not None and self._is_first_change(step, since=step - step % every)
 
-    def _is_on_grid(self, step: int, min_gap: int) -> bool:
-        return self.has_grid and self._is_first_change(step, since=last_grid_point(step, min_gap))
+    def _is_on_grid(self, step: int, grid: Grid) -> bool:
+        return self.has_grid and self._is_first_change(step, since=grid.last_point(step))
 
     def _is_first_change(self, step: int, since: int) -> bool:
         """Whether an evaluation that was due at step `since` has waited until `step`."""

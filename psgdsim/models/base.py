@@ -289,6 +289,7 @@ class PreparedModelInfo:
         server_rule: the user's code that replaces a federated server's mean.
         optional_parameters: `() -> names` of the trained parameters that may get no gradient in a step.
         reads_state: whether PyTorch's training may read the state, which is then more than running means.
+        origins: the initial values of large integer buffers, by the names of the state arrays that have their changes.
     """
 
     num_trained: int
@@ -312,6 +313,7 @@ class PreparedModelInfo:
     server_rule: ServerRule | None = None
     optional_parameters: Callable[[], list[str]] = list
     reads_state: bool = False
+    origins: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -398,6 +400,11 @@ class Setup:
     rescores_state: bool = False
     has_masks: bool = False
     batch_weight: Callable[[jax.Array], jax.Array] | None = None
+
+    @property
+    def origins(self) -> Mapping[str, Any]:
+        """As in `PreparedModelInfo`."""
+        return {} if self.prepared is None else self.prepared.origins
 
 
 @dataclass(frozen=True)
@@ -522,6 +529,8 @@ class Model:
         if prepared is not None and prepared.num_frozen:
             trained, total = prepared.num_trained, prepared.num_trained + prepared.num_frozen
             lines.append(f"model: {trained:,} of {total:,} parameters are trained ({100 * trained / total:.3g} %)")
+        if self.setup.rescores_state:
+            lines.append("model: scores use running means that are recomputed; `state: shared` keeps those of training")
         return lines
 
     def train_loss(

@@ -66,6 +66,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import noise_depends_on_rounds
 from psgdsim.scenario.building.schedule import cuts_round
 from psgdsim.scenario.building.schedule_lengths import schedules_of_run_length
+from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.file_digests import has_changed
 from psgdsim.scenario.fitting.parts import fitted
 from psgdsim.scenario.non_defaults import non_default_settings
@@ -175,8 +176,6 @@ def _resume(
     state = _before_short_round(before, state, prepared)
     _log_starting_point(path, state, mode)
     spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
-    extended_from = state if _has_new_stop_rules(stored, resolved) else None
-    prepared, start = _mark_short_round(before, extended_from, prepared, start)
     start = start._replace(totals=_earlier_totals(before, _saved_step(state)))
     if mode == "real":
         loss = describe_interruption(before.summary["status"], state, reached, resolved.num_ranks)
@@ -315,15 +314,25 @@ def _starting_state(
 
 
 def _before_short_round(run: StoredRun, state: RunState | None, prepared: PreparedRun) -> RunState | None:
-    """Return the last state that a longer run also has; a real run without one keeps its training instead."""
+    """Return the last state that a longer run also has; None for the beginning."""
     while state is not None and _has_short_round(run, state, prepared):
         if prepared.workload.mode == "sim" and is_outdated(run):  # a rank may have been ahead of the saved step
             return None
         earlier = last_checkpoint(run.folder, before=state.step)
         if earlier is None and prepared.workload.mode == "real":
-            break
+            _refuse_long_repeat(run.folder, state.step, prepared.experiment)
         state = earlier
     return state
+
+
+def _refuse_long_repeat(folder: Path, step: int, experiment: Experiment) -> None:
+    """Refuse to start a real run again, unless it has ended before its second checkpoint was due."""
+    saving = experiment.scenario.checkpoint
+    if saving is not None and saving.keep == 1 and step > experiment.strategy.steps.period:
+        raise ScenarioError(
+            f"{folder}: the old limit has cut a round short at step {step}, and checkpoint.keep: 1 has left no earlier "
+            f"state; start a longer run, which can begin with this one's model: `model.weights: {folder}`"
+        )
 
 
 def _has_short_round(run: StoredRun, state: RunState, prepared: PreparedRun) -> bool:
@@ -337,22 +346,6 @@ def _has_short_round(run: StoredRun, state: RunState, prepared: PreparedRun) -> 
     from psgdsim.sim.recovery.resuming import has_short_round
 
     return has_short_round(state, experiment)
-
-
-def _mark_short_round(
-    run: StoredRun, state: RunState | None, prepared: PreparedRun, start: RunStart
-) -> tuple[PreparedRun, RunStart]:
-    """Warn of a short round, and add it to the run's identity, so that the run is never reused as a new one."""
-    if state is None or not _has_short_round(run, state, prepared):
-        return prepared, start
-    step = state.step
-    inputs = {**prepared.identity.inputs, f"a round cut short at step {step}": ""}
-    text = (
-        f"the old limit has cut a round short at step {step}, so the result differs from a new run of this length; "
-        "start a new run to compare it with others"
-    )
-    warnings = (*start.warnings, Diagnostic("changed-schedule", text))
-    return prepared._replace(identity=replace(prepared.identity, inputs=inputs)), start._replace(warnings=warnings)
 
 
 def _is_past_end(state: RunState, schedule: Schedule) -> bool:

@@ -24,7 +24,7 @@ from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.metrics.workers import partition_test_samples
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.stop_rules import Pace, Schedule
+from psgdsim.core.stop_rules import Schedule, StepIntervals
 from psgdsim.core.task import Task
 from psgdsim.core.timeline_budget import TIMELINE_EVENTS, TimelineBudget
 from psgdsim.core.trace import LONG_RUN_EVENTS, LONG_RUN_STEPS, MAX_EVENTS, Outcome, RankLog, RankReport, TraceLevel
@@ -55,7 +55,7 @@ from psgdsim.scenario.building.privacy import (
 )
 from psgdsim.scenario.building.private_log import PrivateRankLog
 from psgdsim.scenario.building.purity import check_parts, seeded_compute
-from psgdsim.scenario.building.schedule import build_schedule, find_pace
+from psgdsim.scenario.building.schedule import build_schedule, find_intervals
 from psgdsim.scenario.building.schedule_lengths import with_schedule_lengths
 from psgdsim.scenario.building.site_rules import check_site_task, site_notes
 from psgdsim.scenario.building.sites import SiteAccess
@@ -364,6 +364,11 @@ class Experiment:
 
         return {rank: [of_worker(model, personal.get(rank, {})) for model in models] for rank in range(self.world_size)}
 
+    @property
+    def changes_between_steps(self) -> bool:
+        """Whether the result is a mean of asynchronous workers, which moves while the evaluating one stands still."""
+        return self.task.measures.scores_mean and not self.strategy.is_lock_step
+
     def initial_replicas(self, models: Sequence[Params]) -> dict[int, list[Params]]:
         """Return each worker's initial models; nothing if all begin with the same."""
         return self.personal_models(models, {}) if self.task.model.setup.personal else {}
@@ -465,7 +470,7 @@ def build(
     *,
     is_timed: bool = True,
     trained: ModelMetadata | None = None,
-    pace: Pace | None = None,
+    intervals: StepIntervals | None = None,
     access: SiteAccess | None = None,
 ) -> Experiment:
     """Build the parts that a scenario names and load the data.
@@ -475,7 +480,7 @@ def build(
         clock: returns the time [s], for a compute model that is measured on this machine.
         is_timed: whether the compute model is needed. If not, nothing is computed and no accelerator is started.
         trained: the model metadata of a finished run, whose classes and scales apply even if the data has changed.
-        pace: that of a real run's coordinator, whose data may have another size than this machine's.
+        intervals: that of a real run's coordinator, whose data may have another size than this machine's.
         access: the data's sites whose files this process reads; None for all.
 
     Returns:
@@ -523,8 +528,8 @@ def build(
         inherited=inherited,
     )
     with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: "):
-        pace = pace or find_pace(scenario, strategy, task)
-    task = replace(task, schedule=build_schedule(scenario, strategy, task, pace))
+        intervals = intervals or find_intervals(scenario, strategy, task)
+    task = replace(task, schedule=build_schedule(scenario, strategy, task, intervals))
     _check_shapes(scenario, task)
     with value_errors_as(ScenarioError, f"scenario {scenario.name!r}: "):
         task.blocks(strategy.steps.num_blocks(scenario.world_size))

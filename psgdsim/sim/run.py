@@ -360,7 +360,7 @@ def _choose_faster_engine(experiment: Experiment) -> EngineName | None:
     if is_vectorized_checkpoint(saved):
         return "vectorized" if fast_paths.VECTORIZED.applies(experiment) else None
     if _faster_engine_of_new_run(experiment) is not None:
-        logger.info("the event-driven engine wrote the checkpoint and continues; a new run would try a faster one")
+        logger.info("the event-driven engine wrote the checkpoint and continues; a faster one may round otherwise")
     return None
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
 
@@ -16,6 +16,9 @@ from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
 from psgdsim.data.blocks.assignment import Redundancy, num_holders
 from psgdsim.strategies.async_updates import AsyncUpdates
+
+_NEGLIGIBLE_REST: Final = 0.025
+"""An epoch leaves out this share of the samples at most, as `drop_last` does, so that it ends with a step."""
 
 
 @dataclass(frozen=True)
@@ -107,9 +110,11 @@ class Steps:
 
     def per_epoch(self, task: Task, world_size: int) -> float:
         """Return the number of steps in an epoch."""
-        if self.epochs is None:
-            return max(1, task.dataset.epoch_samples // task.global_rows)
-        return 1 / self.epochs(task, world_size)
+        if self.epochs is not None:
+            return 1 / self.epochs(task, world_size)
+        steps = task.dataset.epoch_samples / task.global_rows
+        is_nearly_whole = steps % 1 <= _NEGLIGIBLE_REST * steps
+        return int(steps) if is_nearly_whole else steps
 
     def num_full_updates(self, world_size: int, num_steps: int, staleness: Mapping[float, float]) -> float | None:
         """Return `num_updates` times the mean weight of an update, or None if the step size is unknown.

@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 
 import psgdsim
 from psgdsim import scenario
+from psgdsim.core.evaluation_grid import Grid
 from psgdsim.core.run_checkpoints import saved_steps
-from psgdsim.core.stop_rules import Pace, Schedule
+from psgdsim.core.stop_rules import Schedule, StepIntervals
 from psgdsim.errors import ScenarioError
 from psgdsim.scenario.experiment import build
 
@@ -49,7 +50,7 @@ def test_each_model_is_followed_by_an_evaluation_within_a_tenth(round_number, pe
 
 @given(st.integers(1, 9), st.sampled_from([None, 1, 7, 12]), st.sampled_from([1, 5, 20]), st.booleans())
 def test_the_next_evaluation_is_the_first_step_that_is_one(period, every, min_gap, has_grid):
-    schedule = Schedule(130, every, pace=Pace(1, min_gap, min_gap), has_grid=has_grid)
+    schedule = Schedule(130, every, intervals=StepIntervals(1, Grid(min_gap, 100), Grid(min_gap)), has_grid=has_grid)
     schedule = replace(schedule, changes_model=lambda step: step % period == 0)
     evaluated = [step for step in range(1, 131) if schedule.is_evaluation(step)]
     for step in range(130):
@@ -75,6 +76,22 @@ def test_the_default_time_to_a_target_is_within_a_tenth_of_that_of_every_step(st
     stopped = run(**keys, target={"metric": "test_loss", "value": target})
     for seconds in (named_later.rows[0].measures[named_later.by].mean, stopped.summary["time_s"]):
         assert true_time <= seconds <= 1.1 * true_time
+
+
+def test_a_target_that_a_noisy_score_meets_briefly_is_found_or_is_in_the_range():
+    keys = {"data": {"kind": "digits"}, "optimizer": {"kind": "sgd", "learning_rate": 1.0}, "max_steps": 150}
+    every_step, default = run(**keys, evaluate={"every": "1 step"}).evals, run(**keys)
+    num_late = 0
+    for target in np.unique(np.maximum.accumulate(every_step["test_accuracy"])[20:]).tolist():
+        true_time = every_step["time"][every_step["test_accuracy"] >= target][0]
+        table = psgdsim.compare(default, target=target)
+        seen = table.rows[0].measures[table.by]
+        if not seen.mean <= 1.1 * true_time:
+            num_late += 1
+            assert table.rows[0].measures["other end of range"].mean <= true_time
+            assert "between" in str(table) or "or never" in str(table)
+            assert run(**keys, target_accuracy=target).summary["time_s"] == true_time
+    assert num_late
 
 
 def test_the_evaluations_of_a_large_model_cost_less_than_its_training():
@@ -172,6 +189,14 @@ def test_epochs_are_passes_over_the_data(strategy, steps):
     summary = run(strategy=strategy, data=samples(160), max_steps=None, epochs=6, evaluate={"every": None}).summary
     assert (summary["steps"], summary["ended_by"]) == (steps, "epochs")
     assert summary["samples"] == pytest.approx(6 * 160, rel=0.1)
+
+
+@pytest.mark.parametrize("batch_size", [2, 13, 21])
+def test_epochs_are_passes_whatever_the_batch(batch_size):
+    experiment = build(
+        scenario.read(small_scenario(world_size=4, batch_size=batch_size, data=samples(163), max_steps=None, epochs=50))
+    )
+    assert experiment.task.schedule.last_step == pytest.approx(50 * 163 / (4 * batch_size), rel=0.025)
 
 
 def test_fewer_epochs_than_one_round_are_refused():

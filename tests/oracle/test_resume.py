@@ -139,7 +139,7 @@ def test_saving_does_not_change_the_engine(name: str, engine: str, tmp_path: Pat
     assert extended.summary["engine"] == "event-driven"
     assert extended.summary["time_s"] == pytest.approx(unsaved.summary["time_s"], rel=1e-9)
     assert extended.summary["final"]["train_loss"] == pytest.approx(unsaved.summary["final"]["train_loss"], rel=1e-2)
-    assert "a new run would try a faster one" in (extended.folder / "log.txt").read_text(encoding="utf-8")
+    assert "a faster one may round otherwise" in (extended.folder / "log.txt").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize("unsaid", [{}, UNSAID], ids=["plain", "a value that is not in the state"])
@@ -154,10 +154,10 @@ def test_extended_run_equals_a_longer_run(unsaid: dict[str, Any], tmp_path: Path
 
 
 @pytest.mark.parametrize("end", [{"max_steps": 2}, {"max_time": "1.5 s"}])
-def test_extension_keeps_the_averaging_of_a_truncated_round(end: dict[str, Any], tmp_path: Path) -> None:
-    """Means after steps 2, 4 and 6, where the run ends each time, are those of a period of 2."""
+def test_extension_undoes_the_averaging_of_a_truncated_round(end: dict[str, Any], tmp_path: Path) -> None:
+    """The run ends with a mean after steps 2 and 4, which a new run does not take."""
     scenario = {**SCENARIO, "max_steps": 6, "compute": {"kind": "constant", "time": "1 s"}}
-    whole = psgdsim.run({**scenario, "strategy": {"kind": "local_sgd", "period": 2}}, out=tmp_path / "whole")
+    whole = psgdsim.run({**scenario, "strategy": {"kind": "local_sgd", "period": 9}}, out=tmp_path / "whole")
     psgdsim.run({**scenario, **end, "strategy": {"kind": "local_sgd", "period": 9}}, out=tmp_path / "run")
     for steps in (4, 6):
         again = psgdsim.resume(tmp_path / "run", overrides=[f"max_steps={steps}", "max_time=null"])

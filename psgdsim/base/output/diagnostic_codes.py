@@ -9,7 +9,6 @@ WARNING_CODES: Final = {
     "ambiguous-client": ("", "A number is both a rank and a client's name."),
     "changed-input": ("", "A file, plugin or object has changed since the run began, or cannot be compared."),
     "changed-machines": ("", "A run continues on other machines or devices."),
-    "changed-schedule": ("strategy.period", "An extended real run keeps a round that its old limit cut short."),
     "chat-template": ("data", "The chat template drops or adds text."),
     "constant-compute": ("compute", "Workers with equal times never drift apart, as real ones do."),
     "device-choice": ("", "A GPU is unused, or only one of PyTorch and jax uses it."),
@@ -98,5 +97,6 @@ CODES: Final = WARNING_CODES | NOTE_CODES
 STORED_CODES: Final = (
     *("batch-of-one", "batch-size-mismatch", "divided-island", "early-model", "feedback-twice", "frozen-state"),
     *("idle-clients", "loss-convention", "momentum-twice", "rounded-period", "scored-worker", "state-not-averaged"),
+    "changed-schedule",
 )
 """The codes that only stored runs have; their reports still show these warnings, unless they are silenced."""

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
 
 from psgdsim.base import rng
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.libraries.extras import install_command
@@ -289,6 +290,7 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
         frozen=network.frozen_arrays,
         classes=network.classes,
         reads_state=bool(network.learnt_buffers()),
+        origins={name: to_numpy(origin) for name, origin in network.origins.items()},
         formats_with_units=network.formats_with_units,
         optional_parameters=optional_parameters,
     )

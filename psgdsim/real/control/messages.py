@@ -11,7 +11,7 @@ import msgspec
 
 from psgdsim.base.errors import ProtocolError
 from psgdsim.base.io.row_file import RowLink
-from psgdsim.core.stop_rules import Pace
+from psgdsim.core.stop_rules import StepIntervals
 from psgdsim.core.views.protocol import MembershipRequest, View
 from psgdsim.real.control.emulation import Notice
 
@@ -124,7 +124,7 @@ class Welcome(ControlMessage):
         plugins: the digests of the plugins, which the rank compares with its own before it imports any.
         inputs: the data whose digests the rank must report.
         store_port: where the coordinator's machine has the store of `real.collectives`; 0 if there is none.
-        pace: the steps of epochs and evaluations, which must be the same for all ranks even if their data is not.
+        intervals: the steps of epochs and evaluations, which must be the same for all ranks even if their data is not.
         repeated_rounds: the rounds that a private run has lost to interruptions, which its epsilon counts.
         relay_neighbours: the ranks on the relay's machine.
         site: the name of the rank's site, if it has one.
@@ -149,7 +149,7 @@ class Welcome(ControlMessage):
     plugins: Mapping[str, Mapping[str, str]] = {}
     inputs: list[str] = []
     store_port: int = 0
-    pace: Pace = Pace()
+    intervals: StepIntervals = StepIntervals()
     repeated_rounds: int = 0
     relay_neighbours: list[int] = []
     site: str = ""

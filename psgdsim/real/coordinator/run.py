@@ -389,7 +389,7 @@ class Coordinator:
             plugins={name: digests for name, digests in self._inputs.items() if is_plugin(name)},
             inputs=[name for name in self._inputs if not is_plugin(name)],
             store_port=self._group.store_port,
-            pace=self._schedule.pace,
+            intervals=self._schedule.intervals,
             repeated_rounds=self._experiment.repeated_rounds,
             site=member.site,
             # The machines of an emulation are all on this one, whose CPU must keep up with their links.

@@ -38,6 +38,7 @@ class CheckpointSender:
 
     def __init__(self, experiment: Experiment, channel: ControlChannel, parcels: ParcelSender) -> None:
         self._schedule = experiment.task.schedule
+        self._origins = experiment.task.model.setup.origins
         self._channel = channel
         self._parcels = parcels
         self._counting_ranks = experiment.counting_ranks
@@ -76,7 +77,7 @@ class CheckpointSender:
         """Return the saved state when resuming, and otherwise the given initial state."""
         if self._saved is None:
             return state
-        return run_checkpoints.to_program_state(program_state(self._saved, state), state)
+        return run_checkpoints.to_program_state(program_state(self._saved, state, self._origins), state)
 
     def saving_on_exit(
         self, welcome: messages.Welcome, log: RankLog, on_notice: Callable[[], None]

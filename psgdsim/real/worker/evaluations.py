@@ -99,7 +99,7 @@ class RankEvaluations:
         return await self._evaluate(0, _Observation(models, self._experiment.initial_replicas(models)))
 
     async def begin_observation(self, step: int) -> None:
-        """Start to collect the workers' latest models for their mean, if that is the result; training goes on."""
+        """Collect the workers' latest models in the background, if their mean is the result."""
         if not self._measures.scores_mean:
             return
         if self._latest_observation is not None:  # or requests would pile up behind slow links

@@ -67,7 +67,7 @@ def build_experiment(welcome: messages.Welcome) -> Experiment:
     if resolved.data.sites:
         agreement = SiteAgreement.from_json(welcome.agreement, "the welcome")
         access = SiteAccess([welcome.rank] if welcome.site else [], agreement)
-    experiment = build(resolved, is_timed=False, pace=welcome.pace, access=access)
+    experiment = build(resolved, is_timed=False, intervals=welcome.intervals, access=access)
     return experiment.in_real_mode(welcome.repeated_rounds)
 
 

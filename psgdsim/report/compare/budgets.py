@@ -20,8 +20,11 @@ from psgdsim.scenario.stored import scenario_data
 
 _MEGABYTE: Final = 1e6
 
-_NEGLIGIBLE_EXCESS: Final = 1.01
-"""A model that is this close after the budget stands in for the last one within it, if that was not evaluated."""
+_NEGLIGIBLE_RATIO: Final = 1.01
+"""A model this close to the budget, preferably before it, stands in for the last one within it if that has no score."""
+
+_NEGLIGIBLE_CHANGE: Final = 0.005
+"""If the scores of two close evaluations differ by less than this share, the first stands for the models between."""
 
 
 class Budget(NamedTuple):
@@ -63,8 +66,8 @@ class ScoreWithin(NamedTuple):
     Attributes:
         value: the value of the metric.
         step: the step of the evaluation.
-        next_value: the value at the next evaluation if the last model within the budget may be much later than this
-            one; else None.
+        next_value: the value at the next evaluation if the last model within the budget was not evaluated, and may
+            have another value than this one; else None.
     """
 
     value: float
@@ -81,12 +84,17 @@ def score_within(run: StoredRun, metric: str, budget: Budget) -> ScoreWithin:
     if num_within == len(steps):
         return last
     step_before, spent_before = (steps[num_within - 1], spent[num_within - 1]) if num_within else (0, 0.0)
-    has_skipped_models = steps[num_within] - step_before > model_period(run)
-    if not has_skipped_models:
+    following = ScoreWithin(float(values[num_within]), steps[num_within])
+    share_of_gap = model_period(run) / (following.step - step_before or 1)
+    next_model_at = spent_before + share_of_gap * (spent[num_within] - spent_before)
+    if next_model_at > horizon(budget.amount):
         return last
-    if spent[num_within] <= _NEGLIGIBLE_EXCESS * budget.amount:
-        return ScoreWithin(float(values[num_within]), steps[num_within])
-    return last if is_resolved(spent_before, budget.amount) else last._replace(next_value=float(values[num_within]))
+    if budget.amount <= _NEGLIGIBLE_RATIO * spent_before:
+        return last
+    if spent[num_within] <= _NEGLIGIBLE_RATIO * budget.amount:
+        return following
+    is_level = math.isclose(last.value, following.value, rel_tol=_NEGLIGIBLE_CHANGE)
+    return last if is_level and is_resolved(spent_before, budget.amount) else last._replace(next_value=following.value)
 
 
 _NO_SCORE: Final = ScoreWithin(math.nan, math.nan)

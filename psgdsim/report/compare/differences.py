@@ -119,8 +119,8 @@ def _matches_group(document: Any, alike: Sequence[Any]) -> bool:
 
 
 def _omit_part_defaults(settings: Settings, swept: Settings | None, identity: RunIdentity) -> Settings:
-    """Omit the defaults of parts, unless a sweep set the part with exactly this text."""
-    parts = [key for key, value in settings.items() if value.startswith("{kind: ") and value != (swept or {}).get(key)]
+    """Omit the defaults of parts and sections, unless a sweep set one with exactly this text."""
+    parts = [key for key, value in settings.items() if value.startswith("{") and value != (swept or {}).get(key)]
     return settings | {key: _yaml_at_key(identity.settings, key) or settings[key] for key in parts}
 
 

@@ -17,6 +17,7 @@ from psgdsim.base.output.terminal import FILE_LAYOUT, TextLayout
 from psgdsim.base.output.text_tables import StyledText
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.units import time_unit
+from psgdsim.core.evaluation_grid import is_resolved
 from psgdsim.report.compare.brief import shorten_row_labels
 from psgdsim.report.compare.groups import value_text
 from psgdsim.report.compare.latex import LatexTable
@@ -214,10 +215,12 @@ def _header_text(name: str, table: RankedTable) -> str:
 
 def _cell_text(name: str, row: Row, table: RankedTable, size: float | None = None) -> str:
     value = row.measures.get(name)
-    if name == table.by and (text := _range_text(name, row, size)):
-        return text
+    as_range = _range_text(name, row, size) if name == table.by else ""
+    if as_range and not row.measures[name].num:
+        return as_range
     if value is not None and value.num:
-        return measure_text(name, value, size) + (f" ({value.num} of {row.num})" if value.num < row.num else "")
+        text = as_range or measure_text(name, value, size)
+        return text + (f" ({value.num} of {row.num})" if value.num < row.num else "")
     if name != table.by or CLOSEST not in row.measures:
         return "inf" if name == "epsilon" else "none" if name == table.by and table.at else ""
     closest = row.measures[CLOSEST]
@@ -229,9 +232,16 @@ def _range_text(name: str, row: Row, size: float | None) -> str:
     value, other = row.measures[name], row.measures.get(OTHER_END)
     if other is None or not other.num or other.mean == value.mean:
         return ""
-    ends = (other, value) if name.startswith(TARGET_PREFIXES) else (value, other)
-    first, second = (measure_text(name, end._replace(margin=math.nan), size) if end.num else "none" for end in ends)
-    return f"between {first} and {second}"
+
+    def text(end: Interval) -> str:
+        return measure_text(name, end._replace(margin=math.nan), size)
+
+    if not name.startswith(TARGET_PREFIXES):
+        low, high = (value, other) if value.mean < other.mean else (other, value)
+        return f"between {text(low)} and {text(high)}" if value.num else f"unknown; later {text(other)}"
+    if not value.num:
+        return f"after {text(other)}, or never"
+    return "" if is_resolved(other.mean, value.mean) else f"between {text(other)} and {text(value)}"
 
 
 def mean_text(name: str, value: Interval) -> str:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import format_count
 from psgdsim.base.lazy import np
-from psgdsim.core.evaluation_grid import is_resolved
+from psgdsim.core.evaluation_grid import is_crossing_resolved
 from psgdsim.report.compare.budgets import score_within
 from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.report.compare.ranking import GroupRanking, format_setting_names
@@ -24,12 +24,18 @@ from psgdsim.runs.results.progress import model_period
 ADVISED_EVALUATIONS: Final = 20
 """The number of evaluations before the target that a warning asks for."""
 
+_NEARBY: Final = 3
+"""The evaluations on each side from which the noise of a score is estimated."""
+
+_MAX_NOISE: Final = 0.2
+"""The most noise, as a share of the loss or error rate at the target; a spike of the loss says nothing of its dips."""
+
 
 class _TargetCrossing(NamedTuple):
-    """The step and time [s] of the evaluation that reached the target, and of the previous evaluation.
+    """The step and time [s] of the evaluation that reached the target, and of the last that surely came too early.
 
-    If the run missed the target, both are the end of the run, which is a lower bound. `number` counts the
-    earlier evaluations.
+    If the run missed the target, the end of the run stands in, as a lower bound. `number` counts the earlier
+    evaluations.
     """
 
     step: int
@@ -42,7 +48,7 @@ class _TargetCrossing(NamedTuple):
     @property
     def is_coarse(self) -> bool:
         """Whether a model that was not scored may have reached the target more than a tenth earlier."""
-        return not is_resolved(self.step_before + self.period, self.step)
+        return not is_crossing_resolved(self.step_before + self.period, self.step, self.time_before, self.time)
 
 
 def other_end(ranking: GroupRanking, run: StoredRun) -> float:
@@ -143,13 +149,31 @@ def _target_crossing(ranking: GroupRanking, run: StoredRun) -> _TargetCrossing |
         return None
     if ranking.reading.plan is not None:  # a plan chooses its evaluations, and has its own warning
         return None
-    reached = cost_to_target(target, "step", metric)(run)
-    if math.isinf(reached):
-        end = run.summary["steps"], run.summary["time_s"] or 0.0
-        return _TargetCrossing(*end, *end)
-    step = int(reached)
-    steps, _ = metric_over(run, metric, "step")
+    steps, values = metric_over(run, metric, "step")
     times, _ = metric_over(run, metric, "time")
-    place = steps.tolist().index(step)
-    before = (int(steps[place - 1]), float(times[place - 1])) if place else (0, 0.0)
-    return _TargetCrossing(step, float(times[place]), *before, place, model_period(run))
+    reached, period = cost_to_target(target, "step", metric)(run), model_period(run)
+    place = len(steps) if math.isinf(reached) else steps.tolist().index(reached)
+    is_share = ranking.metric_sign < 0 and 0 <= target <= 1  # as an accuracy is
+    max_noise = _MAX_NOISE * (1 - target if is_share else abs(target))
+    earliest = min(place, _first_near_miss(steps, ranking.metric_sign * (values - target), period, max_noise))
+    if math.isinf(reached):
+        seen = run.summary["steps"], run.summary["time_s"] or 0.0
+        if earliest == place:
+            return _TargetCrossing(*seen, *seen)
+    else:
+        seen = int(reached), float(times[place])
+    before = (int(steps[earliest - 1]), float(times[earliest - 1])) if earliest else (0, 0.0)
+    return _TargetCrossing(*seen, *before, place, period)
+
+
+def _first_near_miss(steps: np.ndarray, shortfalls: np.ndarray, period: int, max_noise: float) -> int:
+    """Return the first evaluation just before which noise may have lifted an unscored model to the target.
+
+    The noise is the largest setback between two nearby evaluations. Without such an evaluation, return their number.
+    """
+    setbacks = np.nan_to_num(np.diff(shortfalls, prepend=np.inf), posinf=0.0).clip(0, max_noise)
+    for place in np.flatnonzero(np.diff(steps, prepend=0) > period):
+        noise = setbacks[max(0, place - _NEARBY) : place + _NEARBY + 1].max()
+        if (shortfalls[max(0, place - 1) : place + 1] <= noise).any():
+            return int(place)
+    return len(steps)

@@ -348,7 +348,7 @@ def parse_grouping_keys(
 def _comparison_warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanking) -> Iterator[str]:
     states = {run.result.summary.get("model_state") for run in runs} - {None}
     if "recomputed" in states and len(states) > 1:
-        yield ("some runs are evaluated with running means, which lag, and some not: give all models one `state`")
+        yield "some runs are evaluated with running means, which lag, and some not: give all models one `state`"
     if ranking.metric is not None and any(num_models(run.result) > 1 for run in runs):
         yield Diagnostic(
             "comparison-method",

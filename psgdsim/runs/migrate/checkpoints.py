@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from psgdsim._version import is_older_version
+from psgdsim._version import __version__, is_older_version
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.io.row_series import LINK_KEY
 from psgdsim.base.types import Array
@@ -27,13 +27,18 @@ def upgrade_ranks(ranks: Ranks, folder: Path, read_scenario: ScenarioReader) -> 
     is_real = all("log" in saved for saved in ranks.values())
     if not is_real:
         return _with_calls_version(ranks, release)
-    if not is_older_version(release, "0.23"):
-        return ranks
-    scenario = read_scenario(folder)
+    if is_older_version(release, "0.23"):
+        ranks = _with_counters(ranks, read_scenario(folder))
+    if is_older_version(release, "0.28"):
+        ranks = {rank: {**saved, RELEASE_KEY: release} for rank, saved in ranks.items()}
+    return ranks
+
+
+def _with_counters(ranks: Ranks, scenario: Mapping[str, Any]) -> Ranks:
     upgraded = {}
     for rank, saved in ranks.items():
         counters = {"remote_nbytes": 0, "samples": _samples_so_far(rank, saved["step"], scenario)}
-        upgraded[rank] = {**saved, "log": counters | saved["log"], RELEASE_KEY: release}
+        upgraded[rank] = {**saved, "log": counters | saved["log"]}
     return upgraded
 
 
@@ -61,6 +66,7 @@ def with_unchanged_calls(ranks: Ranks, experiment: Experiment, *, is_refitted: b
         task.measures.scores_mean,
         task.block_weights or task.step_factors or task.model.setup.batch_weight or task.scored_blocks,
         task.model.is_opaque and task.optimizer.is_structured,  # it skips unused parameters
+        task.model.setup.origins,
         task.model.is_random and not scenario.strategy.part.is_built_in,  # dropout has other masks
         experiment.is_server_driven and scenario.faults,  # a worker that returns continues in its data
     )
@@ -87,7 +93,10 @@ def conversion_note(ranks: Ranks) -> str | None:
 
 def may_lack_processes(ranks: Ranks) -> bool:
     """Whether only `steps.csv` may have the rows of a real run's workers that have left, as up to 0.18."""
-    return all(RELEASE_KEY in saved and LINK_KEY not in saved["log"] for saved in ranks.values())
+    return all(
+        is_older_version(saved.get(RELEASE_KEY, __version__), "0.23") and LINK_KEY not in saved["log"]
+        for saved in ranks.values()
+    )
 
 
 def lacking_processes(steps: Mapping[str, Array], ranks: Ranks) -> list[list[Row]]:

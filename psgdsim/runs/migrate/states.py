@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from psgdsim._version import is_older_version
 from psgdsim.base.arrays.layout import matrix_shape, to_matrix
-from psgdsim.base.lazy import np
+from psgdsim.base.lazy import jax, np
 from psgdsim.base.output.log import warn
 from psgdsim.base.state.containers import container_base, map_children
 from psgdsim.runs.migrate.releases import first_release
@@ -46,14 +46,53 @@ _RENAMED_KEYS: Final = {
 """The keys in the states of built-in strategies in format 1, up to 0.2, and their present names."""
 
 
-def program_state(saved: Mapping[str, Any], like: Any) -> Any:
-    """Return the program's state in a real rank's saved entries; `like` is the program's initial state."""
-    state = _with_adam_counts(_with_positions(saved.get("step", 0), saved["state"], like), like)
-    return _fit(saved[RELEASE_KEY], state, like) if RELEASE_KEY in saved else state
+def program_state(saved: Mapping[str, Any], like: Any, origins: Mapping[str, Any]) -> Any:
+    """Return the program's state in a real rank's saved entries.
+
+    Args:
+        saved: the entries.
+        like: the program's initial state.
+        origins: as in `PreparedModelInfo`.
+    """
+    if RELEASE_KEY not in saved:
+        return saved["state"]
+    state = _with_positions(saved.get("step", 0), saved["state"], like)
+    state = _with_adam_counts(state, like)
+    state = _with_one_feedback(state, like)
+    state = _counted_from(origins, state)
+    return _fit(saved[RELEASE_KEY], state, like)
+
+
+def _with_one_feedback(state: Any, like: Any) -> Any:
+    """Drop the residual of an `error_feedback` that repeats another; up to 0.27, both acted."""
+    if not container_base(state):
+        return state
+    is_feedback = isinstance(state, tuple) and len(state) == 3  # the residual, and the inner codec's two states
+    if is_feedback and like is not None and _leaf_shapes(state) != _leaf_shapes(like):
+        inner = _with_one_feedback(state[1], like)
+        if _leaf_shapes(inner) == _leaf_shapes(like):
+            return inner
+    return map_children(_with_one_feedback, state, like)
+
+
+def _leaf_shapes(state: Any) -> list[tuple[int, ...]]:
+    return [np.shape(leaf) for leaf in jax.tree.leaves(state)]
+
+
+def _counted_from(origins: Mapping[str, Any], state: Any) -> Any:
+    """Replace each large integer buffer by its change; up to 0.27, the state had the buffer's value."""
+    if not (origins and container_base(state)):
+        return state
+    state = map_children(lambda child, _like: _counted_from(origins, child), state)
+    for name, origin in origins.items():
+        old_name = name.rpartition(".")[0]
+        if isinstance(state, dict) and old_name in state:
+            state[name] = np.asarray(state.pop(old_name) - origin.astype(np.float32))
+    return state
 
 
 def _with_adam_counts(state: Any, like: Any) -> Any:
-    """Give each array Adam's count of steps; up to 0.28, a PyTorch model with unused parameters had one for all."""
+    """Give each array Adam's count of steps; up to 0.27, a PyTorch model with unused parameters had one for all."""
     if not container_base(state):
         return state
     if getattr(like, "_fields", None) != ("count", "mu", "nu"):
@@ -81,7 +120,7 @@ def _fit(release: str, state: Any, like: Any) -> Any:
         return _widened(state, like) if is_older_version(release, "0.5") else state
     if type(state) is dict and is_older_version(release, "0.3"):
         state = _with_renamed_keys(state, like if isinstance(like, dict) else {})
-    if type(state) is dict and isinstance(like, dict):
+    if type(state) is dict and isinstance(like, dict) and is_older_version(release, "0.23"):
         state = _with_model_state_of(state, like)
     if is_older_version(release, "0.4"):
         state = _with_todays_layout(state, like)
@@ -145,9 +184,11 @@ def _widened(array: Any, like: Any) -> Any:
     return array.astype(like.dtype) if is_narrow and getattr(like, "dtype", None) == "float32" else array
 
 
-def upgrade_params(folder: Path, params: dict[str, Any], like: Any) -> tuple[dict[str, Any], Any]:
+def upgrade_params(
+    folder: Path, params: dict[str, Any], like: Any, origins: Mapping[str, Any]
+) -> tuple[dict[str, Any], Any]:
     """Return a run's final parameters by name, and the part of the model's arrays `like` that they must match."""
-    release = first_release(folder)
+    release, params = first_release(folder), _counted_from(origins, params)
     if not (is_older_version(release, "0.23") and isinstance(like, dict)):
         return params, like
     if any(map(_is_model_state, like)) and not any(map(_is_model_state, params)):

@@ -241,7 +241,7 @@ def _final_means(experiment: Experiment, first: ReplayNode, nodes: Sequence[Repl
 def _is_mean_between_steps(experiment: Experiment, run: StoredRun) -> bool:
     """Return whether the result is a mean that was taken while workers were training, at no recorded moment."""
     has_stopped_early = run.summary["ended_by"] in ("target", "target_accuracy", "patience")
-    return has_stopped_early and experiment.task.measures.scores_mean and not experiment.strategy.is_lock_step
+    return has_stopped_early and experiment.changes_between_steps
 
 
 def _check_final_models(models: list[Any], run: StoredRun) -> None:

@@ -110,7 +110,7 @@ def num_models(run: StoredRun) -> int:
 
 
 def model_period(run: StoredRun) -> int:
-    """Return the most steps between two changes of a run's scored model."""
+    """Return the most steps between two changes of a run's scored model; 0 if it changes between steps too."""
     return int(run.summary.get("model_period", 1))
 
 

@@ -233,9 +233,8 @@ class StoredRun:
         """Return the trained PyTorch module, in eval mode; each call builds a new module.
 
         The module includes frozen parameters and the running means used in evaluation. With `scale_target`, a hook
-        gives its outputs the target's units. As for `save_model`, the run's
-        data, plugins and initial weights must be where the scenario says. A plugin is imported only if you have run it
-        before; import any other yourself.
+        gives its outputs the target's units. As for `save_model`, the run's data, plugins and initial weights must be
+        where the scenario says. A plugin is imported only if you have run it before; import any other yourself.
 
         Args:
             model: the model object passed to the run, if the object cannot be imported and this result is from

@@ -57,7 +57,7 @@ def initial_entries(
     measures = experiment.task.measures
     num_models = len(experiment.strategy.models.seed_offsets(scenario.world_size))
     num_updates = experiment.strategy.steps.num_full_updates(scenario.world_size, steps, staleness or {})
-    period = experiment.task.schedule.model_period(steps) if experiment.task.model.facts.has_values else 1
+    period = _model_period(experiment, steps)
     goals, positives = measures.goals, measures.positive_classes
     return {
         "mode": mode,
@@ -67,7 +67,7 @@ def initial_entries(
         **({"num_servers": num_servers} if num_servers else {}),
         **({"num_models": num_models} if num_models > 1 else {}),
         **({"updates_per_step": num_updates} if num_updates != 1 else {}),
-        **({"model_period": period} if period > 1 else {}),
+        **({"model_period": period} if period != 1 else {}),
         **({"metrics": goals} if goals else {}),
         **privacy_entries(experiment),
         **({"positive_classes": positives} if positives else {}),
@@ -88,6 +88,12 @@ def _memory_entries(experiment: Experiment) -> dict[str, Any]:
     memory, device = experiment.memory, experiment.compute.device
     capacity = round(device.memory) if device and device.memory else None
     return {"device_memory": {**memory._asdict(), "total": memory.total, "capacity": capacity}}
+
+
+def _model_period(experiment: Experiment, steps: int) -> int:
+    if experiment.changes_between_steps:
+        return 0
+    return experiment.task.schedule.model_period(steps) if experiment.task.model.facts.has_values else 1
 
 
 def summarize(

@@ -200,7 +200,7 @@ def _in_model_form(folder: Path, task: Task, params: Params) -> Params:
 
 
 def _checked_params(folder: Path, task: Task, params: Params) -> Params:
-    params, shapes = upgrade_params(folder, params, task.backward.shapes)
+    params, shapes = upgrade_params(folder, params, task.backward.shapes, task.model.setup.origins)
     if trees.shapes(params) != trees.shapes(shapes):
         expected = f"expected the arrays of one model of its scenario in {weights.RUN_PARAMS_FILE}"
         raise ScenarioError("; ".join(filter(None, [f"{folder}: {expected}", release_advice(folder)])))

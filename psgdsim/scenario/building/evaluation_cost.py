@@ -11,7 +11,7 @@ from typing import Final
 
 from psgdsim.base.lazy import jax
 from psgdsim.core.evaluation import STATE_ROWS
-from psgdsim.core.evaluation_grid import round_gap
+from psgdsim.core.evaluation_grid import FINE_RESOLUTION, Grid, round_gap
 from psgdsim.core.task import Task
 from psgdsim.data.streams import MAX_STREAMED_EVAL_ROWS, is_streamed
 from psgdsim.scenario.building.flops import num_parameters
@@ -23,6 +23,9 @@ FREE_WORK: Final = 4e9
 
 FREE_WORK_WITH_TARGET: Final = 10 * FREE_WORK
 """The same for a run whose answer is its time to a target."""
+
+FINE_WORK: Final = FREE_WORK / 10
+"""If an evaluation takes no more, a run with a target has ten times as many."""
 
 TRAINING_SHARE: Final = 0.5
 """Beyond that, an evaluation may cost this share of the training since the previous one."""
@@ -43,10 +46,10 @@ _PRIVATE_SAMPLES: Final = 10_000
 """The size that a private run assumes for each set, because its steps must not show the number of samples."""
 
 
-def affordable_gaps(scenario: Scenario, strategy: Strategy, task: Task, steps_per_epoch: float) -> tuple[int, int]:
-    """Return the fewest steps between two default evaluations, and between two that include the training loss."""
+def affordable_grids(scenario: Scenario, strategy: Strategy, task: Task, steps_per_epoch: float) -> tuple[Grid, Grid]:
+    """Return the grid of the default evaluations, and that of those which include the training loss."""
     if scenario.evaluate.every != "auto" or not task.model.facts.has_values:
-        return 1, 1
+        return Grid(), Grid()
     dataset = task.dataset
     if strategy.updates.privacy is None:
         num_test, num_train = (_num_evaluated(task, inputs) for inputs in (dataset.test_inputs, dataset.train_inputs))
@@ -61,15 +64,19 @@ def affordable_gaps(scenario: Scenario, strategy: Strategy, task: Task, steps_pe
     per_step = TRAINING_SHARE * _GRADIENT_PASSES * samples_per_step * per_sample
     calls += num_models * _work_before_scoring(task, scenario.world_size)
 
-    def gap(num_samples: int, free_work: float) -> int:
-        return round_gap((num_samples * per_sample + calls - free_work) / per_step)
-
     has_target = scenario.target_accuracy is not None or (scenario.target and scenario.target.value) is not None
-    free_work = FREE_WORK_WITH_TARGET if has_target else FREE_WORK
+
+    def grid(num_samples: int, *, times_target: bool) -> Grid:
+        work = num_samples * per_sample + calls
+        if times_target and work <= FINE_WORK:
+            return Grid(resolution=FINE_RESOLUTION)
+        free_work = FREE_WORK_WITH_TARGET if times_target else FREE_WORK
+        return Grid(round_gap((work - free_work) / per_step))
+
     if num_test and not _needs_training_samples(scenario, task):
-        return gap(num_test, free_work), gap(num_test + num_train, FREE_WORK)
-    full_gap = gap(num_test + num_train, free_work)
-    return full_gap, full_gap
+        return grid(num_test, times_target=has_target), grid(num_test + num_train, times_target=False)
+    full_grid = grid(num_test + num_train, times_target=has_target)
+    return full_grid, full_grid
 
 
 def _needs_training_samples(scenario: Scenario, task: Task) -> bool:

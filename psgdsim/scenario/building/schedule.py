@@ -8,9 +8,9 @@ from functools import partial
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.core.metrics.base import MetricCriterion
-from psgdsim.core.stop_rules import Pace, Schedule, StopTarget
+from psgdsim.core.stop_rules import Schedule, StepIntervals, StopTarget
 from psgdsim.core.task import Task
-from psgdsim.scenario.building.evaluation_cost import affordable_gaps
+from psgdsim.scenario.building.evaluation_cost import affordable_grids
 from psgdsim.scenario.building.privacy import private_epoch
 from psgdsim.scenario.building.schedule_lengths import check_schedule_lengths
 from psgdsim.scenario.checks import build_metric_set, metric_goals
@@ -19,14 +19,14 @@ from psgdsim.scenario.schema import Scenario
 from psgdsim.strategies.base import Strategy
 
 
-def find_pace(scenario: Scenario, strategy: Strategy, task: Task) -> Pace:
+def find_intervals(scenario: Scenario, strategy: Strategy, task: Task) -> StepIntervals:
     """Return the lengths that follow from the size of this machine's data."""
     steps_per_epoch = private_epoch(scenario) or strategy.steps.per_epoch(task, scenario.world_size)
     measured = replace(task, measures=build_metric_set(scenario, task.model))
-    return Pace(steps_per_epoch, *affordable_gaps(scenario, strategy, measured, steps_per_epoch))
+    return StepIntervals(steps_per_epoch, *affordable_grids(scenario, strategy, measured, steps_per_epoch))
 
 
-def build_schedule(scenario: Scenario, strategy: Strategy, task: Task, pace: Pace) -> Schedule:
+def build_schedule(scenario: Scenario, strategy: Strategy, task: Task, intervals: StepIntervals) -> Schedule:
     """Return the schedule of a run."""
     saved = None if scenario.checkpoint is None else scenario.checkpoint.every
     goals = metric_goals(scenario, task.model)
@@ -38,19 +38,19 @@ def build_schedule(scenario: Scenario, strategy: Strategy, task: Task, pace: Pac
     accuracy = scenario.target_accuracy
     if accuracy is not None and strategy.models.is_personal:  # the server's model is not trained
         aim, accuracy = StopTarget(MetricCriterion("test_accuracy_mean", "max"), accuracy), None
-    last_step = _last_step(scenario, pace)
+    last_step = _last_step(scenario, intervals)
     has_short_round = last_step < math.inf and cuts_round(strategy, task, scenario.world_size, int(last_step))
     return Schedule(
-        pace=pace,
+        intervals=intervals,
         last_step=last_step,
         spare_checkpoint=int(last_step) - strategy.steps.period if has_short_round else None,
-        evaluate_every=_steps_between_evaluations(scenario, pace),
+        evaluate_every=_steps_between_evaluations(scenario, intervals),
         evaluate_seconds=scenario.evaluate.seconds,
         has_grid=scenario.evaluate.every == "auto" and task.model.facts.has_values,
         changes_model=partial(strategy.steps.is_model_changed, task, scenario.world_size),
         target_accuracy=accuracy,
         max_time=scenario.max_time,
-        checkpoint_every=_interval_steps(saved, pace) if isinstance(saved, Interval) else None,
+        checkpoint_every=_interval_steps(saved, intervals) if isinstance(saved, Interval) else None,
         checkpoint_seconds=saved if isinstance(saved, float) else None,
         target=aim,
         evaluates_start=scenario.evaluate.at_start or scenario.max_steps == 0,
@@ -70,13 +70,13 @@ def limit_key(scenario: Scenario, schedule: Schedule) -> str:
     """Return the key that has set the last step; `target` does so for a privacy budget."""
     if schedule.last_step == scenario.max_steps:
         return "max_steps"
-    is_by_epochs = scenario.epochs is not None and schedule.last_step == schedule.pace.steps(scenario.epochs)
+    is_by_epochs = scenario.epochs is not None and schedule.last_step == schedule.intervals.steps(scenario.epochs)
     return "epochs" if is_by_epochs else "target"
 
 
 def check_length(scenario: Scenario, strategy: Strategy, task: Task) -> None:
     """Raise `ScenarioError` if a run's length does not fit its steps, or a schedule of its learning rate."""
-    passes = 1 / task.schedule.pace.steps_per_epoch
+    passes = 1 / task.schedule.intervals.steps_per_epoch
     if scenario.epochs is not None and scenario.epochs < round(passes):
         raise ScenarioError(
             f"scenario {scenario.name!r}: epochs: expected at least the {passes:.3g} passes over the data that one "
@@ -87,21 +87,21 @@ def check_length(scenario: Scenario, strategy: Strategy, task: Task) -> None:
         check_schedule_lengths(scenario, task.schedule.last_step, counts_rounds=strategy.steps.has_epochs)
 
 
-def _last_step(scenario: Scenario, pace: Pace) -> float:
+def _last_step(scenario: Scenario, intervals: StepIntervals) -> float:
     max_steps = math.inf if scenario.max_steps is None else scenario.max_steps
-    return max_steps if scenario.epochs is None else min(max_steps, pace.steps(scenario.epochs))
+    return max_steps if scenario.epochs is None else min(max_steps, intervals.steps(scenario.epochs))
 
 
-def _steps_between_evaluations(scenario: Scenario, pace: Pace) -> int | None:
+def _steps_between_evaluations(scenario: Scenario, intervals: StepIntervals) -> int | None:
     """Return `Schedule.evaluate_every`."""
     every = scenario.evaluate.every
     if isinstance(every, Interval):
-        return _interval_steps(every, pace)
+        return _interval_steps(every, intervals)
     if every == "auto":  # the first points of the grid are so close that noise would use up a patience
         has_patience = scenario.target is not None and scenario.target.patience is not None
-        return pace.steps(1) if has_patience else None
+        return intervals.steps(1) if has_patience else None
     return None if every is None else 1
 
 
-def _interval_steps(every: Interval, pace: Pace) -> int:
-    return pace.steps(every.count) if every.unit == "epoch" else every.count
+def _interval_steps(every: Interval, intervals: StepIntervals) -> int:
+    return intervals.steps(every.count) if every.unit == "epoch" else every.count

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from psgdsim.base.units import time_text
-from psgdsim.core.evaluation_grid import is_resolved
+from psgdsim.core.evaluation_grid import is_crossing_resolved
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 
@@ -16,9 +16,10 @@ def coarse_target_warning(experiment: Experiment, outcome: Outcome) -> str | Non
         return None
     last = outcome.evals[-1]
     before = next((row for row in reversed(outcome.evals) if row["step"] < last["step"]), {"step": 0, "time": 0.0})
-    if is_resolved(schedule.next_change(int(before["step"])), last["step"]):
+    first_step = before["step"] if experiment.changes_between_steps else schedule.next_change(int(before["step"]))
+    if is_crossing_resolved(first_step, last["step"], before["time"], last["time"]):
         return None
     return (
-        f"the target was reached between {time_text(before['time'])} and {time_text(last['time'])}, because "
-        "evaluations of this model are costly; for a closer time, set evaluate.max_rows or evaluate.every"
+        f"the target was reached between {time_text(before['time'])} and {time_text(last['time'])}; for a closer time, "
+        "set evaluate.every, and for a large model evaluate.max_rows"
     )

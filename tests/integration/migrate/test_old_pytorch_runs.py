@@ -79,7 +79,7 @@ def test_a_server_continues_with_the_running_means_that_it_shares_today(norms, r
 
 def test_a_head_of_16_bits_becomes_float32(layouts):
     like = {"head": np.zeros(2, np.float32), "body": np.zeros(2, np.float16)}
-    params, _ = upgrade_params(layouts / "sim", {name: np.float16([1.5, 2]) for name in like}, like)
+    params, _ = upgrade_params(layouts / "sim", {name: np.float16([1.5, 2]) for name in like}, like, {})
     assert [(array.dtype, array.tolist()) for array in params.values()] == [("f4", [1.5, 2]), ("f2", [1.5, 2])]
 
 

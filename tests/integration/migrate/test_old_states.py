@@ -39,7 +39,7 @@ def saved(folder, step):
 def resumed(folder, like=None):
     """Return each rank's state after step 8, from the checkpoint of step 4."""
     ranks = upgrade_checkpoint(folder, run_checkpoints.load(folder, 4)).ranks
-    states = {rank: run_checkpoints.dumps(migration.program_state(kept, like)) for rank, kept in ranks.items()}
+    states = {rank: run_checkpoints.dumps(migration.program_state(kept, like, {})) for rank, kept in ranks.items()}
     nodes = _simulate_from(build(scenario.load(folder / "scenario.yaml", ["checkpoint=null"])), 5, states, [8])
     return {rank: run_checkpoints.loads("", node.states[8]) for rank, node in nodes.items()}
 

@@ -18,5 +18,5 @@ def test_the_old_default_of_quantity_skew_is_dropped_only_from_a_run(tmp_path):
 def test_adams_one_count_becomes_that_of_each_array():
     moments = {"used": 0.5, "spare": 0.0}
     like = (optax.ScaleByAdamState({"used": 0, "spare": 0}, moments, moments),)
-    [(count, *_)] = program_state({"state": ((7, moments, moments),)}, like)
+    [(count, *_)] = program_state({"state": ((7, moments, moments),), "release": "0.27.0"}, like, {})
     assert count == {"used": 7, "spare": 7}

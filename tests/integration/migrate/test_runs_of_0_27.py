@@ -100,7 +100,16 @@ def test_a_real_run_continues_from_its_checkpoint(name):
 @pytest.mark.default_flags
 @pytest.mark.parametrize("name", ["real", "real_fedavg"])
 def test_a_record_is_replayed(name):
-    assert psgdsim.replay(name).params_sha256 == psgdsim.load_run(name).summary["params_sha256"]
+    """A replay needs a processor that rounds as the archive's did, which a simulation of the run shows."""
+    stored = psgdsim.load_run(name)
+    simulated = psgdsim.run(f"{name}/scenario.yaml", overrides="execution=exact", out="simulated")
+    for key, array in stored.params.items():
+        np.testing.assert_allclose(simulated.params[key], array, rtol=1e-4, atol=1e-5)
+    if simulated.summary["params_sha256"] == stored.summary["params_sha256"]:
+        assert psgdsim.replay(name).params_sha256 == stored.summary["params_sha256"]
+    else:
+        with pytest.raises(PsgdsimError, match="has another checksum"):
+            psgdsim.replay(name)
 
 
 def test_the_scenario_of_a_run_makes_the_same_run_without_its_retired_keys():

@@ -24,6 +24,7 @@ STREAMING = {"kind": "streaming_diloco", "period": 4, "fragments": 2}
         ("sim", LOCAL_SGD | {"post_local": 2}, 2, 6, 6),
         ("sim", STREAMING, 100, 8, 4),
         pytest.param("real", LOCAL_SGD, 100, 6, 2, marks=pytest.mark.real),
+        pytest.param("real", LOCAL_SGD, 100, 3, None, marks=pytest.mark.real),
     ],
 )
 def test_an_extended_run_equals_a_new_one(tmp_path, caplog, mode, strategy, every, old_limit, resumed_after):
@@ -37,3 +38,12 @@ def test_an_extended_run_equals_a_new_one(tmp_path, caplog, mode, strategy, ever
     assert (f"resumes after step {resumed_after}" if resumed_after else "from the beginning") in caplog.text
     assert mode == "real" or read_identity(extended.folder).key == read_identity(new.folder).key
     assert psgdsim.resume(extended.folder, overrides={"max_steps": 12}, quiet=True).summary == extended.summary
+
+
+@pytest.mark.real
+def test_a_real_run_is_not_repeated_because_its_earlier_checkpoints_are_gone(tmp_path):
+    given = small_scenario(world_size=2, strategy=LOCAL_SGD, max_steps=6, checkpoint={"every": "2 steps", "keep": 1})
+    old = psgdsim.run(given, mode="real", out=tmp_path / "old", quiet=True)
+    with pytest.raises(psgdsim.errors.ScenarioError, match=r"cut a round short at step 6.*`model\.weights: "):
+        psgdsim.resume(old.folder, overrides={"max_steps": 12})
+    assert psgdsim.load_run(old.folder).summary == old.summary

@@ -63,6 +63,28 @@ def test_the_command_and_the_report_take_a_budget_of_time(codecs, tmp_path):
     assert "the best first by test accuracy at 100 ms" in page.read_text(encoding="utf-8")
 
 
+def test_a_score_that_moves_between_two_evaluations_is_a_range(tmp_path):
+    given = small_scenario(**{"world_size": 2, "max_steps": 60} | TIMED)
+    every_step = psgdsim.run(given | {"evaluate": {"every": "1 step"}}, out=tmp_path / "every").evals
+    default = psgdsim.run(given, out=tmp_path / "default")
+
+    def ends(step):
+        at = f"{every_step['time'][step - 1] + 0.001} s"
+        [row] = psgdsim.compare(default, at=at, metric="train_loss").rows
+        return [row.measures[name].mean for name in ("training loss", "other end of range") if name in row.measures]
+
+    assert ends(50) == [every_step["train_loss"][49]]
+    assert ends(53) == every_step["train_loss"][[49, 54]].tolist()
+
+
+def test_a_model_just_within_the_budget_goes_before_one_just_after_it(tmp_path):
+    given = small_scenario(**{"world_size": 2, "max_steps": 302, "evaluate": {"every": "2 steps"}} | TIMED)
+    run = psgdsim.run(given, out=tmp_path / "run")
+    before, after = run.evals["time"][-2:]
+    [row] = psgdsim.compare(run, at=f"{0.1 * before + 0.9 * after} s").rows
+    assert row.measures["steps"].mean == 300
+
+
 def test_a_run_without_a_model_in_the_budget_has_no_score(codecs):
     assert str(psgdsim.compare(codecs, at="1 ms")).count("none") == 2
 
@@ -90,7 +112,7 @@ def test_runs_that_stop_at_a_target_rank_by_their_time(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("options", "cell"), [({"target": 0.3}, "between 0 s and 481 ms"), ({"at": "0.3 s"}, "between none and")]
+    ("options", "cell"), [({"target": 0.3}, "between 0 s and 481 ms"), ({"at": "0.3 s"}, "unknown; later")]
 )
 def test_what_rare_evaluations_leave_open_is_a_range_and_is_not_ranked(tmp_path, options, cell):
     table = psgdsim.compare(sweep(tmp_path, RATES, max_steps=40, evaluate={"every": None}), **options)
@@ -104,3 +126,24 @@ def test_synchronous_and_asynchronous_sgd_have_no_winner_at_one_learning_rate(tm
     assert [record["ranked"] for record in psgdsim.compare(runs).records()] == [False, False]
     page = psgdsim.save_report(runs, out=tmp_path / "page.html")
     assert "No winner at one learning rate" in page.read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize(
+    ("changes", "step"),
+    [
+        ({"faults": [{"kind": "slow", "rank": 1, "factor": 100, "at": "255 ms"}]}, 22),
+        ({"faults": [{"kind": "slow", "rank": 1, "factor": 10, "at": "0 s"}], "strategy": "ad_psgd"}, 20),
+    ],
+    ids=["a stall", "the others train on"],
+)
+def test_a_long_time_between_two_close_steps_is_a_range(tmp_path, changes, step):
+    given = small_scenario(**{"world_size": 2, "batch_size": 64, "max_steps": step} | TIMED | changes)
+    run = psgdsim.run(given, out=tmp_path / "run")
+    [row] = psgdsim.compare(run, metric="train_loss", target=run.evals["train_loss"][-1]).rows
+    assert row.measures["other end of range"].mean == run.evals["time"][-2] < run.evals["time"][-1] / 2
+
+
+def test_a_section_that_only_one_run_has_is_shown_without_its_defaults(tmp_path):
+    saving = [{}, {"checkpoint": {"every": "2 steps"}}]
+    runs = [psgdsim.run(small_scenario(**keys), out=tmp_path / str(len(keys))) for keys in saving]
+    assert {row.settings["checkpoint"] for row in psgdsim.compare(*runs).rows} == {"null", "{every: 2 steps}"}

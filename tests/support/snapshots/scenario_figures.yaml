@@ -19,9 +19,9 @@ async_8nodes:
   "strategy.sync=bsp": s=4.84
   "strategy.sync=bsp; compute.delay=0 s": s=1.86
 backup_16nodes:
-  "": s=7.8 MB=371 accuracy=0.95
-  "strategy={kind: parameter_server}": s=18.6 MB=335 accuracy=0.95
-  "strategy.backup=4": s=7.2 MB=418 accuracy=0.95
+  "": s=8.8 MB=412 accuracy=0.95
+  "strategy={kind: parameter_server}": s=22.9 MB=375 accuracy=0.95
+  "strategy.backup=4": s=8.0 MB=469 accuracy=0.95
 byzantine_9nodes_sweep:
   "": accuracy<0.2
   "row 2": accuracy>0.85
@@ -118,9 +118,9 @@ five_methods:
 gloo_4nodes:
   "": accuracy=0.93
 gossip_16nodes:
-  "": s=2.9 accuracy=0.94
-  "strategy={kind: all_reduce, algorithm: ring}": s=20.4 accuracy=0.94
-  "strategy={kind: sgp}": s=4.5 accuracy=0.94
+  "": s=3.3 accuracy=0.94
+  "strategy={kind: all_reduce, algorithm: ring}": s=22.9 accuracy=0.94
+  "strategy={kind: sgp}": s=5.1 accuracy=0.94
 gradient_coding_8nodes:
   "": s=2.07
   "strategy={kind: parameter_server}": s=2.57
@@ -178,9 +178,9 @@ ringmaster_16nodes:
   "strategy={kind: ssgd}": loss~1.7
   "strategy={kind: asgd}; optimizer.learning_rate=0.05": loss~0.25
 servers_16nodes:
-  "": s=5.0 accuracy=0.96 staleness=3.0
-  "strategy.k=16": s=10.7 accuracy=0.93
-  "strategy.k=1": s=4.3 staleness=14.9
+  "": s=5.6 accuracy=0.96 staleness=3.0
+  "strategy.k=16": s=12.2 accuracy=0.93
+  "strategy.k=1": s=4.8 staleness=14.9
 servers_sharded_16nodes:
   "max_steps=3; strategy.servers=1": ms=47.2
   "max_steps=3": ms=27.1
@@ -205,9 +205,9 @@ ssp_8nodes:
   "strategy.staleness_bound=0": s=8.7 accuracy=0.96
   "strategy={kind: parameter_server, sync: async}": s=3.7 accuracy=0.96
 stale_16nodes:
-  "": accuracy~0.79 s=2.4 max_staleness=15
-  "strategy.delay_compensation=null": accuracy<0.5 s=2.4
-  "strategy={kind: parameter_server}": accuracy=0.84 s=2.4
+  "": accuracy~0.79 s=2.6 max_staleness=15
+  "strategy.delay_compensation=null": accuracy<0.5 s=2.6
+  "strategy={kind: parameter_server}": accuracy=0.84 s=2.6
 stochastic_coding_8nodes:
   "": s=2.13 accuracy=0.93
   "strategy.code=cyclic_repetition; strategy.copies=null": s=2.68 accuracy=0.94
