@@ -217,7 +217,8 @@ def test_the_image_processor_does_what_training_did(preprocess, torch, transform
         pytest.skip("this version of transformers needs torchvision for AutoImageProcessor")
     assert said.count("AutoImageProcessor gives the same pixels") == 2
     task, plain = task_of(given), from_dict(given | {"data": {"kind": "digits"}})
-    expected = jax.nn.softmax(task.model.apply(psgdsim.load_run("run").params, task.dataset.test_inputs[:1]))[0]
+    scored = task.evaluator.with_state(psgdsim.load_run("run").params)
+    expected = jax.nn.softmax(task.model.apply(scored, task.dataset.test_inputs[:1]))[0]
     file = image.fromarray(np.round(255 * plain.data.load(plain.seed).test_inputs[0]).astype(np.uint8))
     answers = transformers.pipeline("image-classification", "hugging_face")(file, top_k=10)
     assert [each["score"] for each in sorted(answers, key=lambda each: each["label"])] == pytest.approx(

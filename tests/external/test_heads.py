@@ -127,8 +127,9 @@ def test_an_exported_regression_gives_prices_and_can_be_trained_on(to):
     exported = auto.from_pretrained("export", num_labels=1, ignore_mismatched_sizes=True)
     scale = json.loads(Path("run/meaning.json").read_bytes())["target"]
     with torch.no_grad():
-        expected = scale["means"][0] + scale["spreads"][0] * run.module()(**batch).logits
-        np.testing.assert_allclose(exported(**batch).logits, expected, rtol=1e-5)
+        prices = exported(**batch).logits
+        np.testing.assert_allclose(prices, run.module()(**batch).logits, rtol=1e-5)
+    assert abs(prices.mean() - scale["means"][0]) < scale["spreads"][0] < prices.min()
     second = scenario("bert", PRICES, weights="export")
     third = scenario("bert", PRICES, weights="run0", lora={"rank": 2}) if to == "peft" else scenario("export", PRICES)
     for number, later in enumerate((second, third)):

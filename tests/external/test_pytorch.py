@@ -382,7 +382,7 @@ def test_an_image_classifier_gets_a_new_head_and_the_checkpoints_preprocessing(
     Path(name, "preprocessor_config.json").write_text(json.dumps(told), encoding="utf-8")
     scenario = tiny | {"model": {"kind": "hugging_face", "name": name}}
     result, data = psgdsim.run(scenario, out=tmp_path / "run"), from_dict(scenario).data.build().load(1)
-    assert result.summary["model_state"] == "shared"
+    assert result.summary["model_state"] == "recomputed"
     save_model(result.folder, tmp_path / "saved", "hugging_face")
     module = transformers.AutoModelForImageClassification.from_pretrained(tmp_path / "saved").eval()
     images = torch.nn.functional.interpolate(torch.tensor(data.test_inputs)[:, None], 16, mode="bilinear")

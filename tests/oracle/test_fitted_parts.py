@@ -145,8 +145,12 @@ def test_a_new_run_refuses_what_a_stored_one_may_have(changes, message, tmp_path
 
 
 @pytest.mark.parametrize("codec", ["cast", "block_quantize", {"kind": "ef21", "codec": TOP_K}])
-def test_gossip_takes_codecs_that_keep_the_parameters(codec):
-    fit(strategy="d_psgd", codec=codec)
+def test_gossip_takes_codecs_that_keep_the_parameters(codec, tmp_path):
+    def loss(**changes):
+        scenario = small_scenario(strategy="d_psgd", max_steps=30, evaluate={"every": None}, **changes)
+        return psgdsim.run(scenario, out=tmp_path / str(len(changes))).summary["final"]["train_loss"]
+
+    assert loss(codec=codec) == pytest.approx(loss(), rel=0.05)
 
 
 def test_a_written_out_scenario_is_fitted_alike_and_as_the_user_wrote_it():

@@ -50,6 +50,8 @@ class Machines:
         def progress(_time: float, step: int, *_: Any) -> None:
             if step > 5 and pending and "machines" in (status := psgdsim.load_run(self.folder / "run").summary):
                 places = [place for place in status["machines"] if re.search("|".join(pending), place)]
+                if len(places) < len(pending):  # the status may be older than the rank's arrival
+                    return
                 while pending:
                     (self.folder / f"{pending.pop()} is down").touch()
                 for place in places:

@@ -115,7 +115,7 @@ def test_time_ends_an_asynchronous_run(tmp_path):
     times = rows_of(result, 3)["time"]
     assert times[-1] >= 0.3
     assert len(times) == 1 or times[-2] < 0.3
-    assert list(result.evals["step"]) == [result.summary["steps"]]
+    assert result.evals["step"][-1] == result.summary["steps"]
     assert result.summary["ended_by"] == "max_time"
 
 

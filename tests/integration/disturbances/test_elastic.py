@@ -170,7 +170,7 @@ def test_a_resumed_run_equals_an_unbroken_one(last, tmp_path):
     resumed = psgdsim.resume(even_if_stopped(psgdsim.run, saved, out=tmp_path / "parts", progress=interrupt).folder)
     for key in ("params_sha256", "time_s", "bytes", "membership"):
         assert resumed.summary[key] == whole.summary[key]
-    assert resumed.evals["step"].tolist() == [5, 10, 15, 16]
+    assert resumed.evals["step"].tolist() == [8, 12, 16]  # steps 5, 10 and 15 wait for the end of their round
 
 
 def test_the_timeline_shows_the_members_and_explain_names_recovery(tmp_path):

@@ -159,7 +159,7 @@ def test_an_extension_is_not_reused_for_a_changed_cell():
     cell(CODEC)
     psgdsim.resume(psgdsim.run(SAVED, out="a"), overrides="max_steps=3")
     cell(HALVED)
-    with pytest.raises(ScenarioError, match="the run has ended after step 3"):
+    with pytest.raises(ScenarioError, match="has changed since the run began"):
         psgdsim.resume("a", overrides="max_steps=3")
 
 

@@ -23,7 +23,7 @@ from psgdsim.runs.results.claim import claim_folder
 SCENARIO = small_scenario(
     "kept", world_size=2, batch_size=2, max_steps=4,
     checkpoint={"every": "2 steps"}, model={"kind": "linear_regression"}, data={"kind": "table", "path": "table.csv"},
-    optimizer={"kind": "sgd", "learning_rate": 0.01, "schedule": {"kind": "cosine", "total_steps": 6}},
+    optimizer={"kind": "sgd", "learning_rate": 0.01, "schedule": {"kind": "cosine", "total_steps": 12}},
     compute={"kind": "constant", "time": "10 ms"}, topology=star("1 Gbit/s", "1 us"),
 )  # fmt: skip
 
@@ -81,8 +81,7 @@ def test_a_resume_that_fails_leaves_the_completed_run(run, monkeypatch):
     assert (failed.folder, psgdsim.load_run(failed.folder).summary["status"]) == (run / backup.FAILED_FOLDER, "failed")
     assert files(run) == before
     assert run_checkpoints.saved_steps(run) == [4, 8, 10]
-    remarks = psgdsim.resume(run, overrides="max_steps=12").summary["remarks"]
-    assert remarks[0].endswith("in later steps the learning rate is 0, so they do not train")
+    assert psgdsim.resume(run, overrides="max_steps=12").summary["status"] == "completed"
     assert [each.name for each in run.iterdir() if each.is_dir()] == ["checkpoints"]
     assert run_checkpoints.saved_steps(run) == [10, 12]
 

@@ -89,7 +89,9 @@ def test_replicas_are_compared_at_the_same_step_without_waiting_for_each_other(t
     plain = psgdsim.run(tiny, out=tmp_path / "plain")
     free = psgdsim.run(tiny | {"evaluate": EVALUATE | {"every": "2 steps"}}, out=tmp_path / "free")
     assert free.steps["time"].tolist() == plain.steps["time"].tolist()
-    tiny |= {"max_steps": free.summary["steps"], "max_time": None, "target": {"metric": "f1", "value": 2}}
+    tiny |= {"max_steps": free.summary["steps"], "max_time": None}  # a time limit adds evaluations near its end
+    free = psgdsim.run(tiny | {"evaluate": EVALUATE | {"every": "2 steps"}}, out=tmp_path / "by_steps")
+    tiny |= {"target": {"metric": "f1", "value": 2}}
     waiting = psgdsim.run(tiny | {"evaluate": EVALUATE | {"every": "2 steps"}}, out=tmp_path / "waiting")
     assert_same(free, waiting, but={"time"})
 

@@ -58,9 +58,8 @@ def test_only_broadcast_takes_codecs_whose_payloads_cannot_be_added(kind):
 @pytest.mark.parametrize("kind", ALL)
 def test_the_last_average_is_evaluated(kind, run):
     result = run(kind, max_steps=10, evaluate={"every": "1 step"})
-    losses = list(result.evals["train_loss"])
-    changes = [step for step in range(2, 11) if losses[step - 1] != losses[step - 2]]
-    assert changes == [4, 8, 10]  # the last round has two steps
+    assert list(result.evals["step"]) == [4, 8, 10]  # the last round has two steps
+    assert len(set(result.evals["train_loss"])) == 3
     assert list(result.steps["step"][result.steps["rank"] == 2]) == list(range(1, 11))
 
 

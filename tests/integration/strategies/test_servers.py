@@ -195,7 +195,7 @@ def test_a_server_ends_the_run_by_its_own_steps():
 def test_max_time_is_the_servers():
     outcome = simulate(until_stopped, counting(2), max_time="5 s", evaluate={"every": None})
     assert [row["time"] for row in outcome.reports[3].rows] == [2.0, 4.0, 6.0]
-    assert [(row["time"], row["step"]) for row in outcome.evals] == [(6.0, 3)]
+    assert [(row["time"], row["step"]) for row in outcome.evals] == [(4.0, 2), (6.0, 3)]
 
 
 def test_progress_is_the_servers_with_the_loss_of_rank_0():
@@ -293,7 +293,7 @@ def test_free_workers_decide_by_their_own_steps_and_wait_only_at_the_end():
 def test_free_workers_end_by_their_own_time():
     outcome = simulate_free(stepping(lambda rank: 1 + rank), max_time="3 s", max_steps=100, evaluate={"every": None})
     assert [report.rows[-1]["time"] for report in outcome.reports] == [3.0, 4.0, 3.0, 4.0]
-    assert [(row["time"], row["step"]) for row in outcome.evals] == [(3.0, 3)]
+    assert [(row["time"], row["step"]) for row in outcome.evals] == [(2.0, 2), (3.0, 3)]
 
 
 def test_target_reached_by_one_async_worker_stops_all(tiny):
