@@ -66,7 +66,7 @@ PROBLEMS = {
     "text": {
         "model": {"kind": "transformer", "width": 16, "depth": 1, "heads": 1},
         "data": {"kind": "text", "context": 8},
-        "optimizer": {"kind": "adamw", "learning_rate": 0.01},
+        "optimizer": {"kind": "adamw", "learning_rate": 0.01, "weight_decay": 1e-4},
         "target": {"metric": "test_loss", "value": 1.8},
     },
 }

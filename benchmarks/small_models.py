@@ -29,7 +29,7 @@ SCENARIO = {
     "batch_size": 1,
     "max_steps": 1,
     "model": {"kind": "transformer", "depth": 1, "heads": 2},
-    "optimizer": {"kind": "adamw", "b2": 0.99, "clip_norm": 1},
+    "optimizer": {"kind": "adamw", "b2": 0.99, "weight_decay": 1e-4, "clip_norm": 1},
     "strategy": {"kind": "all_reduce"},
     "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
     "compute": {"kind": "constant", "time": "100 ms"},
@@ -73,12 +73,12 @@ def measure(options: argparse.Namespace, folder: Path) -> Iterator[dict[str, Any
     """Tune each method at each width, and yield a row for each."""
     scenario = SCENARIO | {"data": {"kind": "text", "path": str(options.text.resolve()), "context": 16}}
     groups = [{"params": ["tokens"], "learning_rate": options.embedding_rate}] if options.embedding_rate else []
-    scenario["optimizer"] = SCENARIO["optimizer"] | {"groups": groups}
+    fixed = {"optimizer.groups": groups}  # in the scenario, their rates would follow the one that is tuned
     loss: dict[Trial, float] = {}
 
     def train(groups: Iterable[list[Trial]]) -> None:
         if new := {run.setting()["name"]: run for group in groups for run in group if run not in loss}:
-            settings = {"sweep": {"settings": [run.setting() for run in new.values()]}}
+            settings = {"sweep": {"settings": [run.setting() | fixed for run in new.values()]}}
             table = psgdsim.sweep(scenario | settings, jobs=1, out=folder).table
             found = dict(zip(table["name"], np.nan_to_num(table["test_loss"], nan=np.inf).tolist(), strict=True))
             loss.update({run: found[name] for name, run in new.items()})
