@@ -2,6 +2,7 @@
 
 A name alone, as in `strategy=fedprox` or `strategy.kind=fedprox`, keeps every key that the new kind has with the same
 meaning. A mapping describes the method in full, and keeps only the keys of the job, and those that its kind requires.
+So does the name of an optimizer of another scale, as in `optimizer=adam` after `sgd`.
 """
 
 from __future__ import annotations
@@ -54,6 +55,11 @@ _HOMONYMS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
 _ALTERNATIVES: Final = ({"local_epochs", "local_steps"}, {"ratio", "k"})
 """Keys of which one replaces the other."""
 
+_SAME_SCALE: Final = ({"sgd", "momentum"}, {"adam", "adamw"})
+"""Optimizers whose learning rates and weight decays carry over; between others they differ by powers of ten."""
+
+_WRAPPED: Final = "codec"
+
 
 def has_same_meaning(family: PartRegistry, key: str, *kinds: str) -> bool:
     """Whether a key means the same in some kinds of parts that all have it."""
@@ -65,7 +71,7 @@ class KindChange:
     """The change of the spec at a path of a raw scenario to another kind, which must be known."""
 
     def __init__(self, document: YamlDocument, path: KeyPath, family: PartRegistry, kind: str) -> None:
-        self._document, self._path, self._family = document, path, family
+        self._document, self._path, self._family, self._kind = document, path, family, kind
         self._old: Mapping[str, Any] = value_at(path, document.data)
         self._preset = family.resolve_kind(kind)
         parts = [find_part(family, name) for name in (self._old.get(KIND), kind)]
@@ -73,6 +79,27 @@ class KindChange:
         self._before, self._after = (keys_of_part(family, part) if part else MappingSchema() for part in parts)
         num_defaults = sum(key in self._old and self.is_default(key) for key in self._before.slots)
         self._has_all_defaults = 2 * num_defaults > len(self._before.slots)  # as in a run's scenario.yaml
+
+    @property
+    def changes_scale(self) -> bool:
+        """Whether one optimizer replaces another whose settings would not suit it."""
+        kinds = set(self._kinds)
+        is_alike = len(kinds) == 1 or kinds in _SAME_SCALE
+        return self._family.name == "optimizer" and not is_alike
+
+    def layers(self) -> list[KindChange]:
+        """Return the changes of the codecs that the old one wraps, innermost first, and then this change.
+
+        A codec that wraps none replaces all of them, as `dgc` does `error_feedback` around `top_k`.
+        """
+        inner = self._old.get(_WRAPPED)
+        if self._family.name != "codec" or _WRAPPED in self._after.slots or not isinstance(inner, dict):
+            return [self]
+        return [*KindChange(self._document, (*self._path, _WRAPPED), self._family, self._kind).layers(), self]
+
+    def written_keys(self) -> list[str]:
+        """Return the old keys that do not have their default values."""
+        return [str(key) for key in self._old if key != KIND and not self.is_default(key)]
 
     def shared_keys(self) -> dict[str, Any]:
         """Return the old keys that still apply to the kind's name alone."""

@@ -192,7 +192,7 @@ def _change_kind(document: YamlDocument, path: KeyPath, kind: object, label: str
     """
     if (change := _kind_change(document, path, kind)) is None:
         return
-    spec, shared = value_at(path, document.data), change.shared_keys()
+    spec, shared = value_at(path, document.data), _shared_keys(change)
     is_set = {known[len(path)] for known in document.overrides if known[: len(path)] == path and known != path}
     gone = [key for key in spec if key not in (KIND, *shared, *is_set)]
     if named := [str(key) for key in gone if not change.is_default(key)]:
@@ -200,6 +200,7 @@ def _change_kind(document: YamlDocument, path: KeyPath, kind: object, label: str
     _mark_as_kept(document, path, change, [key for key in shared if key not in is_set])
     for key in gone:
         del spec[key]
+    spec.update(shared | spec)
 
 
 def _with_kept_keys(document: YamlDocument, path: KeyPath, value: Any, label: str) -> Any:
@@ -207,13 +208,20 @@ def _with_kept_keys(document: YamlDocument, path: KeyPath, value: Any, label: st
     new = {KIND: value} if isinstance(value, str) else value
     if not isinstance(new, dict) or (change := _kind_change(document, path, new.get(KIND))) is None:
         return value
-    # Each optimizer has a scale of its own, so that even a name alone takes its default learning rate.
-    keeps_all = isinstance(value, str) and family_at(path, document.data) is not optimizers
-    kept = change.shared_keys() if keeps_all else change.job_keys(new)
-    if named := [str(key) for key in kept if not change.is_default(key)]:
-        document.notes[*path, KIND] = f"{label}: {new[KIND]} keeps the scenario's {', '.join(named)}"
+    is_name = isinstance(value, str)
+    kept = _shared_keys(change) if is_name and not change.changes_scale else change.job_keys(new)
+    written = dict.fromkeys(key for layer in change.layers() for key in layer.written_keys())
+    fates = {"keeps": [key for key in written if key in kept]}
+    if is_name and change.changes_scale:  # the user may expect a name alone to keep them
+        fates["drops"] = [key for key in written if key not in kept]
+    if said := [f"{verb} the scenario's {', '.join(keys)}" for verb, keys in fates.items() if keys]:
+        document.notes[*path, KIND] = f"{label}: {new[KIND]} {', and '.join(said)}"
     _mark_as_kept(document, path, change, kept)
     return new | kept if kept else value
+
+
+def _shared_keys(change: KindChange) -> dict[str, Any]:
+    return {key: value for layer in change.layers() for key, value in layer.shared_keys().items()}
 
 
 def _kind_change(document: YamlDocument, path: KeyPath, kind: object) -> KindChange | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from builders.scenarios import small_scenario
 
+import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.runs.sweeps.plan import validate
 from psgdsim.scenario import from_dict, read
@@ -17,6 +18,9 @@ FEDPROX = {"kind": "fedprox", **JOB}
 DROPPING = {"on_peer_loss": "drop", "quorum": 0.5}
 SCHEDULE = {"schedule": {"kind": "warmup", "steps": 2}}
 SGD = {"kind": "sgd", "learning_rate": 0.3, **SCHEDULE}
+DECAY = {"weight_decay": 0.2}
+ADAM = {"kind": "adam", "learning_rate": 0.05, **DECAY}
+FEEDBACK = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.2}}
 SHARDS = {"partition": {"kind": "label_shards"}}
 LINKS = {"bandwidth": "1 Mbit/s", "latency": "1 ms"}
 
@@ -39,6 +43,12 @@ LINKS = {"bandwidth": "1 Mbit/s", "latency": "1 ms"}
         ("strategy", {"kind": "all_reduce", "algorithm": "tree"}, {"kind": "all_reduce"}, "all_reduce"),
         ("strategy", {"kind": "all_reduce", "accumulation": 2}, "halos", "halos"),
         ("codec", {"kind": "top_k", "ratio": 0.2}, "random_k", {"kind": "random_k", "ratio": 0.2}),
+        ("codec", FEEDBACK, "dgc", {"kind": "dgc", "ratio": 0.2}),
+        ("codec", FEEDBACK, "ef21", FEEDBACK | {"kind": "ef21"}),
+        ("codec", FEEDBACK, {"kind": "dgc"}, "dgc"),
+        ("optimizer", ADAM, "adamw", ADAM | {"kind": "adamw"}),
+        ("optimizer", ADAM, "lion", "lion"),
+        ("optimizer", SGD | DECAY, "momentum", SGD | DECAY | {"kind": "momentum"}),
         ("optimizer", SGD, "adam", {"kind": "adam", **SCHEDULE}),
         ("optimizer", SGD, "momentum", SGD | {"kind": "momentum"}),
         ("data", {"kind": "digits", **SHARDS}, {"kind": "mnist"}, {"kind": "mnist", **SHARDS}),
@@ -50,6 +60,17 @@ def test_a_new_kind_keeps_the_keys_that_still_apply(key, old, new, meant, is_wri
     base = small_scenario(world_size=4, **{key: old})
     changed = read(from_dict(base) if is_written_out else base, to_assignments({key: new}))
     assert changed == from_dict(base | {key: meant})
+
+
+def test_a_new_kind_of_a_wrapper_keeps_the_keys_of_the_codec_inside():
+    changed = from_dict(small_scenario(codec=FEEDBACK), ["codec.kind=dgc"])
+    assert changed == from_dict(small_scenario(codec={"kind": "dgc", "ratio": 0.2}))
+
+
+def test_an_optimizer_of_another_scale_says_what_it_drops(tmp_path, caplog):
+    scenario = small_scenario(optimizer=SGD | DECAY, max_steps=1)
+    psgdsim.run(scenario, overrides="optimizer=adam", out=tmp_path / "run")
+    assert "adam keeps the scenario's schedule, and drops the scenario's learning_rate, weight_decay" in caplog.text
 
 
 def test_privacy_is_never_dropped_to_make_a_method_valid():
