@@ -21,7 +21,7 @@ from psgdsim.scenario.stored import scenario_data
 _MEGABYTE: Final = 1e6
 
 _NEGLIGIBLE_RATIO: Final = 1.01
-"""A model this close to the budget, preferably before it, stands in for the last one within it if that has no score."""
+"""A model this shortly before the budget stands in for the last one within it, if that has no score."""
 
 _NEGLIGIBLE_CHANGE: Final = 0.005
 """If the scores of two close evaluations differ by less than this share, the first stands for the models between."""
@@ -91,8 +91,6 @@ def score_within(run: StoredRun, metric: str, budget: Budget) -> ScoreWithin:
         return last
     if budget.amount <= _NEGLIGIBLE_RATIO * spent_before:
         return last
-    if spent[num_within] <= _NEGLIGIBLE_RATIO * budget.amount:
-        return following
     is_level = math.isclose(last.value, following.value, rel_tol=_NEGLIGIBLE_CHANGE)
     return last if is_level and is_resolved(spent_before, budget.amount) else last._replace(next_value=following.value)
 

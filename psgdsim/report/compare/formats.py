@@ -29,6 +29,7 @@ from psgdsim.report.compare.table import (
     MODELS,
     OTHER_END,
     SENT_TO,
+    STEPS_TO,
     TARGET_PREFIXES,
     RankedTable,
     Row,
@@ -219,7 +220,8 @@ def _cell_text(name: str, row: Row, table: RankedTable, size: float | None = Non
     if as_range and not row.measures[name].num:
         return as_range
     if value is not None and value.num:
-        text = as_range or measure_text(name, value, size)
+        is_bound = name.startswith((SENT_TO, STEPS_TO)) and _range_text(table.by, row, None)
+        text = as_range or ("at most " if is_bound else "") + measure_text(name, value, size)
         return text + (f" ({value.num} of {row.num})" if value.num < row.num else "")
     if name != table.by or CLOSEST not in row.measures:
         return "inf" if name == "epsilon" else "none" if name == table.by and table.at else ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 from builders.scenarios import small_scenario, star
@@ -83,6 +84,18 @@ def test_a_model_just_within_the_budget_goes_before_one_just_after_it(tmp_path):
     before, after = run.evals["time"][-2:]
     [row] = psgdsim.compare(run, at=f"{0.1 * before + 0.9 * after} s").rows
     assert row.measures["steps"].mean == 300
+
+
+def test_a_model_just_after_the_budget_is_not_the_score(tmp_path):
+    run = psgdsim.run(small_scenario(**{"world_size": 2, "max_steps": 60} | TIMED), out=tmp_path / "run")
+    [row] = psgdsim.compare(run, at=f"{0.999 * run.evals['time'][-1]} s", metric="train_loss").rows
+    assert row.measures["steps"].mean == 55
+    assert row.measures["other end of range"].mean == run.evals["train_loss"][-1]
+
+
+def test_steps_and_bytes_to_a_target_are_bounds_if_its_time_is_a_range(tmp_path):
+    table = psgdsim.compare(sweep(tmp_path, RATES, max_steps=40, evaluate={"every": "20 steps"}), target=0.3)
+    assert re.search(r"between 0 s and .* at most [\d.]+ [kM]B +at most 20\b", str(table))
 
 
 def test_a_run_without_a_model_in_the_budget_has_no_score(codecs):
