@@ -175,7 +175,8 @@ def dgc(
 
     Note:
         The largest values are found exactly and over all arrays together. The paper treats each layer separately and
-        estimates a threshold from a sample; use `layers` to treat layers separately.
+        estimates a threshold from a sample; use `layers` to treat layers separately. Weight decay is neither sent nor
+        masked, as in the authors' code (synxlin/deep-gradient-compression), so it weighs more at a large `ratio`.
 
     Args:
         ratio: share of the values that is sent, k/D.

@@ -57,8 +57,8 @@ def async_diloco(
     the server first sets `b <- mu b +` the mean of the last n pseudo-gradients, and uses 1 - c (n-1) in place of c. If
     all workers arrive within `grace`, c = 0 and the periods are equal, this is `diloco`.
 
-    A step of the run is N local steps that the server has received. A worker's `staleness` refers to the worker's last
-    update.
+    A step of the run is N local steps that the server has received. The last update may go beyond the last step, and
+    `samples` also counts the rounds that are under way then. A worker's `staleness` refers to the worker's last update.
 
     Bytes per step: 2 N m / H, with H the mean period.
 

@@ -89,7 +89,8 @@ def decoupled_diloco(
         grace: how long the server waits for further replies after K; null for half of the time remaining in H / P
             steps.
         merge: `radial`, average the norms and the directions of each array's changes separately, so that the result
-            does not shrink with more workers; `mean`, their plain mean.
+            does not shrink with more workers; `mean`, their plain mean. With skewed data, `radial` follows the majority
+            of the samples, not the minimum of their mean loss.
         outer_learning_rate: as in `diloco`.
         outer_momentum: as in `diloco`.
         outer_optimizer: as in `streaming_diloco`.
