@@ -23,7 +23,7 @@ def round_gap(steps: float) -> int:
     return _ROUND_NUMBERS[bisect_left(_ROUND_NUMBERS, math.ceil(steps))]
 
 
-class Grid(NamedTuple):
+class EvaluationGrid(NamedTuple):
     """The steps 1, 2, ..., 20, 22, ..., 50, 55, ..., 100, 110, ..., or with another `resolution` a finer grid.
 
     Attributes:
@@ -31,8 +31,10 @@ class Grid(NamedTuple):
         resolution: beyond that, the gap between two points is at most the step divided by this number.
 
     Example:
-        >>> [Grid().last_point(step) for step in (19, 21, 99, 1234)], Grid(min_gap=20).last_point(99)
-        ([19, 20, 95, 1200], 80)
+        >>> [EvaluationGrid().last_point(step) for step in (19, 21, 99, 1234)]
+        [19, 20, 95, 1200]
+        >>> EvaluationGrid(min_gap=20).last_point(99)
+        80
     """
 
     min_gap: int = 1

@@ -10,7 +10,7 @@ from operator import itemgetter
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.units import horizon
-from psgdsim.core.evaluation_grid import Grid
+from psgdsim.core.evaluation_grid import EvaluationGrid
 from psgdsim.core.metrics.base import MISSING_SITES_KEY, MetricCriterion
 
 TargetScore = float | Literal["stalled"] | None
@@ -54,11 +54,11 @@ class StepIntervals(NamedTuple):
     """
 
     steps_per_epoch: float = 1
-    grid: Grid = Grid()
-    full_grid: Grid = Grid()
+    grid: EvaluationGrid = EvaluationGrid()
+    full_grid: EvaluationGrid = EvaluationGrid()
 
     @property
-    def grids(self) -> set[Grid]:
+    def grids(self) -> set[EvaluationGrid]:
         """The grids on which the evaluations lie."""
         return {self.grid, self.full_grid}
 
@@ -186,7 +186,7 @@ class Schedule:
         every = self.evaluate_every
         return every is not None and self._is_first_change(step, since=step - step % every)
 
-    def _is_on_grid(self, step: int, grid: Grid) -> bool:
+    def _is_on_grid(self, step: int, grid: EvaluationGrid) -> bool:
         return self.has_grid and self._is_first_change(step, since=grid.last_point(step))
 
     def _is_first_change(self, step: int, since: int) -> bool:

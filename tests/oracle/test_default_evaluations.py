@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 import psgdsim
 from psgdsim import scenario
-from psgdsim.core.evaluation_grid import Grid
+from psgdsim.core.evaluation_grid import EvaluationGrid
 from psgdsim.core.run_checkpoints import saved_steps
 from psgdsim.core.stop_rules import Schedule, StepIntervals
 from psgdsim.errors import ScenarioError
@@ -50,7 +50,8 @@ def test_each_model_is_followed_by_an_evaluation_within_a_tenth(round_number, pe
 
 @given(st.integers(1, 9), st.sampled_from([None, 1, 7, 12]), st.sampled_from([1, 5, 20]), st.booleans())
 def test_the_next_evaluation_is_the_first_step_that_is_one(period, every, min_gap, has_grid):
-    schedule = Schedule(130, every, intervals=StepIntervals(1, Grid(min_gap, 100), Grid(min_gap)), has_grid=has_grid)
+    intervals = StepIntervals(1, EvaluationGrid(min_gap, 100), EvaluationGrid(min_gap))
+    schedule = Schedule(130, every, intervals=intervals, has_grid=has_grid)
     schedule = replace(schedule, changes_model=lambda step: step % period == 0)
     evaluated = [step for step in range(1, 131) if schedule.is_evaluation(step)]
     for step in range(130):

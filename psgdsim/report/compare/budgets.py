@@ -27,7 +27,7 @@ _NEGLIGIBLE_CHANGE: Final = 0.005
 """If the scores of two close evaluations differ by less than this share, the first stands for the models between."""
 
 
-class Budget(NamedTuple):
+class ComparisonBudget(NamedTuple):
     """A time [s], or the data that all ranks have sent [MB]."""
 
     quantity: Literal["time", "bytes"]
@@ -37,23 +37,23 @@ class Budget(NamedTuple):
         return time_text(self.amount) if self.quantity == "time" else bytes_text(self.amount * _MEGABYTE)
 
 
-def parse_budget(text: object) -> Budget:
+def parse_budget(text: object) -> ComparisonBudget:
     """Return the budget of the option `at`; raise `PsgdsimError` unless it is a time or a size above 0."""
     for quantity, dimension, unit in (("time", TIME, 1.0), ("bytes", SIZE, _MEGABYTE)):
         with suppress(ValueError):
             if amount := dimension.parse(text):
-                return Budget(quantity, amount / unit)  # type: ignore[arg-type]
+                return ComparisonBudget(quantity, amount / unit)  # type: ignore[arg-type]
     raise PsgdsimError(f"at: expected a time or a size above 0, such as '1 s' or '10 MB'; got {format_value(text)}")
 
 
-def own_budget(run: StoredRun) -> Budget | None:
+def own_budget(run: StoredRun) -> ComparisonBudget | None:
     """Return a run's `max_time`, if that has ended the run."""
     if run.summary.get("ended_by") != "max_time":
         return None
-    return Budget("time", TIME.parse(scenario_data(run.folder)["max_time"]))
+    return ComparisonBudget("time", TIME.parse(scenario_data(run.folder)["max_time"]))
 
 
-def check_budget(runs: Sequence[StoredRun], budget: Budget) -> None:
+def check_budget(runs: Sequence[StoredRun], budget: ComparisonBudget) -> None:
     """Raise `PsgdsimError` if a run has not recorded the quantity of a budget."""
     for run in runs:
         if is_protected(run.summary):
@@ -75,7 +75,7 @@ class ScoreWithin(NamedTuple):
     next_value: float | None = None
 
 
-def score_within(run: StoredRun, metric: str, budget: Budget) -> ScoreWithin:
+def score_within(run: StoredRun, metric: str, budget: ComparisonBudget) -> ScoreWithin:
     """Return a metric of a run's last model within a budget."""
     spent, values = metric_over(run, metric, budget.quantity)
     steps, _ = metric_over(run, metric, "step")

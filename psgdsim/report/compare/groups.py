@@ -15,7 +15,7 @@ from psgdsim.base.io.file_list import DamagedFile
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.log import logger
 from psgdsim.report.compare import plans
-from psgdsim.report.compare.budgets import Budget
+from psgdsim.report.compare.budgets import ComparisonBudget
 from psgdsim.report.compare.differences import SEED, differing_settings, settings_after_resume
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.provenance import has_modelled_bytes, is_outdated, provenance_warnings
@@ -120,7 +120,7 @@ class LoadedRuns(NamedTuple):
     warnings: list[Diagnostic]
     provenance: Sequence[str] = ()
     plan: plans.PlanListing | None = None
-    budget: Budget | None = None
+    budget: ComparisonBudget | None = None
 
     def log_provenance(self) -> LoadedRuns:
         """Log the warnings of `provenance`, and return `self`."""

@@ -11,7 +11,7 @@ from typing import Any, Final
 from psgdsim.base.errors import PsgdsimError, format_list, format_value, name_hint
 from psgdsim.base.grouping import group_pairs
 from psgdsim.base.parts.aliases import aliased_key
-from psgdsim.report.compare.budgets import Budget, own_budget, score_within
+from psgdsim.report.compare.budgets import ComparisonBudget, own_budget, score_within
 from psgdsim.report.compare.differences import SEED
 from psgdsim.report.compare.groups import STATUS, LabelledRun, LoadedRuns, SeedGroup, group_runs, without_keys
 from psgdsim.report.compare.statistics import (
@@ -121,7 +121,7 @@ class GroupRanking:
             return self.last_value(run, self.metric)
         return self.sent(run) if self.by_bytes else self.seconds(run)
 
-    def budget(self, run: StoredRun) -> Budget | None:
+    def budget(self, run: StoredRun) -> ComparisonBudget | None:
         """Return the budget within which a run's last model ranks it; None if its final model or its time does."""
         if self.metric is None or self.target is not None or not is_evaluated([run], self.metric):
             return None

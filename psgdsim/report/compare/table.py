@@ -16,7 +16,7 @@ from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.report.compare import groups
-from psgdsim.report.compare.budgets import Budget, check_budget, parse_budget, score_within, spent_until
+from psgdsim.report.compare.budgets import ComparisonBudget, check_budget, parse_budget, score_within, spent_until
 from psgdsim.report.compare.free_work import free_work_remarks
 from psgdsim.report.compare.plans import PLAN_ORDER_NOTE
 from psgdsim.report.compare.privacy import has_different_budgets, spent_epsilon
@@ -126,7 +126,7 @@ class RankedTable:
     tuned: tuple[str, ...] = field(default=(), compare=False)
     untuned: tuple[bool, ...] = ()
     at: str = ""
-    budget: Budget | None = field(default=None, compare=False)
+    budget: ComparisonBudget | None = field(default=None, compare=False)
 
     def __fspath__(self) -> str:
         if len(self.sources) != 1:
@@ -222,7 +222,7 @@ def resolve_options(sources: Sequence[groups.Source], options: CompareOptions) -
     return options
 
 
-def inherited_budget(sources: Sequence[groups.Source]) -> Budget | None:
+def inherited_budget(sources: Sequence[groups.Source]) -> ComparisonBudget | None:
     """Return the budget of `at`, if the only source is a comparison."""
     return sources[0].budget if len(sources) == 1 and isinstance(sources[0], RankedTable) else None
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from psgdsim.base.errors import explain_os_error
-from psgdsim.report.compare.budgets import Budget
+from psgdsim.report.compare.budgets import ComparisonBudget
 from psgdsim.report.compare.groups import Source, read_runs, source_folders
 from psgdsim.report.compare.table import inherited_budget, resolve_options
 from psgdsim.report.html import scripts, sections
@@ -58,7 +58,7 @@ def page_text(
     folders: Sequence[sections.Folder],
     question: ReportOptions | None = None,
     title: str | None = None,
-    budget: Budget | None = None,
+    budget: ComparisonBudget | None = None,
 ) -> str:
     """Return the page that `save_report` writes."""
     reading = read_runs(folders).log_provenance()._replace(budget=budget)

@@ -11,7 +11,7 @@ from typing import Final
 
 from psgdsim.base.lazy import jax
 from psgdsim.core.evaluation import STATE_ROWS
-from psgdsim.core.evaluation_grid import FINE_RESOLUTION, Grid, round_gap
+from psgdsim.core.evaluation_grid import FINE_RESOLUTION, EvaluationGrid, round_gap
 from psgdsim.core.task import Task
 from psgdsim.data.streams import MAX_STREAMED_EVAL_ROWS, is_streamed
 from psgdsim.scenario.building.flops import num_parameters
@@ -46,10 +46,12 @@ _PRIVATE_SAMPLES: Final = 10_000
 """The size that a private run assumes for each set, because its steps must not show the number of samples."""
 
 
-def affordable_grids(scenario: Scenario, strategy: Strategy, task: Task, steps_per_epoch: float) -> tuple[Grid, Grid]:
+def affordable_grids(
+    scenario: Scenario, strategy: Strategy, task: Task, steps_per_epoch: float
+) -> tuple[EvaluationGrid, EvaluationGrid]:
     """Return the grid of the default evaluations, and that of those which include the training loss."""
     if scenario.evaluate.every != "auto" or not task.model.facts.has_values:
-        return Grid(), Grid()
+        return EvaluationGrid(), EvaluationGrid()
     dataset = task.dataset
     if strategy.updates.privacy is None:
         num_test, num_train = (_num_evaluated(task, inputs) for inputs in (dataset.test_inputs, dataset.train_inputs))
@@ -66,12 +68,12 @@ def affordable_grids(scenario: Scenario, strategy: Strategy, task: Task, steps_p
 
     has_target = scenario.target_accuracy is not None or (scenario.target and scenario.target.value) is not None
 
-    def grid(num_samples: int, *, times_target: bool) -> Grid:
+    def grid(num_samples: int, *, times_target: bool) -> EvaluationGrid:
         work = num_samples * per_sample + calls
         if times_target and work <= FINE_WORK:
-            return Grid(resolution=FINE_RESOLUTION)
+            return EvaluationGrid(resolution=FINE_RESOLUTION)
         free_work = FREE_WORK_WITH_TARGET if times_target else FREE_WORK
-        return Grid(round_gap((work - free_work) / per_step))
+        return EvaluationGrid(round_gap((work - free_work) / per_step))
 
     if num_test and not _needs_training_samples(scenario, task):
         return grid(num_test, times_target=has_target), grid(num_test + num_train, times_target=False)
