@@ -14,7 +14,7 @@ from psgdsim.models.base import Model
 from psgdsim.models.mlp import mlp
 
 VARIABLE = "SECONDS_PER_SAMPLE"
-"""Only the hosts have it, so the simulator learns the time from the calibration alone."""
+"""Only the hosts have it, so the simulator learns the time from the scenario or a calibration alone."""
 
 
 def _wait(cotangents: np.ndarray) -> np.ndarray:
@@ -28,9 +28,9 @@ def _with_slow_gradient(outputs: jax.Array) -> tuple[jax.Array, object]:
 
 
 @psgdsim.register_model("waiting_mlp")
-def waiting_mlp() -> Model:
-    """Classify like the model of `cluster_speedup`."""
-    model = mlp(hidden=(350,))
+def waiting_mlp(width: int = 350) -> Model:
+    """Classify with one hidden layer, by default like the model of `cluster_speedup`."""
+    model = mlp(hidden=(width,))
     if VARIABLE not in os.environ:
         return model
     return replace(model, apply=lambda params, inputs: _with_slow_gradient(model.apply(params, inputs)))
