@@ -1,7 +1,7 @@
 # Question: which all-reduce algorithm is fastest for small and for large gradients?
-# See: a step computes for 1 ms. The all-reduce adds 0.53 ms with recursive_doubling, 0.56 ms with halving_doubling,
-# 1.07 ms with tree and 1.66 ms with ring (such as --set strategy.algorithm=ring). A larger model changes the order
-# (--set model.hidden='[512, 512]'): halving_doubling adds 2.2 ms, ring 3.3 ms and recursive_doubling 4.1 ms.
+# See: a step computes for 1 ms. The all-reduce adds 0.55 ms with recursive_doubling, 0.56 ms with halving_doubling,
+# 1.10 ms with tree and 1.67 ms with ring (such as --set strategy.algorithm=ring). A larger model changes the order
+# (--set model.hidden='[512, 512]'): halving_doubling adds 2.3 ms, ring 3.4 ms and recursive_doubling 4.2 ms.
 name: all-reduce-16-nodes
 seed: 1
 world_size: 16

@@ -1,7 +1,7 @@
 # Question: how much does one slow worker hold back an asynchronous parameter server?
-# See: one worker is four times slower here, and 5 epochs take 1.93 s instead of 1.86 s. A synchronous server
-# (--set strategy.sync=bsp) waits for that worker, and takes 4.84 s instead of 1.86 s. The price is staleness: a
-# gradient is 6.9 updates old on average, and 21 at most. Gradients are applied one by one instead of being averaged, so
+# See: one worker is four times slower here, and 5 epochs take 1.36 s instead of 1.23 s. A synchronous server
+# (--set strategy.sync=bsp) waits for that worker, and takes 4.86 s instead of 1.90 s. The price is staleness: a
+# gradient is 6.9 updates old on average, and 28 at most. Gradients are applied one by one instead of being averaged, so
 # the asynchronous server needs a smaller learning rate.
 name: async-8-nodes
 seed: 1

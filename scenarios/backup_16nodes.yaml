@@ -1,7 +1,7 @@
 # Question: how many backup workers pay off if compute times have a long tail?
-# See: the server does not wait for the slowest two of its 16 workers, and 20 epochs take 8.8 s. They take 22.9 s
-# without backup workers, and 8.0 s with four (--set strategy.backup=4). The test accuracy is about 0.95 each time. Late
-# gradients are sent but not used, so the traffic grows from 375 MB to 412 MB with two backup workers, and to 469 MB
+# See: the server does not wait for the slowest two of its 16 workers, and 20 epochs take 8.1 s. They take 23.0 s
+# without backup workers, and 7.3 s with four (--set strategy.backup=4). The test accuracy is about 0.95 each time. Late
+# gradients are sent but not used, so the traffic grows from 375 MB to 410 MB with two backup workers, and to 462 MB
 # with four.
 name: backup-16-nodes
 seed: 1

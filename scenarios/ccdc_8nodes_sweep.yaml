@@ -16,7 +16,7 @@ strategy:
   redundancy: 6
   learning_rates: [0.001, 0.003, 0.01, 0.03, 0.1, 0.2, 0.5, 1.0]
 codec: {kind: identity}
-topology: {kind: star, bandwidth: 100 Mbit/s, latency: 200 us, multicast: native}
+topology: {kind: star, bandwidth: 100 Mbit/s, latency: 200 us}
 compute: {kind: shifted_exponential, shift: 20 ms, mean: 5 ms, rows: 16}
 epochs: 5
 evaluate: {every: 1 epoch}

@@ -1,6 +1,6 @@
-# Question: does coded SGD pay off with 2 to 9 workers, on a fast and a slow network?
+# Question: does coded SGD pay off with 2 to 9 workers, on a fast network and on slow uplinks?
 # See: not on the fast network, where a step of 4 workers takes 103 ms without coding, and 301 ms with CCDC at a
-# redundancy of 3. On the slow network CCDC wins with 413 ms, against 435 ms without coding and 604 ms for a ring
+# redundancy of 3. On slow uplinks CCDC wins with 603 ms, against 1001 ms without coding and 1416 ms for a ring
 # all-reduce. With more workers, CCDC trains many models at once, but each of them slowly.
 # A single worker beats them all there; coded_speedup has codes that make one model faster.
 name: ccdc-speedup
@@ -11,7 +11,7 @@ data: {kind: none}
 batch_size: 16
 optimizer: {kind: sgd, learning_rate: 0.05}
 strategy: {kind: all_reduce, algorithm: broadcast}
-topology: {kind: star, bandwidth: 1 Gbit/s, latency: 200 us, multicast: native}
+topology: {kind: star, bandwidth: 1 Gbit/s, latency: 200 us}
 compute: {kind: constant, time: 100 ms, rows: 16}
 max_steps: 3
 evaluate: {every: null}
@@ -35,4 +35,6 @@ sweep:
       - {name: CCDC, strategy.kind: coded_shuffle, strategy.code: ccdc, strategy.redundancy: 3}
     link:
       - {name: 1 Gbit/s switch}
-      - {name: 10 Mbit/s shared medium, topology.kind: shared_medium, topology.bandwidth: 10 Mbit/s}
+      - name: slow uplinks                # a relay on a fast host copies the multicasts
+        topology: {kind: star, bandwidth: 100 Mbit/s, uplink: 1 Mbit/s, latency: 200 us, multicast: relay}
+        hosts: {kinds: [{count: 1, role: relay, uplink: 1 Gbit/s, downlink: 1 Gbit/s}]}

@@ -1,7 +1,7 @@
 # Question: how often should I save if a job crashes hourly and saving takes 40 s?
 # See: every 50 steps, as the formulas of Young and Daly predict. The efficiency is then 0.84: the job keeps that share
 # of the throughput that it would have without crashes and checkpoints. If it saves every 200 steps, each crash loses
-# more work, and the efficiency falls to 0.67.
+# more work, and the efficiency falls to 0.68.
 # To compare the intervals: psgdsim sweep checkpoints_4nodes_sweep
 name: checkpoints-4-nodes
 seed: 1

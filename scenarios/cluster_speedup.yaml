@@ -1,7 +1,7 @@
 # Question: which method is the fastest on my machines, and does the simulation say so too?
 # See: `psgdsim fidelity cluster_speedup --hosts hosts.yaml` replaces the network and the compute time below with those
 # of your machines, and measures the sizes that fit on them. As written, workers with slow uplinks have one fast host
-# for the server and the relay. A step of 6 workers then takes 805 ms with the linear code, and 1028 ms with synchronous
+# for the server and the relay. A step of 6 workers then takes 827 ms with the linear code, and 1067 ms with synchronous
 # SGD on the server. A single worker takes 960 ms.
 name: cluster-speedup
 seed: 1

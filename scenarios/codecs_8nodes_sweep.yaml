@@ -1,6 +1,6 @@
 # Question: which codec reaches a test accuracy of 0.9 with the fewest bytes?
-# See: top-k with error feedback needs only 0.87 MB if it sends a hundredth of the values, in four bits each.
-# Uncompressed gradients need 54.5 MB. QSGD with the Euclidean norm and Elias coding sends a third of the bytes of QSGD
+# See: top-k with error feedback needs only 6.07 MB if it sends a hundredth of the values, in four bits each.
+# Uncompressed gradients need 375.4 MB. QSGD with the Euclidean norm and Elias coding sends a third of the bytes of QSGD
 # with four bits per value. Signs with the optimizer signum need the fewest steps, 42. A codec that drops too much never
 # reaches the target, such as a small sketch with error feedback.
 # To compare the codecs: psgdsim sweep codecs_8nodes_sweep
@@ -13,7 +13,7 @@ batch_size: 16
 optimizer: {kind: sgd, learning_rate: 0.1}
 strategy: {kind: all_reduce, algorithm: broadcast}
 codec: {kind: identity}
-topology: {kind: star, bandwidth: 100 Mbit/s, latency: 200 us, multicast: native}
+topology: {kind: star, bandwidth: 100 Mbit/s, latency: 200 us}
 compute: {kind: constant, time: 20 ms, rows: 16}
 max_steps: 1000
 target_accuracy: 0.9

@@ -1,5 +1,5 @@
 # Question: how busy are 64 workers that train a billion parameters over 1 Gbit/s?
-# See: with DiLoCo and 500 local steps, they compute for 61 % of the time, and with 100 local steps for 24 %
+# See: with DiLoCo and 500 local steps, they compute for 60 % of the time, and with 100 local steps for 23 %
 # (--set strategy.period=100). With an all-reduce in every step, they compute for only 0.3 % of the time
 # (--set strategy='{kind: all_reduce}'). The model `sized` has only a size, so nothing is trained, and the simulation
 # takes seconds.

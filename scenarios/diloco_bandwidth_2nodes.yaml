@@ -1,5 +1,5 @@
 # Question: how busy are two data centres that train a billion parameters over 2 Gbit/s?
-# See: they compute for 1.2 % of the time with an all-reduce in every step, for 56 % with DiLoCo, and for 88 % with
+# See: they compute for 1.2 % of the time with an all-reduce in every step, for 54 % with DiLoCo, and for 87 % with
 # Streaming DiLoCo and 4 bits per value. This is the setting of table 4 of arXiv 2501.18512; docs/evidence/methods.md
 # compares the paper's numbers with psgdsim's. The model `sized` has only a size, so nothing is trained.
 # To compare the methods: psgdsim sweep diloco_bandwidth_2nodes

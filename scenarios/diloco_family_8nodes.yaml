@@ -1,6 +1,6 @@
 # Question: what do the variants of DiLoCo save on two sites with one slow worker?
 # See: DiLoCo takes 46 s and sends 1.1 MB. SparseLoCo sends only 0.21 MB, and NoLoCo 0.51 MB. Asynchronous DiLoCo takes
-# only 23 s, because it does not wait for the worker that is half as fast. These four all end with a test accuracy above
+# only 22 s, because it does not wait for the worker that is half as fast. These four all end with a test accuracy above
 # 0.9.
 # To compare the variants: psgdsim sweep diloco_family_8nodes
 name: diloco-family-8-nodes

@@ -1,5 +1,5 @@
 # Question: how much does one slow worker hold back elastic averaging (EASGD)?
-# See: one worker is four times slower here, and 10 epochs take 3.56 s instead of 3.41 s. Synchronous EASGD
+# See: one worker is four times slower here, and 10 epochs take 2.66 s instead of 2.33 s. Synchronous EASGD
 # (--set strategy.sync=bsp) waits for that worker, and takes 8.81 s. The central model, which is the one evaluated, lags
 # behind the workers: its test accuracy is 0.87, or 0.89 if synchronous. Workers contact the server only in every tenth
 # step, so they send a tenth of the messages of parameter_server.

@@ -1,7 +1,7 @@
 # Question: if one GPU of an HSDP job is gone for two minutes, should the rest continue?
-# See: yes. If the other three hosts continue without that GPU's host, the efficiency is 0.95: the job keeps that share
-# of its throughput without faults. Waiting for the GPU (--set strategy.on_peer_loss=wait) gives 0.80, and restarting
-# from the checkpoint (--set strategy.on_peer_loss=fail) gives 0.60. The model `sized` has only a size, so nothing is
+# See: yes. If the other three hosts continue without that GPU's host, the efficiency is 0.86: the job keeps that share
+# of its throughput without faults. Waiting for the GPU (--set strategy.on_peer_loss=wait) gives 0.70, and restarting
+# from the checkpoint (--set strategy.on_peer_loss=fail) gives 0.50. The model `sized` has only a size, so nothing is
 # trained.
 name: elastic-hsdp-32-gpus
 seed: 1

@@ -1,6 +1,6 @@
 # Question: what do a slow link, a slow worker and a partition cost a ring all-reduce?
-# See: each of the three lasts for 250 ms, and makes all workers wait. The run takes 1.50 s without them, 1.70 s with
-# the slow link alone (--set faults='[]'), and 2.10 s with all three. The partition (`cut`) heals before the heartbeat
+# See: each of the three lasts for 250 ms, and makes all workers wait. The run takes 1.53 s without them, 1.72 s with
+# the slow link alone (--set faults='[]'), and 2.12 s with all three. The partition (`cut`) heals before the heartbeat
 # timeout, so no worker is lost, and the final parameters are the same as without faults.
 name: faults-8-nodes
 seed: 1

@@ -1,7 +1,7 @@
 # Question: what do a slow link, a crash and a partition cost an asynchronous server?
-# See: the run takes 1.43 s instead of 1.35 s, because only the affected workers lose their gradients. With a
-# synchronous server (--set strategy.sync=bsp), it takes 1.79 s. Gradients that the partition (`cut`) held back are up
-# to 57 updates old. The timeline shows all three faults, and the return of worker 4 after its crash.
+# See: the run takes 1.01 s instead of 0.89 s, because only the affected workers lose their gradients. With a
+# synchronous server (--set strategy.sync=bsp), it takes 1.59 s. Gradients that the partition (`cut`) held back are up
+# to 73 updates old. The timeline shows all three faults, and the return of worker 4 after its crash.
 name: faults-async-8-nodes
 seed: 1
 world_size: 8

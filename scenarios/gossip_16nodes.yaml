@@ -1,5 +1,5 @@
 # Question: how much time does gossip with two neighbours save if the latency is high?
-# See: 20 epochs take 3.3 s, and the mean model reaches a test accuracy of 0.94. A ring all-reduce takes 22.9 s for
+# See: 20 epochs take 3.3 s, and the mean model reaches a test accuracy of 0.94. A ring all-reduce takes 23.0 s for
 # the same 0.94. Stochastic gradient push (--set strategy='{kind: sgp}') takes 5.1 s, sends half the bytes, and also
 # reaches 0.94. With its parameter `tau: 1` it is faster still, because the workers then compute while they send.
 name: gossip-16-nodes

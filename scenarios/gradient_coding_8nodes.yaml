@@ -1,7 +1,7 @@
 # Question: is it faster to compute each batch twice than to wait for a straggler?
-# See: yes, if one computation in twenty is delayed by 80 ms, as here. With gradient coding, 5 epochs take 2.07 s,
-# against 2.57 s with a plain parameter_server. The final parameters are the same, except for rounding. Tolerating two
-# stragglers (--set strategy.stragglers=2) takes 2.39 s, because the added computation costs more than the waiting that
+# See: yes, if one computation in twenty is delayed by 80 ms, as here. With gradient coding, 5 epochs take 1.75 s,
+# against 2.61 s with a plain parameter_server. The final parameters are the same, except for rounding. Tolerating two
+# stragglers (--set strategy.stragglers=2) takes 2.03 s, because the added computation costs more than the waiting that
 # it saves.
 name: gradient-coding-8-nodes
 seed: 1

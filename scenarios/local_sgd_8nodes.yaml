@@ -1,6 +1,6 @@
 # Question: what does local SGD save on a slow network, and does it cost accuracy?
-# See: if the workers average after every eighth step, they send 41 MB and take 10.4 s. With an all-reduce in every step
-# (--set strategy='{kind: all_reduce}'), they send 324 MB and take 40.5 s. The test accuracy is 0.93 both times. If each
+# See: if the workers average after every eighth step, they send 41 MB and take 10.6 s. With an all-reduce in every step
+# (--set strategy='{kind: all_reduce}'), they send 324 MB and take 42.0 s. The test accuracy is 0.93 both times. If each
 # worker has only two classes (--set data.partition='{kind: label_shards}'), local SGD ends at 0.89.
 name: local-sgd-8-nodes
 seed: 1

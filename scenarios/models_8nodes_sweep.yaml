@@ -1,6 +1,6 @@
 # Question: which models train faster on eight machines with 1 Gbit/s than on one?
-# See: those with much computation per parameter. A residual network processes samples 4.2 times as fast as on one
-# machine, and the small convolutional network of this file 1.8 times as fast. Wide dense layers gain a little. All
+# See: those with much computation per parameter. A residual network processes samples 4.1 times as fast as on one
+# machine, and the small convolutional network of this file 1.7 times as fast. Wide dense layers gain a little. All
 # other models become slower, because they spend more time sending than computing.
 # To compare the models: psgdsim sweep models_8nodes_sweep
 name: models-8-nodes-sweep

@@ -1,7 +1,7 @@
 # Question: how much of an all-reduce can be hidden behind the computation?
-# See: a step computes for 30 ms, and takes 57 ms in all without overlap (--set strategy.bucket_size=null). With buckets
-# of 512 KiB, which are sent during the backward pass, it takes 46 ms. With buckets of 1 MiB, which hold two layers
-# each, it takes 51 ms. Double buffering (--set strategy='{kind: all_reduce, double_buffer: true}') hides the whole
+# See: a step computes for 30 ms, and takes 58 ms in all without overlap (--set strategy.bucket_size=null). With buckets
+# of 512 KiB, which are sent during the backward pass, it takes 47 ms. With buckets of 1 MiB, which hold two layers
+# each, it takes 52 ms. Double buffering (--set strategy='{kind: all_reduce, double_buffer: true}') hides the whole
 # all-reduce, and a step takes 30 ms, but each gradient is then applied one step late.
 name: overlap-8-nodes
 seed: 1

@@ -1,6 +1,6 @@
 # Question: what accuracy does a privacy budget buy, and does compression hurt?
 # See: a budget of epsilon = 6 lasts for 52 rounds of FedAvg with clients that drop out. These rounds reach a test
-# accuracy of 0.90, take 92 s and send 18.5 MB. With the codec qsgd they reach 0.89, take 67 s and send 10.9 MB.
+# accuracy of 0.90, take 64 s and send 18.6 MB. With the codec qsgd they reach 0.89, take 63 s and send 11.0 MB.
 # To compare the codecs: psgdsim sweep private_700clients_sweep --out runs/private
 # To draw the accuracy over epsilon: psgdsim plot runs/private --x epsilon (or --x time, or --x bytes)
 name: private-700-clients-sweep

@@ -1,8 +1,8 @@
 # Question: does it pay to drop stale gradients of slow workers (Ringmaster ASGD)?
 # See: here, dropping allows a higher learning rate, but saves no time. 12 of the 16 workers are ten times slower, and
 # after 2 s the test loss is 0.25. Plain asynchronous SGD (--set strategy='{kind: asgd}') applies the stale gradients,
-# and its loss is above 1. Synchronous SGD (ssgd) waits for them, and its loss is 1.7. But with half the learning rate,
-# plain asynchronous SGD reaches 0.25, too.
+# and its loss is above 0.3. Synchronous SGD (ssgd) waits for them, and its loss is 1.7. But with half the learning
+# rate, plain asynchronous SGD reaches 0.25, too.
 name: ringmaster-16-nodes
 seed: 1
 world_size: 16

@@ -1,8 +1,8 @@
 # Question: how many shards does a parameter server need to stop being the bottleneck?
-# See: a step computes for 20 ms. It takes 47.2 ms in all with one server, 27.1 ms with four, and 22.1 ms with 16
+# See: a step computes for 20 ms. It takes 48.6 ms in all with one server, 27.5 ms with four, and 22.2 ms with 16
 # (--set strategy.servers=16). More servers gain nothing, because a worker's link is then as busy as a server's. If the
-# 16 servers run on the workers' machines (--set hosts.servers=beside), a step takes 22.0 ms without any extra machine.
-# A ring all-reduce sends as many bytes, but waits for more latencies, and takes 27.6 ms.
+# 16 servers run on the workers' machines (--set hosts.servers=beside), a step takes 22.1 ms without any extra machine.
+# A ring all-reduce sends as many bytes, but waits for more latencies, and takes 27.7 ms.
 name: servers-sharded-16-nodes
 seed: 1
 world_size: 16

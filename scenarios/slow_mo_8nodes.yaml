@@ -1,5 +1,5 @@
 # Question: does an outer momentum (SlowMo) improve local SGD at the same cost?
-# See: yes. After 20 epochs the test accuracy is 0.96, against 0.93 with local_sgd. Both send 41 MB and take 10.4 s.
+# See: yes. After 20 epochs the test accuracy is 0.96, against 0.93 with local_sgd. Both send 41 MB and take 10.6 s.
 # DiLoCo with the same period also reaches 0.96: like SlowMo, it takes a longer step from the same gradients.
 name: slow-mo-8-nodes
 seed: 1

@@ -1,6 +1,6 @@
 # Question: how far should workers be allowed to run ahead of the slowest one (SSP)?
 # See: a small bound brings most of the gain if compute times vary at random, as here. 10 epochs take 4.3 s with a bound
-# of 4 steps, 8.7 s if all wait for the slowest (--set strategy.staleness_bound=0), and 3.7 s with a fully asynchronous
+# of 4 steps, 8.4 s if all wait for the slowest (--set strategy.staleness_bound=0), and 3.7 s with a fully asynchronous
 # server. All three reach a test accuracy of 0.96. With --set strategy.cached_reads=true, fewer bytes are sent, but the
 # gradients are staler.
 name: ssp-8-nodes

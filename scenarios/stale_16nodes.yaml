@@ -1,8 +1,8 @@
 # Question: does delay compensation help if gradients are too stale to train well?
 # See: yes. Gradients are up to 15 updates old here. Without compensation (--set strategy.delay_compensation=null), the
-# test accuracy is below 0.5 after 10 epochs, and with it 0.79. A synchronous server reaches 0.84. All three take 2.6 s,
-# because waiting costs nothing if all workers are equally fast. The scenario async_8nodes shows a case in which they
-# are not.
+# test accuracy is below 0.5 after 10 epochs, and with it 0.79. A synchronous server reaches 0.84. It takes 2.7 s and
+# the others 1.3 s, because their workers use the server's link in turn. In the scenario async_8nodes, one worker is
+# also slower than the others.
 name: stale-16-nodes
 seed: 1
 world_size: 16

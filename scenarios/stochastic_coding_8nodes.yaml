@@ -1,8 +1,8 @@
 # Question: does approximate gradient coding save time, and does it cost accuracy?
 # See: the stochastic code computes each batch on two workers, and its gradient is exact only in expectation. 5 epochs
-# take 2.13 s, and reach a test accuracy of 0.93. An exact code needs three workers per batch, and takes 2.68 s
-# (--set strategy.code=cyclic_repetition --set strategy.copies=null). A plain parameter_server takes 3.69 s. Simply
-# ignoring late workers (--set strategy.copies=1) takes 1.58 s, and does no harm here, although the workers have
+# take 1.80 s, and reach a test accuracy of 0.93. An exact code needs three workers per batch, and takes 2.35 s
+# (--set strategy.code=cyclic_repetition --set strategy.copies=null). A plain parameter_server takes 3.72 s. Simply
+# ignoring late workers (--set strategy.copies=1) takes 1.25 s, and does no harm here, although the workers have
 # different mixes of classes. These three reach 0.94, but one seed is too few to tell that from 0.93.
 name: stochastic-coding-8-nodes
 seed: 1

@@ -1,5 +1,5 @@
 # Question: which method copes best with workers that are slow now and then?
-# See: a ring all-reduce takes 18.1 s for 120 steps. A parameter server with two backup workers takes 7.9 s, and
+# See: a ring all-reduce takes 18.1 s for 120 steps. A parameter server with two backup workers takes 6.3 s, and
 # asynchronous gossip (ad_psgd) 6.5 s. Local SGD with a period of 8 takes 14.4 s, and sends an eighth of the bytes. The
 # test accuracy is 0.95 with ad_psgd, and 0.94 with the others.
 name: stragglers-16-nodes

@@ -1,7 +1,7 @@
 # Question: what is lost if workers send only the largest 1 % of their gradients?
 # See: no accuracy, thanks to error feedback: the run ends at 0.96, as it does without compression
 # (--set codec='{kind: identity}'). The workers send 2.5 MB instead of 184 MB. The server still replies with all
-# parameters, so the time falls only from 34.1 s to 22.4 s. Without error feedback
+# parameters, so the time falls only from 35.5 s to 22.4 s. Without error feedback
 # (--set codec='{kind: top_k, ratio: 0.01}'), the test accuracy is 0.92.
 name: top-k-8-nodes
 seed: 1

@@ -2,7 +2,7 @@
 # See: on those where each worker has a link of its own to the next. A step takes 7.2 ms on a full mesh and on a ring,
 # as on one switch (`star`), and 5 ms of that is computation. Each further switch on the way adds latency, which a step
 # pays 14 times. A bottleneck slows down every step if both directions or all workers share it. A single run of this
-# file has two rooms that share 500 Mbit/s between them, and a step takes 13.0 ms.
+# file has two rooms that share 500 Mbit/s between them, and a step takes 13.3 ms.
 # To compare the topologies: psgdsim sweep topologies_8nodes_sweep
 name: topologies-8-nodes-sweep
 seed: 1

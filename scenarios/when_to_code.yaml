@@ -10,7 +10,7 @@ data: {kind: digits}
 global_batch_size: 144
 optimizer: {kind: sgd, learning_rate: 0.4}   # the best of 0.2, 0.4 and 0.8
 strategy: {kind: all_reduce, algorithm: broadcast}
-topology: {kind: star, bandwidth: 1 Gbit/s, latency: 200 us, multicast: relay}
+topology: {kind: star, bandwidth: 1 Gbit/s, latency: 200 us}
 compute: {kind: shifted_exponential, shift: 95 ms, mean: 5 ms, rows: 16}
 target_accuracy: 0.9
 max_steps: 150
@@ -26,7 +26,9 @@ sweep:
       - {name: gradient code, strategy: {kind: gradient_coding, stragglers: 2}}
       - {name: linear code, strategy: {kind: coded_shuffle, code: linear, redundancy: 3}}
     cluster:
-      - {name: slow uplinks, topology.bandwidth: 100 Mbit/s, topology.uplink: 1 Mbit/s}
+      - name: slow uplinks                # a relay on a fast host copies the multicasts
+        topology: {kind: star, bandwidth: 100 Mbit/s, uplink: 1 Mbit/s, latency: 200 us, multicast: relay}
+        hosts: {kinds: [{count: 1, role: relay, uplink: 1 Gbit/s, downlink: 1 Gbit/s}]}
       - name: random stragglers
         compute: {kind: bernoulli_slowdown, time: 100 ms, rows: 16, delay: 2 s, probability: 0.1}
       - name: stragglers with own classes

@@ -144,6 +144,8 @@ class CodecFacts:
             `state: shared`.
         momentum: whether the codec sends a decaying `sum` or a running `mean` of the updates; None for neither. A run
             refuses a second momentum. If the factory's parameter `momentum` is null, it gets the optimizer's.
+        is_quantizer: whether the codec rounds every value, so that a mean of decoded updates may be encoded again. With
+            many workers, `algorithm: auto` then takes `direct`.
     """
 
     has_feedback: bool = False
@@ -152,6 +154,7 @@ class CodecFacts:
     rank_key: str | None = None
     suits_state: bool = False
     momentum: Literal["sum", "mean"] | None = None
+    is_quantizer: bool = False
 
 
 @dataclass(frozen=True)

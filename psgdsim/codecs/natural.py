@@ -49,7 +49,7 @@ def natural() -> Codec:
         is_negative = unpack_codes(payload["signs"], 1, like.size) == 1
         return jnp.where(is_negative, -magnitudes, magnitudes).reshape(like.shape).astype(like.dtype)
 
-    return leafwise(stateless(encode, decode))
+    return leafwise(stateless(encode, decode)).declaring(is_quantizer=True)
 
 
 @lazy_jit
@@ -107,7 +107,7 @@ def natural_dithering(
         magnitudes = _powers_of_two(jnp.where(places > 0, places + (127 - levels), 0)) * norms[:, None]
         return from_blocks(jnp.where(rows >> (bits - 1) == 1, -magnitudes, magnitudes), like)
 
-    return flat(stateless(encode, decode))
+    return flat(stateless(encode, decode)).declaring(is_quantizer=True)
 
 
 @partial(lazy_jit, static=("levels",))

@@ -71,9 +71,9 @@ def qsgd(
         return vector
 
     if coding == "fixed":
-        return flat(stateless(encode, decode))
+        return flat(stateless(encode, decode)).declaring(is_quantizer=True)
     elias = elias_levels.EliasLevels(levels, bucket_size)
-    return flat(stateless(encode, decode, pack=elias.pack, unpack=elias.unpack))
+    return flat(stateless(encode, decode, pack=elias.pack, unpack=elias.unpack)).declaring(is_quantizer=True)
 
 
 def check_scales(scales: jax.Array, like: jax.Array, block_size: int | None) -> jax.Array:
@@ -127,7 +127,7 @@ def block_quantize(bits: Literal[8, 4, 2] = 8, block_size: BlockSize = 2048, *, 
         vector: jax.Array = from_levels(codes, scales, levels, like, block_size)
         return vector
 
-    return flat(stateless(encode, decode))
+    return flat(stateless(encode, decode)).declaring(is_quantizer=True)
 
 
 @register_codec("terngrad")

@@ -80,7 +80,7 @@ def eden(
             rows = hadamard(rows) * signs
         return from_blocks(rows * check_scales(payload["scales"], like, block_size)[:, None], like)
 
-    return flat(stateless(lazy_jit(encode), lazy_jit(decode)))
+    return flat(stateless(lazy_jit(encode), lazy_jit(decode))).declaring(is_quantizer=True)
 
 
 @register_codec("drive")

@@ -1,8 +1,7 @@
-"""The time of a codec's kernel on a device, by a roofline (Williams, Waterman and Patterson, CACM 2009)."""
+"""The time of a codec's kernel on a device."""
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
@@ -14,6 +13,7 @@ from psgdsim.base.arrays.trees import array_nbytes, shape_struct
 from psgdsim.base.lazy import jax
 from psgdsim.base.xla.passes import MemoryPass, count_passes
 from psgdsim.core.compute_times.devices import Accelerator
+from psgdsim.core.compute_times.speeds import DeviceSpeeds
 from psgdsim.core.node import Kernel
 
 MAX_CACHED_SHAPES: Final = 4096
@@ -41,7 +41,7 @@ def clear_time_cache() -> None:
 
 
 def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerator) -> float:
-    """Return the time of a call [s]; each pass takes the longest of launch, compute and memory time.
+    """Return the time of a call [s], by its passes over the device's memory.
 
     Only the shapes and dtypes of arrays matter. A kernel that jax cannot trace takes one pass over the arguments.
     """
@@ -55,18 +55,11 @@ def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerato
         key = device, is_static, tree, *(_leaf_cache_key(leaf, is_static) for leaf in examples)
         if key not in cache:
             counts = _trace_passes(kernel, tree, examples, is_static=is_static)
-            cache[key] = None if counts is None else _roofline_seconds(counts, device)
+            cache[key] = None if counts is None else DeviceSpeeds.of_any_type(device).passes_time(counts, device.rate)
         if (seconds := cache[key]) is not None:
             return seconds
     nbytes = sum(array_nbytes(leaf) for leaf in examples if hasattr(leaf, "dtype"))
     return float(nbytes / device.memory_bandwidth)
-
-
-def _roofline_seconds(counts: Counter[MemoryPass], device: Accelerator) -> float:
-    return math.fsum(
-        num * max(device.launch_time, operations / device.rate, nbytes / device.memory_bandwidth)
-        for (operations, nbytes), num in counts.items()
-    )
 
 
 def _single_rank_leaf(leaf: Any, *, is_static: bool) -> Any:

@@ -57,7 +57,7 @@ class TcpModel(Section):
     The first five settings have the same meaning as in SimGrid. `window`, `streams`, `slow_start` and `mtu` describe
     real connections and replace some of the others.
 
-    With a TCP model, flows share a link in inverse proportion to a penalty that represents the round-trip time: the
+    Unless `fair` is set, flows share a link in inverse proportion to a penalty that represents the round-trip time: the
     sum of the physical latencies of the route plus `weight_s / bandwidth` of each link. (A route without any
     latency has the penalty 1, as in SimGrid.)
 
@@ -82,6 +82,7 @@ class TcpModel(Section):
         chunks_in_flight: for rings with `chunk`: the number of chunks per channel that go through all phases of the
             ring before the next chunks start. NCCL has 2 of 1 MiB, half of a 4 MiB buffer (`runRing` in NCCL's
             all_reduce.h, and `ALLREDUCE_CHUNKSTEPS`), so a latency above the time of one chunk limits NCCL.
+        fair: whether flows get equal shares of a link, whatever their round trips.
     """
 
     bandwidth_factor: Share = Field(default=1.0, description="payload per byte on the wire")
@@ -112,6 +113,7 @@ class TcpModel(Section):
     chunks_in_flight: Annotated[int, Field(ge=1)] | None = Field(
         default=None, description="for rings with chunk: chunks per channel that circle the ring before the next start"
     )
+    fair: bool = Field(default=False, description="whether flows share a link equally, and not by their round trips")
 
     @property
     def largest_window(self) -> float | None:
@@ -154,6 +156,7 @@ TCP_PRESETS: Final[Mapping[str, TcpModel | None]] = {
         gamma=4194304,
         cross_traffic=ACK_SHARE,
     ),
+    "warm": TcpModel(window=LINUX_WINDOW, mtu=ETHERNET_MTU, fair=True),
     "linux": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET_MTU),
     "nccl": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET_MTU, streams=16, chunks_in_flight=2),
     "gloo": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET_MTU, pause_every=2.7 * 2**20),
@@ -161,9 +164,12 @@ TCP_PRESETS: Final[Mapping[str, TcpModel | None]] = {
 """The TCP presets by name.
 
 `cm02` (Casanova, Marchal, RR-LIP 2002-40) and `lv08` are SimGrid's models; LV08 is SimGrid's default. `linux` has the
-Linux defaults, and `nccl` and `gloo` add the behaviour of those libraries' collectives. `unlimited` is `none` on
-purpose: a run then does not warn about long links.
+Linux defaults, and `nccl` and `gloo` add the behaviour of those libraries' collectives. `warm` is psgdsim's real
+mode, which keeps its connections from falling idle. `unlimited` is `none`.
 """
+
+
+_TCP_NAMES: Final = ("auto", *TCP_PRESETS)
 
 
 def ramp_up_window(nbits: float, rate: float, round_trip: float, window: float) -> tuple[float, float]:
@@ -184,11 +190,11 @@ def _parse_tcp(value: object) -> object:
     """Validate a mapping as settings and anything else as a preset name, so that errors mention only that form."""
     if isinstance(value, Mapping):
         return TcpModel.model_validate(value)
-    if isinstance(value, TcpModel) or (isinstance(value, str) and value in TCP_PRESETS):
+    if isinstance(value, TcpModel) or (isinstance(value, str) and value in _TCP_NAMES):
         return value
     raise ValueError(
-        f"expected none, linux, nccl, gloo, cm02, lv08, unlimited or a mapping such as {{gamma: 4194304}}; "
-        f"got {format_value(value)}; {name_hint(value, TCP_PRESETS)}"
+        f"expected auto, none, warm, linux, nccl, gloo, cm02, lv08, unlimited or a mapping such as {{window: 3 MiB}}; "
+        f"got {format_value(value)}; {name_hint(value, _TCP_NAMES)}"
     )
 
 
@@ -215,7 +221,8 @@ class NetworkModel(Section):
 
     Attributes:
         model: one of the models above.
-        tcp: corrections for TCP: a name in `TCP_PRESETS`, or the settings of a `TcpModel`; needs `fluid`.
+        tcp: corrections for TCP: `auto`, a name in `TCP_PRESETS`, or the settings of a `TcpModel`; needs `fluid`.
+        replies: whether a server that is not in lock step with its workers sends them one message at a time.
         message_overhead: the fixed overhead of each message.
         burst: the amount of one message that a host sends in a row, so that the host's simultaneous messages end this
             far apart; needs `fluid`.
@@ -227,11 +234,17 @@ class NetworkModel(Section):
         description="fluid: max-min fair flows; fifo: whole messages, one after the other; ideal: no contention",
     )
     tcp: Annotated[
-        Literal["none", "unlimited", "linux", "nccl", "gloo", "cm02", "lv08"] | TcpModel, BeforeValidator(_parse_tcp)
+        Literal["auto", "none", "unlimited", "warm", "linux", "nccl", "gloo", "cm02", "lv08"] | TcpModel,
+        BeforeValidator(_parse_tcp),
     ] = Field(
-        default="none",
-        description="TCP's corrections to fair sharing: a preset (linux, nccl, gloo, cm02, lv08) or settings; "
-        "unlimited is none without the warning about long links",
+        default="auto",
+        description="TCP's corrections to fair sharing: a preset (warm, linux, nccl, gloo, cm02, lv08), settings or "
+        "none; auto is the preset of what carries the messages",
+    )
+    replies: Literal["in_turn", "together"] = Field(
+        default="in_turn",
+        description="how a server that is not in lock step sends to its workers, in both modes: one message at a time, "
+        "or all at once",
     )
     message_overhead: MessageOverhead = Field(
         default=MessageOverhead(), description="the fixed overhead of each message"
@@ -251,8 +264,18 @@ class NetworkModel(Section):
 
     @property
     def tcp_model(self) -> TcpModel | None:
-        """The TCP corrections, with a preset name resolved; None for plain max-min fairness."""
+        """The TCP corrections, with a preset name resolved; None for plain max-min fairness.
+
+        `auto` is taken for psgdsim's own sockets; `Experiment.network` knows what else carries the messages.
+        """
+        if self.tcp == "auto":
+            return TCP_PRESETS["warm"] if self.model == "fluid" else None
         return self.tcp if isinstance(self.tcp, TcpModel) else TCP_PRESETS[self.tcp]
+
+    @property
+    def has_slow_start(self) -> bool:
+        """Whether the time of a message depends on how long its connection was idle."""
+        return self.tcp_model is not None and self.tcp_model.slow_start
 
     def for_ring(self, *, has_tcp: bool) -> NetworkModel:
         """Return the settings for a ring, without `tcp` if none of the ring's connections uses TCP."""

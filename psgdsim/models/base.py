@@ -281,6 +281,7 @@ class PreparedModelInfo:
         token_scores: `(params, inputs, targets) -> (losses, hits)` of each target that is not -1, in the targets'
             shape; needs less memory than computing the outputs.
         direct: quicker ways to the results of `mean_loss`, if PyTorch can read the samples itself.
+        multiplications: `() -> number` of a forward pass on one sample, with the frozen parameters.
         own_round: the user's code for a worker's local steps, which then replaces gradients and the optimizer.
         optimizer: `(learning_rate) -> (optimizer, scheduler, names by id)`, the user's PyTorch objects, which replace
             the scenario's optimizer.
@@ -303,6 +304,7 @@ class PreparedModelInfo:
     own_loss: UserLoss | None = None
     host: HostExecutor | None = None
     work: Callable[[], Mapping[str, int]] | None = None
+    multiplications: Callable[[], float] | None = None
     frozen: Callable[[], Mapping[str, Any]] = dict
     token_scores: Callable[[Params, jax.Array, jax.Array], tuple[jax.Array, jax.Array]] | None = None
     direct: DirectCalls | None = None

@@ -11,7 +11,6 @@ from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.methods import MethodVariant
 from psgdsim.planning.search import MethodSearch
 from psgdsim.planning.sites import ranks_by_site, site_sizes
-from psgdsim.planning.tcp import tcp_notes
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build_network
 from psgdsim.scenario.yaml.writer import write_flow
@@ -19,7 +18,6 @@ from psgdsim.scenario.yaml.writer import write_flow
 
 def network_notes(search: MethodSearch, scenario_index: int) -> Iterator[str]:
     """Yield the notes on the network; `scenario_index` is the axis index closest to the scenario's value."""
-    yield from tcp_notes(search)
     yield from site_notes(search.trials.scenario(search.variants[0], scenario_index))
     yield from _algorithm_notes(search)
 

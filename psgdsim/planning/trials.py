@@ -323,7 +323,7 @@ def _can_probe_with_ring(resolved: Scenario) -> bool:
 
 def needless_keys(base: Scenario) -> list[str]:
     """Return the keys of a scenario that change no answer, but would keep measurements from being retimed."""
-    if base.checkpoint is not None and (base.faults or base.checkpoint.write_rate):
+    if base.checkpoint is not None and (base.faults or base.checkpoint.has_rates):
         return []
     return ["checkpoint"]
 

@@ -12,16 +12,11 @@ from psgdsim.base.system import shell
 from psgdsim.core.run_checkpoints import saved_steps
 from psgdsim.scenario.stored import resume_obstacle
 
-_BATCH_TIME: Final = "20 ms"
-
-SUGGESTED_COMPUTE: Final = f"{{kind: constant, time: {_BATCH_TIME}}}"
-"""The `compute` that is suggested for a scenario without one."""
-
 _EVENT: Final = re.compile(rb'"cat": ?"(?:compute|send)"')
 _HEAD_NBYTES: Final = 2**23
 
 
-def suggest_next_command(summary: Mapping[str, Any], folder: Path, *, has_free_gradients: bool) -> str | None:
+def suggest_next_command(summary: Mapping[str, Any], folder: Path) -> str | None:
     """Return a line that suggests the next command; None if the run has only an error to show."""
     status = summary.get("status")
     if status == "running":
@@ -32,23 +27,19 @@ def suggest_next_command(summary: Mapping[str, Any], folder: Path, *, has_free_g
         return "next, start it again: " + _format_command("resume", folder)
     if status in ("failed", "killed") or not summary.get("steps"):
         return None
-    return _suggest_analysis(folder, is_script="script" in summary, has_free_gradients=has_free_gradients)
+    return _suggest_analysis(folder, is_script="script" in summary)
 
 
-def _suggest_analysis(folder: Path, *, is_script: bool, has_free_gradients: bool) -> str:
-    if has_free_gradients:
-        change = f"compute={SUGGESTED_COMPUTE}"
-        call = _format_command("explain", folder, f" --what-if {shell.quote(change)}", f", {change!r}", "what_if")
-        return f"next, try {_BATCH_TIME} per gradient: {call}"
+def _suggest_analysis(folder: Path, *, is_script: bool) -> str:
     if is_script or _has_timeline(folder):
         return "next, see where the time went: " + _format_command("explain", folder)
     call = _format_command("report", folder, arguments=', out="report.html"', function="save_report")
     return f"next, see plots of it: {call}"
 
 
-def _format_command(command: str, folder: Path, options: str = "", arguments: str = "", function: str = "") -> str:
+def _format_command(command: str, folder: Path, arguments: str = "", function: str = "") -> str:
     return cli_or_python(
-        f"psgdsim {command} {shell.quote(folder)}{options}",
+        f"psgdsim {command} {shell.quote(folder)}",
         f"psgdsim.{function or command}({str(folder)!r}{arguments})",
     )
 

@@ -75,9 +75,3 @@ def network_name(topology: Spec) -> str:
     values["uplink"] = topology.get("uplink")  # null means the bandwidth, not "no limit"
     links = [_LINK_FORMATS[name].format(value) for name, value in values.items() if isinstance(value, str)]
     return ", ".join([topology["kind"], *links])
-
-
-def has_free_gradients(scenario: Spec) -> bool:
-    """Whether a scenario's gradients take no time, as is the case without the key `compute`."""
-    compute = scenario.get("compute") or {}
-    return compute.get("kind") == "constant" and compute.get("time") == "0 s"

@@ -16,9 +16,9 @@ from psgdsim.base.output.text_tables import StyledText, VerbatimText
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.core.views.rules import describe_ranks, format_rank_list
 from psgdsim.report.large_models import model_rows
-from psgdsim.report.next_step import SUGGESTED_COMPUTE, suggest_next_command
+from psgdsim.report.next_step import suggest_next_command
 from psgdsim.report.personal import CLIENT_MEAN_COLUMNS
-from psgdsim.report.run_setup import has_free_gradients, method_name, network_name
+from psgdsim.report.run_setup import method_name, network_name
 from psgdsim.report.scripts import script_rows
 from psgdsim.report.sites import sites_table
 from psgdsim.report.units import bytes_text, number_text
@@ -51,7 +51,7 @@ def summary_blocks(
     yield TextTable((), [*above, *rows.items(), *below, ("folder", VerbatimText(str(folder)))])
     if summary.get("sites"):
         yield sites_table(summary)
-    if line := suggest_next_command(summary, folder, has_free_gradients="compute" in rows):
+    if line := suggest_next_command(summary, folder):
         yield line
 
 
@@ -76,7 +76,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         **script_rows(summary),
         "workers": _format_workers(summary),
         "network": _format_network(summary, scenario, has_own_clock=has_own_clock),
-        "compute": None if has_own_clock else _free_gradients_hint(scenario),
+        "assumed": ", ".join(f"{key} {text}" for key, text in summary.get("assumed", {}).items()) or None,
         "devices": _format_devices(summary.get("devices") or [], is_by_rank=is_real),
         "steps": _format_steps(summary),
         "measured time" if is_real else "simulated time": _format_seconds(summary.get("time_s")),
@@ -168,12 +168,6 @@ def _format_network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, 
     return f"{'loopback on one machine' if is_local else 'that of the machines'}, not the scenario's topology"
 
 
-def _free_gradients_hint(scenario: Mapping[str, Any]) -> str | None:
-    if not has_free_gradients(scenario):
-        return None
-    return f"gradients take no time; to change that, add compute: {SUGGESTED_COMPUTE}"
-
-
 def _format_steps(summary: Mapping[str, Any]) -> str | None:
     if summary.get("steps") is None:
         return None
@@ -219,8 +213,8 @@ def _format_trade_off(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -
     rings = f"{summary['num_models']} rings" if "num_models" in summary else "a ring"
     if (scenario.get("codec") or {}).get("kind", "identity") != "identity":
         rings += " without a codec"
-    if "link_total" in summary.get("bytes", ()) and summary["bytes"]["relay_total"]:
-        rings += ", not counting those copies"
+    if summary.get("bytes", {}).get("relay_total"):
+        rings += ", counting the copies of multicasts"
     factor = number_text(max(bytes_ratio, 1 / bytes_ratio), 2)
     computation = f"{number_text(ratios['computation_ratio'])} times the computation"
     if factor == "1":

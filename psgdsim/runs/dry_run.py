@@ -11,7 +11,6 @@ from psgdsim.scenario.refusals import check_new_experiment
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import iter_specs
 from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
-from psgdsim.scenario.warnings.slow_broadcast import broadcast_may_be_slow
 
 
 def is_needed(scenario: Scenario) -> bool:
@@ -34,10 +33,12 @@ def is_needed(scenario: Scenario) -> bool:
         and not any(spec.part.family == "schedule" and spec.kind != "constant" for spec in iter_specs(parts))
         and not (strategy.updates.fragments > 1 or strategy.updates.island > 1)
         and all(spec.build().outages is None for spec in scenario.faults)
+        and not any("from_first_row" in spec.parameters for spec in (scenario.compute, *scenario.changes))
+        and scenario.network.tcp != "lv08"
         and all(spec.part.is_built_in for spec in parts)
         and not (scenario.codec.build().is_structured or scenario.optimizer.build().is_structured)
     )
-    return not is_plain or broadcast_may_be_slow(scenario) or any(idle_key_warnings(scenario))
+    return not is_plain or any(idle_key_warnings(scenario))
 
 
 def dry_run(scenario: Scenario) -> Experiment:
@@ -49,8 +50,6 @@ def dry_run(scenario: Scenario) -> Experiment:
     from psgdsim.sim.unsupported import check_sim_support
 
     experiment = build(scenario, is_timed=False)
-    if experiment.task.model.is_opaque and scenario.compute.build().flop_rate is not None:
-        build(scenario)  # it refuses unless the operations follow from the model's size
     check_new_experiment(experiment)
     check_sim_support(experiment)
     check_privacy(scenario, experiment.task)

@@ -23,6 +23,7 @@ from psgdsim.scenario.building.privacy import ends_at_epsilon
 from psgdsim.scenario.building.schedule import limit_key
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import HostsFile
+from psgdsim.scenario.cluster.relay import check_multicast
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.fields import file_stem
 from psgdsim.scenario.stored import resume_obstacle
@@ -46,6 +47,8 @@ def check(
     """Validate a new run; return the run folder and the machines. See `psgdsim.run` for the arguments."""
     make_workload(resolved, mode).check(has_hosts=hosts is not None, is_for_slurm=is_for_slurm)
     machines = read_hosts(hosts, mode, resolved)
+    if mode == "real":
+        check_multicast(resolved, machines)
     stamp = datetime.now().astimezone().strftime("%Y%m%d-%H%M%S-%f")[:-3]
     folder = Path("runs") / f"{file_stem(resolved.name)}-{mode}-{stamp}" if out is None else Path(out)
     require_unused(folder)

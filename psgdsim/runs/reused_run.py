@@ -16,7 +16,7 @@ from psgdsim.core.trace import Outcome, RunJournal
 from psgdsim.runs.results.identity import CODE_PREFIXES, RunIdentity
 from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.building.calibration import Clock
+from psgdsim.scenario.building.compute import Clock
 from psgdsim.scenario.experiment import Experiment, retime_experiment
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading import script_files

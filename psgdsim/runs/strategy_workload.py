@@ -48,10 +48,13 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.user_parts import with_all_plugins
 from psgdsim.scenario.refusals import check_new_experiment, check_new_scenario
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
-from psgdsim.scenario.warnings.ring_latencies import emulated_chunk_warnings
 from psgdsim.scenario.warnings.rules import warnings_before
 
 DISK_RATE_WARNING: Final = "checkpoint.write_rate and read_rate have no effect in emulation, which uses the real disk"
+CHUNK_WARNING: Final = (
+    "strategy.chunk: real rings forward whole parts, so they wait for more latencies than the simulation; "
+    "to compare the two, leave out chunk and channels"
+)
 ENGINE_WARNING: Final = (
     "real.collectives: {engine} chooses its own algorithms, so the last digits differ from a simulation's, "
     "its bytes are modelled as a ring's and not counted, and its messages are neither authenticated nor encrypted"
@@ -155,10 +158,11 @@ class StrategyWorkload(Workload):
             yield no_effect(key, f"in real mode: {NULL_IN_REAL_MODE[key]}")
         if self.scenario.strategy.build().models.shard is not None:
             yield Diagnostic("no-effect", SHARD_WARNING, "strategy.shard")
-        yield from emulated_chunk_warnings(self.scenario)
+        if real.emulate != "none" and self.scenario.strategy.parameters.get("chunk") is not None:
+            yield Diagnostic("emulation-differs", CHUNK_WARNING, "strategy.chunk")
         if real.collectives != "tcp":
             yield Diagnostic("modelled-bytes", ENGINE_WARNING.format(engine=real.collectives))
-        if real.emulate != "none" and checkpoint and (checkpoint.write_rate or checkpoint.read_rate):
+        if real.emulate != "none" and checkpoint and checkpoint.has_rates:
             yield Diagnostic("no-effect", DISK_RATE_WARNING, "checkpoint")
         if real.emulate == "kernel":
             yield from _kernel_network_warnings(self.scenario.network)
@@ -208,7 +212,8 @@ def _kernel_network_warnings(network: NetworkModel) -> Iterator[Diagnostic]:
     """Yield a warning if `network` has other values than its defaults and the packet size of the kernel's links."""
     from psgdsim.runs.emulation.kernel_links import MTU
 
-    followed = NetworkModel(tcp=network.tcp if network.tcp_model in (None, TcpModel(mtu=MTU)) else "none")
+    is_followed = network.tcp_model in (None, TcpModel(mtu=MTU))
+    followed = NetworkModel(tcp=network.tcp if is_followed else "auto", replies=network.replies)
     if keys := [f"network.{key}" for key, value in network if value != getattr(followed, key)]:
         text = f"the kernel's TCP replaces {format_list(keys)}, which only a simulation and real.emulate: user follow"
         yield Diagnostic("emulation-differs", text, "network")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -33,8 +33,9 @@ from psgdsim.data.sites.agreement import SiteAgreement
 from psgdsim.data.sites.report import site_lines
 from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.block_weights import with_block_weights
-from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
+from psgdsim.scenario.building.compute import Clock, device_of_stated_time, resolve_compute
+from psgdsim.scenario.building.costs import MachineCosts, machine_costs, simulated_hosts
 from psgdsim.scenario.building.custom_training import (
     build_optimizer,
     check_attackable,
@@ -46,6 +47,7 @@ from psgdsim.scenario.building.flops import BatchTimeReason, resolve_flops_by_si
 from psgdsim.scenario.building.initial_metadata import task_metadata
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, build_partition, inherited_metadata, load_data
+from psgdsim.scenario.building.network import simulated_network
 from psgdsim.scenario.building.privacy import (
     has_noise,
     privacy_lines,
@@ -55,11 +57,11 @@ from psgdsim.scenario.building.privacy import (
 )
 from psgdsim.scenario.building.private_log import PrivateRankLog
 from psgdsim.scenario.building.purity import check_parts, seeded_compute
+from psgdsim.scenario.building.ring_chunks import with_library_chunks
 from psgdsim.scenario.building.schedule import build_schedule, find_intervals
 from psgdsim.scenario.building.schedule_lengths import with_schedule_lengths
 from psgdsim.scenario.building.site_rules import check_site_task, site_notes
 from psgdsim.scenario.building.sites import SiteAccess
-from psgdsim.scenario.building.tcp_preset import network_notes, simulated_network
 from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large_model
 from psgdsim.scenario.checks import build_metric_set
 from psgdsim.scenario.disturbances.changes import NetworkChange, PacketLoss
@@ -69,6 +71,7 @@ from psgdsim.scenario.fitting.momentum import momentum_lines
 from psgdsim.scenario.fitting.parts import fitted
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import refuse_script
+from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines
@@ -105,10 +108,11 @@ class Experiment:
         faults: the faults to inject.
         resumed: the state to resume from; None for a new run.
         large: the model of `timed_as`, which sets the times and bytes of a simulation; None for the task's model.
-        assumptions: lines that say what was assumed about a large model, the compute time or TCP.
+        assumptions: lines that say what was assumed about a large model or the compute time.
         batch_time_reason: how the compute time was counted from the model's size; None if it was not.
         timeline_events: the budget of a simulation's default timeline.
         fills_timeline: whether a model without values also uses all of that budget, and not only its first steps.
+        counted_on: the device for which the compute time was counted; empty if it was not.
     """
 
     scenario: Scenario
@@ -125,26 +129,46 @@ class Experiment:
     batch_time_reason: BatchTimeReason | None = None
     timeline_events: int = TIMELINE_EVENTS
     fills_timeline: bool = False
+    counted_on: str = ""
 
     @cached_property
     def network(self) -> NetworkModel:
         """The model of the network in a simulation."""
-        return simulated_network(self.scenario, self.strategy)
+        return simulated_network(self.scenario, self.strategy, self.topology)
+
+    @property
+    def servers_in_turn(self) -> range:
+        """The servers that send their workers one message at a time."""
+        takes_turns = self.is_server_driven and self.scenario.network.replies == "in_turn"
+        return range(self.world_size, self.num_ranks) if takes_turns else range(0)
 
     @property
     def compute_rows(self) -> float:
         """The batch size that `compute`'s time refers to; by default, one worker's samples per step."""
         return self.compute.rows or self.task.global_rows / self.world_size
 
-    @property
-    def codec_device(self) -> Accelerator | None:
-        """The device whose roofline times the codecs; None if `codec_rate` does, or codecs take no time."""
-        return self.compute.device if self.scenario.codec_rate is None else None
+    @cached_property
+    def costs(self) -> MachineCosts:
+        """The costs of a server's updates, of checkpoints and of restarts."""
+        return machine_costs(self.scenario, self.compute, self.clock_task, may_restart=self.may_restart)
 
     @property
-    def times_codec_on_device(self) -> bool:
-        """Whether the scenario's `codec` takes time on `codec_device`."""
-        return self.codec_device is not None and not self.task.codec.is_identity
+    def codec_rate(self) -> float | None:
+        """The speed of codecs [byte/s], if the scenario states one."""
+        rate = self.scenario.codec_rate
+        return None if rate == "auto" else rate
+
+    @property
+    def has_codec_device(self) -> bool:
+        """Whether codecs take their time on `codec_device`; this is cheaper than to find that device."""
+        return self.scenario.codec_rate == "auto" and not self.compute.is_free
+
+    @cached_property
+    def codec_device(self) -> Accelerator | None:
+        """The device that times the codecs; None if `codec_rate` does, or codecs take no time."""
+        if not self.has_codec_device:
+            return None
+        return self.compute.device or device_of_stated_time(self.compute, self.clock_task, self.compute_rows)
 
     @cached_property
     def clock_task(self) -> Task:
@@ -434,8 +458,7 @@ class Experiment:
     @property
     def times_checkpoints(self) -> bool:
         """Whether checkpoints can change the course of a simulation."""
-        section = self.scenario.checkpoint
-        return self.may_restart or (section is not None and section.write_rate is not None)
+        return self.may_restart or (self.costs.write_rate is not None)
 
     @property
     def expected_steps(self) -> float:
@@ -496,7 +519,7 @@ def build(
     inherited = inherited_metadata(scenario)
     dataset = load_data(scenario, trained or inherited, access)
     rows = dataset.epoch_samples
-    parts = fitted(scenario)
+    parts = with_library_chunks(fitted(scenario))
     strategy: Strategy = parts.strategy.build(scenario.seed)
     dataset = with_stated_answer_length(strategy.updates.privacy, dataset)
     partition = build_partition(scenario, dataset)
@@ -552,7 +575,7 @@ def build(
 
 def retime_experiment(experiment: Experiment, scenario: Scenario, clock: Clock | None = None) -> Experiment:
     """Return an experiment with the same task, for a scenario that differs only in network and compute times."""
-    parts = with_schedule_lengths(fitted(scenario), experiment.task.schedule.last_step)
+    parts = with_schedule_lengths(with_library_chunks(fitted(scenario)), experiment.task.schedule.last_step)
     strategy = parts.strategy.build(scenario.seed)
     return _assemble_experiment(scenario, experiment.task, strategy, clock, is_timed=True)
 
@@ -571,6 +594,7 @@ def _assemble_experiment(
 ) -> Experiment:
     large = large_model(scenario, task)
     large_lines = () if large is None else describe_large(scenario, task, large)
+    counted_on = scenario.compute.parameters.get("device") if scenario.compute.kind == "flops" else None
     counted, reason = resolve_flops_by_size(scenario, task, large)
     compute_lines = () if reason is None else [reason.note()]
     scenario = resolve_compute(counted, task, clock) if is_timed else scenario
@@ -584,16 +608,26 @@ def _assemble_experiment(
         strategy=with_faults(strategy, (spec.build(scenario.seed) for spec in scenario.faults)),
         topology=placed_topology(scenario),
         compute=compute,
-        changes=_load_changes(scenario),
+        changes=_load_changes(scenario, strategy),
         faults=_load_faults(scenario),
         large=large,
         assumptions=(
             *with_code("assumed-large-model", large_lines),
             *with_code("assumed-compute", compute_lines),
-            *network_notes(scenario, strategy),
         ),
         batch_time_reason=reason,
+        counted_on=counted_on or "",
     )
+
+
+def scheduled_parts(experiment: Experiment) -> Iterator[tuple[str, PartSpec, float]]:
+    """Yield the path, spec and start time [s] of each part that starts at a given time."""
+    scenario = experiment.scenario
+    yield "compute", scenario.compute, experiment.compute.begin(experiment.world_size)
+    for i, (spec, change) in enumerate(zip(scenario.changes, experiment.changes, strict=True)):
+        yield f"changes.{i}", spec, change.begin
+    for i, (spec, fault) in enumerate(zip(scenario.faults, experiment.faults, strict=True)):
+        yield f"faults.{i}", spec, fault.begin
 
 
 def read_files(scenario: Scenario) -> None:
@@ -603,7 +637,7 @@ def read_files(scenario: Scenario) -> None:
         ScenarioError: a file is missing or invalid.
     """
     try:
-        _load_changes(scenario)
+        _load_changes(scenario, scenario.strategy.build())
         _load_faults(scenario)
         scenario.compute.build().load()
         if scenario.sweep is not None:
@@ -612,14 +646,15 @@ def read_files(scenario: Scenario) -> None:
         raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
 
 
-def _load_changes(scenario: Scenario) -> tuple[NetworkChange, ...]:
+def _load_changes(scenario: Scenario, strategy: Strategy) -> tuple[NetworkChange, ...]:
     changes: tuple[NetworkChange, ...] = tuple(spec.build(scenario.seed) for spec in scenario.changes)
-    topology = build_network(scenario) if changes else None
+    if not changes:
+        return ()
+    topology = build_network(scenario)
     for i, change in enumerate(changes):
         with value_errors_as(ScenarioError, f"changes.{i}."):
-            if topology is not None:
-                change.load(topology)
-    tcp = scenario.network.tcp_model
+            change.load(topology)
+    tcp = simulated_network(scenario, strategy, placed_topology(scenario)).tcp_model
     return tuple(change.with_tcp(tcp) if isinstance(change, PacketLoss) else change for change in changes)
 
 
@@ -646,7 +681,7 @@ def placed_topology(scenario: Scenario) -> TopologyPart:
         topology: TopologyPart = scenario.topology.build(scenario.seed)
         if not scenario.topology.part.is_built_in:
             topology = replace(topology, build=RepeatableFunction("topology", scenario.seed, topology.build))
-        return scenario.hosts.place(topology, scenario.num_servers)
+        return simulated_hosts(scenario).place(topology, scenario.num_servers)
 
 
 def _with_metrics(scenario: Scenario, strategy: Strategy, task: Task) -> Task:

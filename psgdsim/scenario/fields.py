@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from typing import Annotated, ClassVar, Literal
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 from pydantic import (
     BaseModel,
@@ -14,7 +14,10 @@ from pydantic import (
     PlainSerializer,
     PlainValidator,
     Strict,
+    TypeAdapter,
     WithJsonSchema,
+    WrapSerializer,
+    WrapValidator,
 )
 
 from psgdsim.base import units
@@ -22,6 +25,7 @@ from psgdsim.base.errors import PsgdsimError, format_count
 from psgdsim.base.parts.aliases import RejectedAlias, UnitAlias, also_called
 from psgdsim.base.parts.settings import Count, DataPath, Section, Share
 from psgdsim.base.units import Duration, Size, Throughput
+from psgdsim.core.compute_times.devices import DEFAULT_DEVICE
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import TraceLevel
 from psgdsim.models.sized import Dtype, Layers, Parameters
@@ -39,6 +43,25 @@ MAX_EVENTS = 10_000
 
 _EVENTS = Field(strict=False, max_length=MAX_EVENTS)
 _INTERVAL = re.compile(r"\s*([1-9][0-9]{0,11})\s+(epoch|step)s?\s*")
+
+
+def _or_auto(quantity: Any) -> Any:
+    """Return the type of a key that is a quantity or `auto`; an error speaks only of the quantity."""
+    adapter = TypeAdapter(quantity)
+    return Annotated[
+        quantity,
+        WrapValidator(lambda value, validate: value if value == "auto" else validate(value)),
+        WrapSerializer(lambda value, write: value if value == "auto" else write(value)),
+        WithJsonSchema({"anyOf": [{"const": "auto"}, adapter.json_schema()]}),
+    ]
+
+
+if TYPE_CHECKING:
+    RateOrAuto = float | Literal["auto"] | None
+    DurationOrAuto = float | Literal["auto"]
+else:
+    RateOrAuto = _or_auto(Annotated[Throughput, Field(gt=0)] | None)
+    DurationOrAuto = _or_auto(Duration)
 
 
 class Interval(BaseModel):
@@ -221,12 +244,17 @@ class Checkpoints(Section):
     restart: bool = Field(
         default=True, description="whether the run restarts from the last one after a loss that would end it"
     )
-    write_rate: Annotated[Throughput, Field(gt=0)] | None = Field(
-        default=None, description="simulated speed at which each rank writes its state while training pauses"
+    write_rate: RateOrAuto = Field(
+        default="auto",
+        description="simulated speed at which each rank writes its state while training pauses; auto is 250 MB/s, but "
+        "a model below 2.5 MB needs no pause; null for no time",
     )
-    read_rate: Annotated[Throughput, Field(gt=0)] | None = Field(
-        default=None, description="simulated speed at which each rank reads its state at a restart"
-    )
+    read_rate: RateOrAuto = Field(default="auto", description="the same for reading its state at a restart")
+
+    @property
+    def has_rates(self) -> bool:
+        """Whether the scenario states a speed of writing or reading."""
+        return isinstance(self.write_rate, float) or isinstance(self.read_rate, float)
 
 
 class TimedAs(Section):
@@ -291,6 +319,11 @@ class RealMode(Section):
         default=True,
         description="false, for a trusted network: the ranks' messages cross it without TLS, unprotected and faster",
     )
+    congestion_control: Literal["auto", "system"] = Field(
+        default="auto",
+        description="auto: CUBIC or Reno, whose times a simulation predicts, except on long and fast routes; system: "
+        "the machine's own, such as BBR, which is faster on links that lose packets",
+    )
     replicas: Literal["exact", "close"] = Field(
         default="close",
         description="if machines round differently: exact refuses to train; close adopts rank 0's parameters at times",
@@ -322,8 +355,10 @@ class RealMode(Section):
         default=0,
         description="how often lost workers are started again, one by one or, with checkpoint, all together",
     )
-    startup_time: Duration = Field(
-        default="0 s", description="simulated and emulated time until a new process can take part, such as 30 s"
+    startup_time: DurationOrAuto = Field(
+        default="auto",
+        description="simulated and emulated time until a new process can take part; auto is 10 s in a simulation that "
+        "restarts from checkpoints, and otherwise none",
     )
     coordinator_latency: Duration | None = Field(
         default=None,
@@ -396,7 +431,8 @@ class Script(Section):
     )
     chunk: Annotated[Size, Field(gt=0)] | None = Field(
         default=None,
-        description="the amount that NCCL's rings forward at once, over all channels; null for whole parts",
+        description="the amount that NCCL's rings forward at once, over all channels; null for 2 MiB with the TCP "
+        "preset nccl, and else for whole parts",
     )
     record: DataPath | None = Field(
         default=None, description="the folder of an earlier run, whose record is timed instead of running the script"
@@ -467,22 +503,22 @@ class ScenarioFields(Section):
     )
     compute: Annotated[PartSpec, SpecOf(FAMILIES["compute"])] = key(
         "clock",
-        "simulated time per batch of one worker (default: 0 s)",
-        default=read_spec(FAMILIES["compute"], {"kind": "constant", "time": "0 s"}),
+        "simulated time per batch of one worker, and the machine that it stands for (default: counted for an a100)",
+        default=read_spec(FAMILIES["compute"], {"kind": "flops", "device": DEFAULT_DEVICE}),
         sets_batch_time=True,
     )
-    codec_rate: Annotated[Throughput, Field(gt=0)] | None = key(
+    codec_rate: RateOrAuto = key(
         "clock",
-        "simulated speed of encoding and decoding, by the larger of input and output; null for the time on the "
-        "device of compute (see flops), or else for no time",
-        default=None,
+        "simulated speed of encoding and decoding, by the larger of input and output; auto for the time on the "
+        "device of compute; null for no time",
+        default="auto",
         with_script="compute covers all its operations",
     )
-    server_rate: Annotated[Throughput, Field(gt=0)] | None = key(
+    server_rate: RateOrAuto = key(
         "clock",
         "simulated speed of a server's sums and updates, by the bytes that they read (N + 2 models per step for bsp "
-        "with N workers and sgd); null for no time",
-        default=None,
+        "with N workers and sgd); auto is 10 GB/s; null for no time",
+        default="auto",
         with_script="compute covers all its operations",
     )
     timed_as: TimedAs | None = key(

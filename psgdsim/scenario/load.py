@@ -29,6 +29,7 @@ from psgdsim.scenario.reading.objects import SourceWithObjects, anonymous_object
 from psgdsim.scenario.reading.overrides import apply_overrides, top_level_key
 from psgdsim.scenario.reading.script_text import read_script_as_written
 from psgdsim.scenario.reading.spelling import resolve_names, respell, respell_top
+from psgdsim.scenario.reading.timed_batch import rows_per_worker, tie_time_to_rows
 from psgdsim.scenario.reading.user_parts import is_code_current
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import script_key_conflicts
@@ -246,6 +247,7 @@ def _load_document(
         _refuse_new_plugins(document.data, plugin_changes)
     if problems := _import_plugins(document.data, folder, changes):  # before any errors about unknown kinds
         raise scenario_error(problems, document)
+    rows_in_file = rows_per_worker(document.data)
     with registering_objects(document.data, wrapped.objects):
         apply_overrides(document, [change for change in changes if change not in plugin_changes], respells=True)
         respell(document)
@@ -254,6 +256,8 @@ def _load_document(
         document.data.setdefault("name", UNNAMED)
     with registering_objects(document.data, wrapped.objects):  # an override may have named another object
         scenario = _resolve_without_leftovers(document, folder)
+        if changes and tie_time_to_rows(document, scenario, rows_in_file):
+            scenario = _validate_document(document, [])
     wrapped.interpretations.update(dict.fromkeys(document.notes.values()))
     return scenario
 
@@ -336,7 +340,7 @@ def _expand_includes(document: YamlDocument, folder: Path, count: Iterator[int] 
         other = parse(text, str(folder / name))
         _expand_includes(other, (folder / name).parent, count)
         for key in (key for key in other.data if key not in later):
-            document.include(key, other)
+            document.include(key, other, merges=key == "network")  # a calibration measures only some of its keys
 
 
 def _read_included(name: object, folder: Path, number: int) -> str:

@@ -5,6 +5,7 @@ These checks need the built model. Stored runs are exempt, so that they can be e
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -16,13 +17,16 @@ from psgdsim.scenario.building.custom_training import unused_optimizer_keys
 from psgdsim.scenario.building.start_checks import check_weights_and_state
 from psgdsim.scenario.building.training_checks import check_training
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
-from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.experiment import Experiment, scheduled_parts
 from psgdsim.scenario.fitting.idle_keys import changed_keys, check_strategy_keys
 from psgdsim.scenario.fitting.parts import check_fit
 from psgdsim.scenario.schema import Scenario
 
 _OPTIMIZER_CALLS: Final = frozenset({"apply", "apply_sum", "OwnRounds", "factor", "transform"})
 """The names through which a user's strategy reaches more of the optimizer than its learning rate."""
+
+MIN_CLOCK_TIME: Final = 1e8
+"""A trace that begins later, after more than three years, has the times of a clock [s]."""
 
 
 def check_new_scenario(scenario: Scenario) -> None:
@@ -40,6 +44,8 @@ def check_new_experiment(experiment: Experiment) -> None:
         _check_bypassed_optimizer(experiment)
         _check_islands(experiment)
         _check_period(experiment)
+        _check_lv08(experiment)
+        _check_trace_times(experiment)
         check_training(experiment.scenario, experiment.strategy, experiment.task)
         check_weights_and_state(experiment.scenario, experiment.strategy, experiment.task)
 
@@ -100,3 +106,25 @@ def _check_period(experiment: Experiment) -> None:
             f"strategy.period: expected a multiple of the {format_count(num, 'fragment')}; got {period}; write "
             f"`strategy.period: {max(num, period - period % num)}`"
         )
+
+
+def _check_lv08(experiment: Experiment) -> None:
+    """Refuse SimGrid's `lv08` for collectives, whose connections stay open."""
+    scenario = experiment.scenario
+    if scenario.network.tcp != "lv08" or "algorithm" not in scenario.strategy.parameters or scenario.world_size < 2:
+        return
+    if any(link.latency for link in experiment.topology.build(experiment.num_ranks).links):
+        raise ScenarioError(
+            f"network.tcp: expected another preset with strategy {scenario.strategy.kind!r}; got lv08, which charges "
+            "13 latencies to start a connection for every message of a collective; write `network.tcp: auto`"
+        )
+
+
+def _check_trace_times(experiment: Experiment) -> None:
+    """Refuse a trace with the times of a clock, whose first row no run would reach."""
+    for place, spec, begin in scheduled_parts(experiment):
+        if spec.parameters.get("from_first_row") is False and MIN_CLOCK_TIME < begin < math.inf:
+            raise ScenarioError(
+                f"{place}: expected a trace whose times count from the start of the run; its first row is at "
+                f"{begin:.12g} s; for the times of a clock, write `from_first_row: true`"
+            )

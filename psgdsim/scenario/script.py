@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, StrategyError
 from psgdsim.base.parts.registry import RegisteredPart
-from psgdsim.core.compute_times.devices import DATA_SHEETS
-from psgdsim.core.compute_times.gpus import DEFAULT_GPU, GPU_SHEETS, GpuSheet
+from psgdsim.core.compute_times.devices import DATA_SHEETS, DEFAULT_DEVICE
+from psgdsim.core.compute_times.gpus import GPU_SHEETS, GpuSheet
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.scenario.declarations import key_declarations
@@ -55,13 +55,13 @@ def device_capacity(scenario: ScenarioFields) -> int | None:
 
 def visible_memory(scenario: ScenarioFields) -> int:
     """Return the memory of the GPU that a simulated script sees [byte]."""
-    return (named_gpu(scenario) and device_capacity(scenario)) or round(DATA_SHEETS[DEFAULT_GPU].memory)
+    return (named_gpu(scenario) and device_capacity(scenario)) or round(DATA_SHEETS[DEFAULT_DEVICE].memory)
 
 
 def visible_gpu(scenario: ScenarioFields) -> GpuSheet | None:
     """Return the GPU that a simulated script sees."""
     device = script_section(scenario).device or ("gpu" if script_backend(scenario) == "nccl" else "cpu")
-    return (named_gpu(scenario) or GPU_SHEETS[DEFAULT_GPU]) if device == "gpu" else None
+    return (named_gpu(scenario) or GPU_SHEETS[DEFAULT_DEVICE]) if device == "gpu" else None
 
 
 async def _never_run(_node: Node, _task: Task) -> None:

@@ -17,6 +17,7 @@ from msgspec import Meta, Struct
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.io.file_list import checked
+from psgdsim.core.compute_times.speeds import ProductKind
 from psgdsim.runs.migrate.records import upgrade_script_record
 
 FILE: Final = "record.json"
@@ -53,7 +54,6 @@ COMPILED: Final = "torch.compile"
 
 POINT_TO_POINT: Final = ("send", "recv")
 
-ProductKind = Literal["matmul", "unaligned matmul", "convolution", "attention"]
 NumberType = Literal["float64", "float32", "tf32", "float16", "bfloat16", "float8"]
 
 NonNegativeInt = Annotated[int, Meta(ge=0)]

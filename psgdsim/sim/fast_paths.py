@@ -54,8 +54,8 @@ class FastPath:
 ARRIVALS_FIRST_KEYS: Final = frozenset({
     "name", "seed", "world_size", "model", "data", "batch_size", "global_batch_size", "optimizer", "strategy", "codec",
     "topology", "hosts", "compute", "timed_as", "on_nonfinite", "epochs", "max_steps", "target_accuracy", "target",
-    "evaluate", "checkpoint.every", "checkpoint.keep", "checkpoint.restart", "checkpoint.read_rate", "trace", "plugins",
-    "sweep", "real", "execution", "max_time", "network.message_overhead.nbytes",
+    "evaluate", "checkpoint", "codec_rate", "server_rate", "trace", "plugins",
+    "sweep", "real", "execution", "max_time", "network.message_overhead.nbytes", "network.tcp", "network.replies",
 })  # fmt: skip
 """Any other key must have its default."""
 
@@ -290,7 +290,7 @@ GROUP_CLOCK: Final = FastPath(
             NEEDS_ESTIMATE,
         ),
         FastPathCondition(
-            "with a server, no `jitter`, `loss` or `network.burst`, and only messages take the server's time",
+            "with a server, no `jitter`, `loss` or `network.burst`, and checkpoints take no time",
             lambda run: not run.strategy.num_servers or _has_plain_server(run),
             "strategy",
         ),
@@ -328,11 +328,12 @@ ARRIVALS_FIRST: Final = FastPath(
         _NO_TIMED_AS,
         _MAY_ROUND,
         FastPathCondition(
-            "no `faults`, `changes`, `checkpoint.write_rate`, `codec_rate` or `server_rate`; "
-            "of `network` only `message_overhead.nbytes`",
+            "no `faults` or `changes`; of `network` only `tcp`, `replies` and `message_overhead.nbytes`",
             lambda run: _sets_only(non_default_settings(run.scenario), ARRIVALS_FIRST_KEYS),
         ),
-        FastPathCondition("no codec on a device", lambda run: not run.times_codec_on_device),
+        FastPathCondition("no slow start", lambda run: not run.network.has_slow_start, "network.tcp"),
+        FastPathCondition("checkpoints take no time", lambda run: not run.times_checkpoints),
+        FastPathCondition("no rate for codecs", lambda run: run.codec_rate is None),
         FastPathCondition("batches and messages of one size", _has_equal_messages),
         FastPathCondition("messages meet on the server's link alone, and the workers' links have equal latency"),
         _PAYS_OFF,

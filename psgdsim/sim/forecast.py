@@ -148,7 +148,9 @@ def _count_round(experiment: Experiment) -> tuple[Counter[str], int]:
 def _probe_call_counts(experiment: Experiment) -> CallCounts | None:
     if not isinstance(experiment.strategy.worker, Symmetric):
         return None
-    scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None, "network": NetworkModel()})
+    scenario = experiment.scenario.model_copy(
+        update={"trace": "off", "checkpoint": None, "network": NetworkModel(tcp="none")}
+    )
     task = experiment.clock_task.derived(schedule=Schedule(1, experiment.strategy.steps.period))
     compute = replace(experiment.compute, is_steady=False)  # so that no step is skipped
     plain = replace(experiment, scenario=scenario, task=task, compute=compute, topology=star(None, 0.0))
@@ -187,10 +189,10 @@ def _no_shortcut_key(experiment: Experiment, routes: GroupRouteCache, exchange: 
         return "strategy.shard" if experiment.strategy.models.shard else ""
     if exchange.pattern in SCHEDULED_PATTERNS:  # only the group clock has a model of these
         return "strategy"
-    if tcp is not None and (tcp.slow_start or tcp.cross_traffic or not exchange.pattern.is_ring):
+    if tcp is not None and (tcp.slow_start or tcp.cross_traffic or not (tcp.fair or exchange.pattern.is_ring)):
         return "network.tcp"
     if routes.ring_routes(exchange.ranks) is None:
-        loopback = experiment.scenario.hosts.loopback
+        loopback = experiment.scenario.hosts.link_within
         return "hosts.loopback" if loopback.bandwidth and not loopback.per_rank else "topology"
     return fast_paths.SHORTCUTS.blocking_key(experiment) or _other_no_shortcut_key(experiment, routes, exchange)
 

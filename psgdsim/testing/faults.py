@@ -194,6 +194,6 @@ def churn_scenario(strategy: Spec, world_size: int) -> dict[str, Any]:
         "model": {"kind": "quadratic", "dim": 2, "noise": 0.05},
         "optimizer": {"kind": "sgd", "learning_rate": 0.1, "schedule": schedule},
         "topology": {"kind": "star", "bandwidth": "8 kbit/s", "latency": "10 ms"},
-        "real": {"heartbeat_timeout": "2 s"},
+        "real": {"heartbeat_timeout": "2 s", "startup_time": "0 s"},
         "max_steps": 12,
     }

@@ -159,6 +159,8 @@ def _placeholder_experiment(num_ranks: int) -> Experiment:
         "optimizer": {"kind": "sgd", "learning_rate": 0.1},
         "strategy": {"kind": "all_reduce"},
         "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+        "network": {"tcp": "none"},
+        "compute": {"kind": "constant", "time": "0 s"},
         "max_steps": 1,
         "execution": "exact",
         "evaluate": {"every": None},

@@ -155,6 +155,8 @@ def tiny_scenario(strategy: Spec, world_size: int) -> dict[str, Any]:
         "strategy": {"kind": strategy} if isinstance(strategy, str) else dict(strategy),
         "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
         "compute": {"kind": "constant", "time": "1 s"},
+        "codec_rate": None,
+        "server_rate": None,
         "max_steps": MAX_STEPS,
         "evaluate": {"every": None},
         "execution": "exact",

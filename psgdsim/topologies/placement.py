@@ -47,7 +47,10 @@ class Hosts(Section):
     servers: Literal["own", "beside"] = Field(
         default="own", description="where servers run: on their own hosts, or beside workers starting at host 0"
     )
-    loopback: Loopback = Field(default=Loopback(), description="the link between the ranks of one host")
+    loopback: Loopback | None = Field(
+        default=None,
+        description="the link between the ranks of one host; null for that of compute's device, {} for no limit",
+    )
     kinds: Annotated[tuple[HostKind, ...], Strict(strict=False)] = Field(
         default=(), description="groups of identical hosts, in order; a run takes the first that it needs"
     )
@@ -68,6 +71,11 @@ class Hosts(Section):
         return len(self.layout(num_ranks, num_servers).kinds)
 
     @property
+    def link_within(self) -> Loopback:
+        """The key `loopback`; one that neither the scenario nor a device has supplied has no limit."""
+        return self.loopback or Loopback()
+
+    @property
     def has_own_links(self) -> bool:
         """Whether any host overrides a bandwidth of the topology."""
         return any(kind.uplink or kind.downlink for kind in self.kinds)
@@ -85,7 +93,7 @@ class Hosts(Section):
         max_hosts = part.limit if part.max_hosts is None else part.max_hosts
         if max_hosts is not None and len(layout.kinds) > max_hosts:
             raise ValueError(self._format_capacity_error(layout, num_servers, max_hosts))
-        if self.loopback.per_rank and self.loopback.bandwidth is None:
+        if self.link_within.per_rank and self.link_within.bandwidth is None:
             raise ValueError("hosts.loopback.per_rank: expected a bandwidth beside it, such as 450 GB/s")
         return layout
 
@@ -123,13 +131,13 @@ class Hosts(Section):
         if self.ranks_per_host == 1 and layout.homes[-1] == num_ranks - 1:
             return base
         base = replace(base, host_of=layout.homes.__getitem__)
-        return self._with_rank_links(base, num_ranks) if self.loopback.per_rank else self._with_loopbacks(base)
+        return self._with_rank_links(base, num_ranks) if self.link_within.per_rank else self._with_loopbacks(base)
 
     def _with_rank_links(self, base: Topology, num_ranks: int) -> Topology:
         """Join the ranks of each host by a non-blocking switch, which messages between hosts do not cross."""
         first, num_hosts = len(base.links), len(base.hosts)
         host_ids = (*range(num_hosts), *map(base.host_of, range(num_ranks)))
-        rate, latency = self.loopback.bandwidth or math.inf, self.loopback.latency
+        rate, latency = self.link_within.bandwidth or math.inf, self.link_within.latency
         links = []
         for rank, host in enumerate(host_ids[num_hosts:]):
             name, switch = f"rank{rank}", f"{base.hosts[host]}.switch"
@@ -153,10 +161,10 @@ class Hosts(Section):
 
     def _with_loopbacks(self, base: Topology) -> Topology:
         """Add a loopback link to each host, unless the link would neither limit nor delay anything."""
-        if self.loopback == Loopback():
+        if self.link_within == Loopback():
             return base
-        rate = math.inf if self.loopback.bandwidth is None else self.loopback.bandwidth
-        loopbacks = (Link(f"{host}.loopback", rate, self.loopback.latency, host, host) for host in base.hosts)
+        rate = math.inf if self.link_within.bandwidth is None else self.link_within.bandwidth
+        loopbacks = (Link(f"{host}.loopback", rate, self.link_within.latency, host, host) for host in base.hosts)
         first = len(base.links)
         return replace(
             base,

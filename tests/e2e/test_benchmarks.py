@@ -20,9 +20,9 @@ INSTRUCTIONS = Path(__file__).parents[1] / "support" / "snapshots" / "instructio
 SCRIPTS = sorted(
     file.relative_to(FOLDER).as_posix()
     for file in FOLDER.rglob("*.py")
-    if '__name__ == "__main__"' in file.read_text(encoding="utf-8") and not file.name.startswith("with_")
+    if '__name__ == "__main__"' in file.read_text(encoding="utf-8") and not file.name.startswith(("with_", "forked_"))
 )
-"""A file `with_NAME.py` is a peer's side of a benchmark, which starts it."""
+"""A file `with_NAME.py` is a peer's side of a benchmark, which starts it, as it starts `forked_runs.py`."""
 
 AS_SCRIPT = (
     "import os, runpy, sys; del sys.argv[0]; sys.path[0] = os.path.dirname(sys.argv[0]);"
@@ -122,6 +122,11 @@ def cluster_fidelity(results):
     assert {method: list(sizes) for method, sizes in errors.items()} == {"SSGD": ["2"], "linear code": ["2"]}
 
 
+def default_fidelity(results):
+    points = results["near_cubic"]["points"]
+    assert {method: list(sizes) for method, sizes in points.items()} == {"ring": ["2"], "ASGD": ["2"]}
+
+
 def two_hosts(results):
     assert results["sums"].keys() == {"ddp", "tcp"}
     assert results["sums"]["tcp"]["cpu_seconds_per_gb"] > 0
@@ -208,6 +213,7 @@ TINY = {
         "--set model.width=8 --set model.depth=1 --set data.context=8",
         pytorch_loop,
     ),
+    "real/default_fidelity.py": ("--clusters near_cubic --workers 2 --methods ring,ASGD --steps 1", default_fidelity),
     "real/distant_coordinator.py": ("--cases 'all_reduce, drop' --steps 2", distant_coordinator),
     "real/long_run.py": ("--steps 100 --light --modes sim", long_run),
     "real/notices.py": ("--workers 2", notices),
@@ -269,7 +275,7 @@ def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
         environment = runpy.run_path(str(FOLDER / "peers" / "environment.py"))
         if not all(map(environment["is_installed"], environment["TORCH"])):
             pytest.skip(f"needs {environment['TORCH'][0]}, which the benchmark would download")
-    needs_namespaces = script in ("script_fidelity.py", "real/two_hosts.py", "real/cluster_fidelity.py")
+    needs_namespaces = script == "real/two_hosts.py" or script.endswith("_fidelity.py")
     if needs_namespaces and (missing := namespaces.missing_requirement()):
         pytest.skip(f"needs {missing}")
     if script == "chat_data.py":

@@ -94,7 +94,7 @@ def assert_twins(folder):
 @pytest.mark.parametrize(
     ("hosts", "num_crossings", "remark"),
     [
-        ("node1:2\nnode2\n", 4, "predicts this run with topology.multicast: unicast"),
+        ("node1:2\nnode2\n", 4, "completed"),
         ("node1:2\nnode2\nnode3 role=relay\n", 9, "crossed the link of the relay on node3"),
         ("node2:2 role=worker,relay\nnode1\n", 3, "crossed the link of the relay on node2"),
     ],
@@ -104,7 +104,7 @@ def test_the_bytes_on_links_are_those_that_the_kernel_counts(cluster, hosts, num
     changes = {
         "model": {"kind": "quadratic", "dim": 250_000},
         "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
-        "topology": SCENARIO["topology"] | {"multicast": "native"},
+        "topology": SCENARIO["topology"] | {"multicast": "relay" if "role" in hosts else "unicast"},
         "execution": "exact",
     }
     before = cluster.sent_nbytes()
@@ -116,7 +116,8 @@ def test_the_bytes_on_links_are_those_that_the_kernel_counts(cluster, hosts, num
     counts = real.summary["bytes"]
     assert real.summary["params_sha256"] == simulated["params_sha256"]
     assert all(counts[key] == simulated["bytes"][key] for key in ("sent", "payload_total", "relay_total"))
-    assert counts["link_total"] == counts["total"] // 3 * num_crossings
+    num_sent = 3 if "role" in hosts else 6  # a sender's own copies count
+    assert counts["link_total"] == counts["total"] // num_sent * num_crossings
     with_warm_up = counts["link_total"] * 7 / 6
     assert cluster.sent_nbytes() - before == pytest.approx(with_warm_up, rel=0.1)
     assert any("copies of the relay on node" in bound.what for bound in real.explain().bounds) == ("role" in hosts)

@@ -222,13 +222,18 @@ def test_a_module_that_does_not_fit_is_one_clear_error(make, message, torch):
         model.setup.prepare(model, ModelContext(np.ones((2, 3), np.float32), np.zeros(2, np.int32), 2))
 
 
-def test_module_instance_mixed_precision_and_flop_counting_are_refused(torch, cnn):
+def test_module_instance_and_mixed_precision_are_refused(torch):
     with pytest.raises(ValueError, match="expected a function that creates a module"):
         from_torch(torch.nn.Linear(1, 1))
     with pytest.raises(ValueError, match="computes in its own precision"):
         in_precision(from_torch(torch.nn.Identity), "mixed")
-    with pytest.raises(ScenarioError, match="cannot count the operations"):
-        task_of(cnn | {"compute": {"kind": "flops", "rate": "1 GFLOP/s"}})
+
+
+def test_a_gradient_takes_six_operations_per_multiplication(torch, tiny, tmp_path):
+    model = from_torch(lambda: torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(64, 10, bias=False)))
+    changes = {"model": model, "compute": {"kind": "flops", "rate": "1 MFLOP/s"}, "max_steps": 1}
+    seconds = psgdsim.run(tiny | changes, out=tmp_path).summary["seconds"]["compute"]
+    assert seconds == pytest.approx(6 * 64 * 10 * tiny["batch_size"] / 1e6)
 
 
 def test_an_error_in_training_is_one_line(torch, modules, cnn, monkeypatch, tmp_path):

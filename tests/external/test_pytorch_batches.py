@@ -141,13 +141,13 @@ def test_multiplications_are_those_that_pytorch_counts(torch):
 
 
 @pytest.mark.parametrize("model", ["torch_deep", "torch_cnn", "torch_odd"])
-def test_buckets_shorten_the_step_and_keep_the_result(dense, tmp_path, model):
+def test_buckets_follow_the_gradient_as_in_real_mode_and_keep_the_result(dense, tmp_path, model):
     slow = star("1 Mbit/s", "1 us")
     scenario = dense | {"model": {"kind": model}, "topology": slow, "compute": {"kind": "constant", "time": "300 ms"}}
     plain = psgdsim.run(scenario | {"max_steps": 2}, out=tmp_path / "plain")
     strategy = BUCKETS | {"bucket_size": "1 KiB"}
     buckets = psgdsim.run(scenario | {"max_steps": 2, "strategy": strategy}, out=tmp_path / "buckets")
-    assert 0.6 < buckets.summary["time_s"] < plain.summary["time_s"]
+    assert plain.summary["time_s"] <= buckets.summary["time_s"] < 1.1 * plain.summary["time_s"]
     for name, array in plain.params.items():
         np.testing.assert_allclose(buckets.params[name], array, atol=1e-6)
 

@@ -24,7 +24,6 @@ from psgdsim.models.pytorch import devices, user_optimizer, worker_state
 from psgdsim.models.pytorch.worker_state import pack_state, unpack_state
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.candidates import PlanVariants
-from psgdsim.runs.dry_run import dry_run
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.values import fork_pool
@@ -540,12 +539,6 @@ def test_an_optimizer_makes_the_steps_of_the_scenarios_own(strategy, run):
     assert max(np.abs(usual.params[name] - each).max() for name, each in given.params.items()) < 1e-6
     assert given.summary["time_s"] == pytest.approx(usual.summary["time_s"])
     assert ("translated" in given.said, "no effect" in given.said) == (strategy is not FEDAVG, False)
-
-
-def test_check_refuses_to_count_operations_as_a_run_does(tiny):
-    tiny |= {"plugins": ["draws.drawn_own_code"], "model": {"kind": "own_code", "brings": "optimizer"}}
-    with pytest.raises(ScenarioError, match="cannot count the operations of a PyTorch model"):
-        dry_run(from_dict(tiny | {"compute": {"kind": "flops", "rate": "1 GFLOP/s"}}))
 
 
 @pytest.mark.parametrize(("brings", "baseline"), [("train", "one-step local SGD"), ("optimizer", "all-reduce")])

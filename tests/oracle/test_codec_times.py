@@ -27,7 +27,7 @@ from psgdsim.sim.simulation import Simulation
 N = 10_000
 VECTOR = np.zeros(N, np.float32)
 BYTE_PER_SECOND = Accelerator(rate="1 PFLOP/s", memory_bandwidth="1 B/s")
-SLOW = {"kind": "flops", "rate": "100 MFLOP/s"}
+SLOW = {"compute": {"kind": "flops", "rate": "100 MFLOP/s"}, "codec_rate": "auto"}
 
 SIZED: dict[str, Any] = sized_scenario(
     "codec-times", world_size=2, max_steps=3,
@@ -95,7 +95,8 @@ def test_a_kernel_that_needs_values_takes_one_pass() -> None:
         ("compute={kind: flops, rate: 1 TFLOP/s}", 2 * 6 * 2**26 / 10e9),
         ("hosts.kinds=[{count: 1, speed: 2.0}]", 6 * 2**26 / 900e9),
         ("codec={kind: identity}", 0),
-        ("compute={kind: constant, time: 1 s}", 0),
+        ("compute={kind: constant, time: 1 s}", 2 * 6 * 2**26 / 2039e9),  # on the default device
+        ("compute={kind: constant, time: 0 s}", 0),
     ],
 )
 def test_a_cast_reads_and_writes_each_value_twice(change: str, seconds: float) -> None:
@@ -121,7 +122,8 @@ def test_small_passes_take_the_time_of_their_launch() -> None:
 
 
 def test_timed_as_codes_the_large_model(tiny: dict[str, Any]) -> None:
-    tiny |= {key: SIZED[key] for key in ("strategy", "codec", "compute")} | {"timed_as": {"parameters": 2**26}}
+    tiny |= {key: SIZED[key] for key in ("strategy", "codec", "compute")}
+    tiny |= {"timed_as": {"parameters": 2**26}, "codec_rate": "auto"}
     assert coding_per_step(tiny) == pytest.approx(2 * 6 * 2**26 / 900e9)
 
 
@@ -137,24 +139,18 @@ def test_entropy_coding_counts_the_codec_and_no_init(tiny: dict[str, Any]) -> No
 
 @pytest.mark.parametrize("change", ["codec={kind: cast}", "strategy={kind: parameter_server, downlink: {kind: sign}}"])
 def test_the_vectorized_engine_gives_the_same_times(tiny: dict[str, Any], change: str) -> None:
-    experiment = built(tiny | {"compute": SLOW}, change)
+    experiment = built(tiny | SLOW, change)
     assert fast_paths.VECTORIZED.applies(experiment)
     fast, plain = run_vectorized(experiment), Simulation(experiment).run()
     assert fast.time == pytest.approx(plain.time, rel=1e-12)
     assert fast.reports[0].seconds["encode"] == pytest.approx(plain.reports[0].seconds["encode"]) != 0
 
 
-def test_arrivals_first_declines_only_a_codec_that_takes_time(tiny: dict[str, Any]) -> None:
-    tiny |= {"compute": SLOW, "strategy": {"kind": "parameter_server", "sync": "async"}}
-    experiments = [built(tiny, f"codec.kind={kind}") for kind in ("identity", "sign")]
-    assert list(map(fast_paths.ARRIVALS_FIRST.applies, experiments)) == [True, False]
-
-
 def test_reruns_resumed_runs_and_retimed_runs_take_the_same_time(tiny: dict[str, Any], tmp_path: Path) -> None:
-    tiny |= {"compute": SLOW, "codec": {"kind": "cast"}, "checkpoint": {"every": "2 steps"}}
+    tiny |= {**SLOW, "codec": {"kind": "cast"}, "checkpoint": {"every": "2 steps"}}
     run = psgdsim.run(tiny, out=tmp_path / "run")
     assert run.summary["seconds"]["encode"] > 0.01
-    assert any("0.001 GB/s of memory bandwidth and 0 s per launch" in line for line in run.summary["remarks"])
+    assert run.summary["assumed"]["codec"] == "0.0001 TFLOP/s and 0.001 GB/s"
     psgdsim.run(tiny, out=tmp_path / "short", overrides="max_steps=2")
     fast = psgdsim.run(tiny, out=tmp_path / "fast", overrides="compute.rate=1 GFLOP/s")
     others = [

@@ -31,7 +31,7 @@ from psgdsim.core.compute_times import (
 )
 from psgdsim.runs.results import load_run
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.building.calibration import GradientProfiler
+from psgdsim.scenario.building.compute import GradientProfiler
 from psgdsim.scenario.experiment import build
 
 Z = 4.417
@@ -301,4 +301,4 @@ def test_a_slow_rank_must_exist(tiny):
 
 def test_a_recorded_time_stays_the_same_bit_for_bit(tmp_path):
     result = psgdsim.run(SCENARIOS / "ccdc_8nodes.yaml", seed=1, out=tmp_path / "run")
-    assert result.summary["time_s"] == 14.292251075984552
+    assert result.summary["time_s"] == 14.3794409224362

@@ -65,3 +65,8 @@ def test_a_run_shows_the_memory_of_the_large_model(tiny: dict[str, Any], tmp_pat
     expected = {"parameters": 140e9, "gradients": 140e9, "optimizer": 840e9, "total": 1120e9, "capacity": 15 * 2**30}
     assert summary["device_memory"] == expected
     assert any("take 1,120 GB on each device, which has 16.11 GB" in line for line in summary["remarks"])
+
+
+def test_the_memory_of_a_run_has_no_optimizer_if_the_server_keeps_it():
+    job = sized_scenario(strategy="parameter_server", optimizer={"kind": "adam", "learning_rate": 0.1})
+    assert build(read(job)).memory.optimizer == 0

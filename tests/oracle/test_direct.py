@@ -1,4 +1,4 @@
-"""The algorithm `direct` with codecs that cannot be summed, against a numpy loop; and the warning that suggests it."""
+"""The algorithm `direct` with codecs that cannot be summed, against a numpy loop."""
 
 from __future__ import annotations
 
@@ -13,10 +13,8 @@ from ground_truth.by_hand import RATE, SCENARIO, STEPS, N, gradient, gradients, 
 
 import psgdsim
 from psgdsim.core import wire
-from psgdsim.runs import dry_run
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast_warning
 from psgdsim.strategies import Postprocessor, postprocessed
 from psgdsim.testing.training import run_scenario
 
@@ -150,28 +148,5 @@ LARGE = sized_scenario(
 
 
 def test_ten_billion_parameters_cross_each_link_twice_in_eight_bits():
-    outcome = run_scenario(build(from_dict(LARGE, ["strategy.algorithm=direct"])))
+    outcome = run_scenario(build(from_dict(LARGE)))
     assert outcome.time - 2 == pytest.approx(2 * 13 / 14 * 10**10 * (8 + 32 / 2048) / 1e9 + 0.002, rel=1e-6)
-
-
-@pytest.mark.parametrize("multicast", ["unicast", "native", "relay"])
-def test_auto_says_that_direct_is_faster_where_downlinks_bind_a_broadcast(multicast):
-    scenario = from_dict(LARGE, [f"topology.multicast={multicast}"])
-    assert dry_run.is_needed(scenario)
-    assert "takes about 17.4 min per exchange; direct would take about 2.48 min" in slow_broadcast_warning(
-        build(scenario)
-    )
-
-
-@pytest.mark.parametrize(
-    "override",
-    [
-        "strategy.algorithm=broadcast",
-        "world_size=4",
-        "compute.time=2 h",
-        "topology.bandwidth=null",
-        "codec={kind: cast}",
-    ],
-)
-def test_no_warning_if_broadcast_is_explicit_or_cheap(override):
-    assert slow_broadcast_warning(build(from_dict(LARGE, [override]))) is None

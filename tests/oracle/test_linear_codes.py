@@ -141,6 +141,7 @@ def test_a_worker_sends_its_share_of_a_gradient(strategy, multicast, gradients):
 def test_on_slow_uplinks_the_code_beats_every_uncoded_run_on_any_number_of_the_workers():
     def step_time(strategy, world_size):
         network = ["topology.bandwidth=100 Mbit/s", "topology.uplink=1 Mbit/s", "max_steps=1"]
+        network += ["topology.multicast=relay", "network.tcp=none"]
         return run_sim(
             build(load("coded_speedup", [*network, f"strategy={strategy}", f"world_size={world_size}"]))
         ).time

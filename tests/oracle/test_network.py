@@ -117,7 +117,7 @@ def test_a_host_that_sends_to_itself_needs_no_time():
 def throughput(workers, stations, *, model="fluid", cycles=20_000, draw="uniform"):
     """Cycles per second of workers that compute for 1 s on average, then cross links that need 0.1 s alone."""
     env = simpy.Environment()
-    network = SimNetwork(env, line(*[8e9] * stations), NetworkModel(model=model))
+    network = SimNetwork(env, line(*[8e9] * stations), NetworkModel(model=model, tcp="none"))
     rng = random.Random(7)
     left = cycles
 

@@ -248,6 +248,7 @@ def test_with_accumulation_only_the_last_backward_pass_overlaps(tmp_path):
         "max_steps": 1,
         "model": {"kind": "sized", "parameters": 250_000_000, "layers": 8},
         "topology": star("8 Gbit/s", "0 s"),
+        "network": {"tcp": "none"},
         "compute": {"kind": "constant", "time": "4 s"},
         "strategy": {"kind": "all_reduce", "accumulation": 4, "bucket_size": "25 MiB"},
     }

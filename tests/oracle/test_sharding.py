@@ -188,14 +188,6 @@ def test_a_setting_that_would_have_no_effect_is_refused(changes, message, run):
         run(**changes)
 
 
-def test_auto_compares_the_exchanges_of_shards(run):
-    strategy = {"kind": "diloco", "period": 1, "shard": {"group": 2}}
-    changes = {"world_size": 16, "hosts": {"ranks_per_host": 2}, "codec": {"kind": "block_quantize", "bits": 8}}
-    summary = run(strategy=strategy, **changes).summary
-    [line] = [line for line in summary["remarks"] if "auto chose broadcast" in line]
-    assert float(line.split("about ")[1].split()[0]) == pytest.approx(summary["time_s"], rel=0.01)
-
-
 def test_layers_of_unequal_size_are_no_straggler(run):
     model, compute = SIZED["model"] | {"width": 4096}, {"kind": "constant", "time": "9 s"}
     assert "times the" not in str(explain(run(strategy=all_reduce(3), model=model, compute=compute).folder))

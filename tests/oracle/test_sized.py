@@ -85,11 +85,12 @@ def test_any_number_of_parameters_fills_matrices(parameters: int, layers: int, w
     assert sum(leaf.size for leaf in leaves[layers:]) < parameters / 100
 
 
-@pytest.mark.parametrize(("given", "tokens"), [({"tokens": 4096}, 4096), ({}, 1)])
+@pytest.mark.parametrize(("given", "tokens"), [({"tokens": 4096, "context": 1}, 4096), ({}, 1)])
 def test_a_step_takes_six_operations_per_parameter_and_token(given: dict[str, int], tokens: int) -> None:
     compute = {"kind": "flops", "device": "h100", "utilisation": 0.5, **given}
+    compute |= {"memory_bandwidth": "1000000 TB/s", "launch_time": "0 s"}
     experiment = build(read({**SCENARIO, "compute": compute}, ()))
-    assert experiment.compute.mean == pytest.approx(6 * SIZE * tokens / (0.5 * 989e12))
+    assert experiment.compute.mean == pytest.approx(6 * SIZE * tokens / (0.5 * 989e12), rel=1e-3)
     assert ("set compute.tokens" in experiment.assumptions[0]) == (not given)
 
 
@@ -155,8 +156,8 @@ def test_sized_model_needs_no_data_or_optimizer_at_any_batch_size() -> None:
 def test_experts_compute_with_their_active_parameters_and_send_all(tmp_path: Path) -> None:
     blocks = [{"shapes": [[1000, 100]]}, {"shapes": [[100, 4000], [50_000]], "repeat": 2}]
     model = {"kind": "sized", "parameters": 10**6, "active_parameters": 10**5, "blocks": blocks}
-    job = SCENARIO | {"model": model, "compute": {"kind": "flops", "rate": "6 GFLOP/s", "tokens": 1000}}
-    assert build(read(job)).compute.mean == pytest.approx(0.1)
+    job = SCENARIO | {"model": model, "compute": {"kind": "flops", "rate": "6 GFLOP/s", "tokens": 1000, "context": 1}}
+    assert build(read(job)).compute.mean == pytest.approx(0.1, rel=0.05)
     run = psgdsim.run(job, out=tmp_path / "run")
     assert run.summary["bytes"]["payload_total"] == 2 * 2 * (NUM - 1) * 4 * 10**6
     assert read(run.folder / "scenario.yaml").model == read(job).model

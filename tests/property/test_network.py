@@ -220,7 +220,7 @@ def test_a_run_takes_as_long_as_the_flows_that_are_known_beforehand(seed, num, t
 @given(
     seed=st.integers(0, 10**6),
     num=st.integers(1, 90),
-    model=st.sampled_from([NetworkModel(), NetworkModel(model="fifo"), NetworkModel(model="ideal")]),
+    model=st.sampled_from([NetworkModel(tcp="none"), NetworkModel(model="fifo"), NetworkModel(model="ideal")]),
 )
 def test_every_link_carries_the_bytes_sent_over_it(seed, num, model):
     topology = hosts(6, seed)
@@ -271,7 +271,7 @@ def test_every_flow_is_stopped_by_a_full_link_on_which_none_is_faster(seed, num,
 @given(seed=st.integers(0, 10**6), num=st.integers(1, 50))
 def test_the_series_adds_up_to_what_links_carried(seed, num):
     topology = hosts(5, seed)
-    for model in (NetworkModel(), NetworkModel(model="fifo"), NetworkModel(model="ideal")):
+    for model in (NetworkModel(tcp="none"), NetworkModel(model="fifo"), NetworkModel(model="ideal")):
         ends, network, series = run_network(topology, traffic(topology, num, seed, 0.5), model)
         edges, nbytes, used = series.bins(max(ends))
         assert 32 <= len(nbytes) <= 64

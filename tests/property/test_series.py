@@ -18,7 +18,7 @@ from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import star
 
 END = 3.0
-MODELS = [NetworkModel(), NetworkModel(tcp="lv08"), NetworkModel(model="fifo"), NetworkModel(model="ideal")]
+MODELS = [NetworkModel(tcp="none"), NetworkModel(tcp="lv08"), NetworkModel(model="fifo"), NetworkModel(model="ideal")]
 
 
 def traffic(seed, num, model):

@@ -28,6 +28,7 @@ from psgdsim.real.net.mesh import TRAINING
 from psgdsim.real.worker import main, relay
 from psgdsim.scenario.fields import RealMode
 from psgdsim.strategies.base import Strategy
+from psgdsim.topologies import star
 
 PAYLOAD = np.arange(50_000, dtype=np.float32)
 ADD = Kernel("add", lambda a, b: a + b, "gradient")
@@ -157,7 +158,7 @@ def build(text):
     if program == "roams":
         schedule = dataclasses.replace(schedule, last_step=10**6, target_accuracy=0.5)
     real = SimpleNamespace(**dict(RealMode(heartbeat_timeout="60 s", join_timeout="60 s")), ports=range(1))
-    topology = SimpleNamespace(multicast=multicast)
+    topology = star(bandwidth=1e9, latency=0.0, multicast=multicast)
     evaluator = SimpleNamespace(evaluate_all=_evaluate_all)
     return _record(
         world_size=int(world_size),
@@ -188,6 +189,7 @@ def build(text):
         strategy=Strategy(PROGRAMS[program], is_lock_step=program != "roams"),
         topology=topology,
         server_takes_workers_back=False,
+        servers_in_turn=range(0),
         scenario=SimpleNamespace(
             name=program,
             world_size=int(world_size),

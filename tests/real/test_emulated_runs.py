@@ -39,7 +39,7 @@ def test_user_space_emulation_adds_delays_but_keeps_bits_and_bytes(tiny, tmp_pat
 
 def test_codecs_take_their_time_on_the_device_of_flops(tiny, tmp_path):
     tiny |= SMALL | {"compute": {"kind": "flops", "rate": "1 TFLOP/s", "memory_bandwidth": "1 MB/s"}, "max_steps": 2}
-    changes = ["codec={kind: cast}", "real.emulate=user"]
+    changes = ["codec={kind: cast}", "codec_rate=auto", "real.emulate=user"]
     simulated, real = (psgdsim.run(tiny, mode=mode, out=tmp_path / mode, overrides=changes) for mode in ("sim", "real"))
     assert real.summary["seconds"]["encode"] > 0.9 * simulated.summary["seconds"]["encode"] > 0.1
 

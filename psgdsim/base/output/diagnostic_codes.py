@@ -10,7 +10,6 @@ WARNING_CODES: Final = {
     "changed-input": ("", "A file, plugin or object has changed since the run began, or cannot be compared."),
     "changed-machines": ("", "A run continues on other machines or devices."),
     "chat-template": ("data", "The chat template drops or adds text."),
-    "constant-compute": ("compute", "Workers with equal times never drift apart, as real ones do."),
     "device-choice": ("", "A GPU is unused, or only one of PyTorch and jax uses it."),
     "different-input": ("", "A machine has other files than the coordinator."),
     "different-replicas": ("", "Ranks end with different parameters."),
@@ -22,7 +21,6 @@ WARNING_CODES: Final = {
     "export-differs": ("", "An exported model needs other preprocessing or lacks a part."),
     "late-events": ("", "A fault, change or trace begins after the run's end, or a trace ends before it."),
     "left-out-runs": ("", "Runs are missing, unfinished or repeated."),
-    "long-links": ("network.tcp", "TCP would be slower on these links than the simulation."),
     "lost-peer": ("", "Two ranks lost their connection."),
     "lost-state": ("strategy", "State is reset by a crash."),
     "low-memory": ("", "The device or the machine may lack the memory."),
@@ -31,7 +29,7 @@ WARNING_CODES: Final = {
     "modelled-bytes": ("real.collectives", "Bytes on gloo or NCCL are modelled, not counted."),
     "no-baseline": ("", "Speed-ups lack a fitting run with one worker."),
     "no-effect": ("", "A setting has no effect."),
-    "no-overlap": ("strategy.bucket_size", "Real mode cannot overlap this model's buckets."),
+    "no-overlap": ("strategy.bucket_size", "This model's buckets do not overlap with its gradient."),
     "not-learning": ("optimizer", "The model is at chance level."),
     "out-of-time": ("max_time", "The run reached its time limit while it could not train."),
     "outdated-run": ("", "A run is of another version of psgdsim."),
@@ -52,7 +50,6 @@ WARNING_CODES: Final = {
     "similar-names": ("topology", "Two names in a network differ only slightly."),
     "single-group": ("strategy.on_peer_loss", "Any loss takes all ranks out."),
     "skipped-faults": ("faults", "Some faults did not happen."),
-    "slow-broadcast": ("strategy.algorithm", "Another algorithm would be much faster."),
     "stale-result": ("", "A result's files have changed or cannot be updated."),
     "suspect-column": ("data", "A column may not be read as meant."),
     "suspect-data": ("data", "Another sign that the data is not read as meant."),
@@ -66,7 +63,6 @@ WARNING_CODES: Final = {
     "unfair-comparison": ("", "The compared runs are measured differently."),
     "unmerged-metric": ("evaluate.metrics", "A metric has no total, because sums from sites do not give it."),
     "unread-files": ("data", "Files are not read."),
-    "unscaled-compute": ("compute", "The compute time does not follow the batch size."),
     "unseen-classes": ("data", "Test samples have classes that training lacks."),
     "untuned-setting": ("", "A better learning rate or other value may not have been tried."),
     "unused-columns": ("data", "Columns or keys are not used."),
@@ -75,7 +71,6 @@ WARNING_CODES: Final = {
 }
 
 NOTE_CODES: Final = {
-    "assumed-codec-time": ("codec_rate", "The codec's time is estimated from the device."),
     "assumed-compute": ("compute", "How the compute time was found."),
     "assumed-large-model": ("timed_as", "How the large model is timed."),
     "assumed-samples": ("global_batch_size", "A script's samples per step are guessed."),
@@ -83,7 +78,6 @@ NOTE_CODES: Final = {
     "data-guess": ("data", "What was guessed about the data."),
     "fixed-seed": ("seed", "A part keeps its own seed in all runs of a sweep."),
     "model-guess": ("model", "What was guessed or loaded for the model."),
-    "plain-sends": ("network.tcp", "The preset gloo has no pauses for a strategy without collectives."),
     "plan-answer": ("", "What qualifies a plan's answer."),
     "plan-detail": ("", "How a plan has worked; only plan.txt has it."),
     "script-timing": ("script", "How a script is timed."),
@@ -97,6 +91,7 @@ CODES: Final = WARNING_CODES | NOTE_CODES
 STORED_CODES: Final = (
     *("batch-of-one", "batch-size-mismatch", "divided-island", "early-model", "feedback-twice", "frozen-state"),
     *("idle-clients", "loss-convention", "momentum-twice", "rounded-period", "scored-worker", "state-not-averaged"),
-    "changed-schedule",
+    *("changed-schedule", "constant-compute", "long-links", "slow-broadcast", "unscaled-compute"),
+    *("assumed-codec-time", "plain-sends"),
 )
 """The codes that only stored runs have; their reports still show these warnings, unless they are silenced."""

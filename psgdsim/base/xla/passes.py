@@ -19,7 +19,7 @@ MAX_ON_CHIP_SORT: Final = 4096
 
 _VIEWS: Final = frozenset({"reshape", "squeeze", "bitcast_convert_type", "copy", "slice", "dynamic_slice", "split"})
 _SORTS: Final = ("sort", "top_k", "approx_top_k")
-_PRODUCTS: Final = ("dot_general", "conv_general_dilated")
+PRODUCTS: Final = ("dot_general", "conv_general_dilated")
 _FACTORINGS: Final = ("qr", "svd", "eigh", "lu", "cholesky", "triangular_solve", "geqrf", "householder_product")
 _OTHER_PASSES: Final = ("reduce", "argm", "cum", "fft", "pure_callback")
 
@@ -96,7 +96,7 @@ class _PassCounter:
                 _bytes_read(inputs[1:])
                 + (2 * _total_nbytes(sources[2:]) if name[0] == "s" else _total_nbytes(sources[1:2]))
             )
-        elif name in _SORTS + _PRODUCTS + _FACTORINGS or name.startswith(_OTHER_PASSES):
+        elif name in _SORTS + PRODUCTS + _FACTORINGS or name.startswith(_OTHER_PASSES):
             self._operations += _count_operations(equation)
             self._end_pass(_bytes_read(inputs) + _total_nbytes(results) + _extra_sort_bytes(equation))
         elif name in ("scan", "while", "cond") or len(nested) > 1:
@@ -119,7 +119,7 @@ _LITERAL: Final = _TracedValue({}, is_stored=True)
 def _count_operations(equation: Any) -> float:
     """Return the operations of a product, a factorisation, a sort or a reduction."""
     name, size = equation.primitive.name, max(map(_num_elements, equation.invars), default=0)
-    if name in _PRODUCTS:
+    if name in PRODUCTS:
         return 2 * count_multiplications(equation)
     if name in _FACTORINGS:
         return 4 * size * int(min(equation.invars[0].aval.shape[-2:]))

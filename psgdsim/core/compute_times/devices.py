@@ -74,6 +74,9 @@ The sources of `utilisation`:
 - All others are assumed.
 """
 
+DEFAULT_DEVICE: Final = "a100"
+"""The device of a scenario that names none."""
+
 FLOPS_PER_BYTE: Final = 100
 """The assumed ratio of a bare `rate` to the memory bandwidth; about the median of the data sheets at 40 % of peak."""
 
@@ -87,4 +90,29 @@ class Accelerator(Section):
     rate: Annotated[FlopRate, Field(gt=0)] = Field(description="speed of a codec's operations")
     memory_bandwidth: Annotated[Throughput, Field(gt=0)] = Field(description="speed of its passes over the memory")
     memory: Annotated[Size, Field(gt=0)] | None = Field(default=None, description="capacity; null if unknown")
-    launch_time: Duration = Field(default="0 s", description="the least time that a pass takes")
+    launch_time: Duration = Field(default="0 s", description="the time in which the host launches a pass")
+    link: Annotated[Throughput, Field(gt=0)] | None = Field(
+        default=None, description="bandwidth to the other devices of its host, per direction; null for an a100's"
+    )
+
+    @staticmethod
+    def of_speeds(rate: float, memory_bandwidth: float) -> Accelerator:
+        """Return a device of which only these are known [FLOP/s, byte/s]."""
+        return Accelerator.model_construct(rate=rate, memory_bandwidth=memory_bandwidth, launch_time=0.0)
+
+    @staticmethod
+    def of_data_sheet(name: DeviceName, utilisation: float | None = None) -> Accelerator:
+        """Return a device that reaches this share of its peak, or else its usual one."""
+        sheet = DATA_SHEETS[name]
+        return Accelerator.model_construct(
+            rate=sheet.peak * (utilisation or sheet.utilisation),
+            memory_bandwidth=sheet.memory_bandwidth,
+            memory=sheet.memory,
+            launch_time=0.0 if name.startswith("tpu") else LAUNCH_TIME,
+            link=sheet.link,
+        )
+
+
+def default_device() -> Accelerator:
+    """Return the device of a scenario that names none."""
+    return Accelerator.of_data_sheet(DEFAULT_DEVICE)

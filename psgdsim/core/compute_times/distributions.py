@@ -28,8 +28,8 @@ def constant(time: Duration, device: Accelerator | None = None) -> ComputeTime:
 
     Args:
         time: the time.
-        device: gives codecs a time, and models a limit of memory, as with `flops`, which writes this key to the run
-            folder; null for neither.
+        device: the speed of codecs, the limit of memory and the links within a host, as `flops` writes them to the run
+            folder; null for an a100 that is slowed down to this time, with no limit.
     """
     return replace(proportional(lambda _rng: time, time), is_steady=True, device=device)
 

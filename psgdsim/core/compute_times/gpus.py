@@ -93,6 +93,3 @@ They were read in github.com/stas00/ml-engineering, llmq, Lightning's `throughpu
 ml-engineering measured the fastest products; those of the A6000, the H100 PCIe and the H20 are from
 github.com/zzc0721/torch-performance-test-data.
 """
-
-DEFAULT_GPU: Final = "a100"
-"""The GPU that a script sees if the scenario names none."""

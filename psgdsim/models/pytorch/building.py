@@ -7,7 +7,7 @@ import functools
 import importlib.util
 import math
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
@@ -271,9 +271,9 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
 
     device_context = cpu_redirect.redirect_to_cpu if is_only_checking() else contextlib.nullcontext
 
-    def work() -> dict[str, int]:
+    def work(parameters: Mapping[str, Any] = network.trained) -> dict[str, int]:
         with device_context(), torch_scope(0, network.device), network.use_tensors({}):
-            return count_multiplications(network.module, network.trained, lambda: network.probe(is_training=False))
+            return count_multiplications(network.module, parameters, lambda: network.probe(is_training=False))
 
     def optional_parameters() -> list[str]:
         with device_context():
@@ -288,6 +288,7 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
     return replace(
         info,
         frozen=network.frozen_arrays,
+        multiplications=lambda: sum(work(network.parameters).values()) / len(network.problem.inputs),
         classes=network.classes,
         reads_state=bool(network.learnt_buffers()),
         origins={name: to_numpy(origin) for name, origin in network.origins.items()},

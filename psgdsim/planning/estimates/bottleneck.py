@@ -66,7 +66,7 @@ def _limits(experiment: Experiment) -> Iterator[tuple[str, Sequence[str]]]:
         yield TCP_WINDOW, ["network.tcp=none"]
     if latencies := unknowns.latency_keys(resolved):
         yield LATENCY, [f"{key}=0 s" for key in latencies]
-    if experiment.codec_device is not None or resolved.codec_rate is not None:
+    if experiment.has_codec_device or experiment.codec_rate is not None:
         yield "codec", [f"codec_rate={UNLIMITED} B/s"]
     yield from lifted[1:]
 

@@ -20,8 +20,9 @@ from psgdsim.planning.estimates.arguments import (
     split_by_site,
 )
 from psgdsim.planning.estimates.gpu_types import GpuType, read_gpu_type
+from psgdsim.scenario.building.costs import DEVICE_LATENCY
+from psgdsim.scenario.building.network import MIN_WAN_LATENCY
 from psgdsim.scenario.fields import MAX_WORLD_SIZE
-from psgdsim.scenario.warnings.long_links import MIN_WAN_ROUND_TRIP
 
 T = TypeVar("T")
 
@@ -32,7 +33,6 @@ MACHINE_BANDWIDTH: Final = 400e9
 
 SITE_BANDWIDTH: Final = 10e9
 
-GPU_LATENCY: Final = 2e-6
 LAN_LATENCY: Final = 5e-6
 WAN_LATENCY: Final = 20e-3
 """One-way latencies [s]."""
@@ -99,7 +99,7 @@ class GpuCluster:
 
     @property
     def _has_long_links(self) -> bool:
-        return 2 * (self.site_latency if len(self.sites) > 1 else self.machine_latency) >= MIN_WAN_ROUND_TRIP
+        return (self.site_latency if len(self.sites) > 1 else self.machine_latency) >= MIN_WAN_LATENCY
 
     @property
     def _gpu_bandwidth(self) -> str:
@@ -115,7 +115,7 @@ class GpuCluster:
         }
 
     def _hosts_keys(self, speeds: Sequence[float]) -> dict[str, Any]:
-        loopback = {"bandwidth": self._gpu_bandwidth, "latency": TIME.format(GPU_LATENCY), "per_rank": True}
+        loopback = {"bandwidth": self._gpu_bandwidth, "latency": TIME.format(DEVICE_LATENCY), "per_rank": True}
         keys: dict[str, Any] = (
             {"ranks_per_host": self.per_machine, "loopback": loopback} if self.per_machine > 1 else {}
         )

@@ -21,6 +21,7 @@ from psgdsim.planning.estimates.memory import method_copies, trained_shard_nbyte
 from psgdsim.planning.estimates.simulations import NEVER
 from psgdsim.planning.estimates.timer import MethodTimer
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.costs import STARTUP_TIME, STORAGE_RATE, stated_or
 from psgdsim.scenario.building.device_memory import shard_group_size
 from psgdsim.scenario.experiment import build, build_network
 from psgdsim.sim.run import run_without_values
@@ -29,8 +30,6 @@ from psgdsim.sim.step_time import has_local_first_step
 RESTART_TIME: Final = "10 min"
 """Meta's jobs take 5 to 20 minutes to restart (Kokolis et al., arXiv 2410.21680)."""
 
-STORAGE_RATE: Final = "250 MB/s"
-"""Per GPU; Llama 3's storage gave each of 16,384 GPUs 120 to 430 MB/s (arXiv 2407.21783)."""
 
 MAX_DISTURBED_SHARE: Final = 0.3
 """If an island is absent, or all wait for copies, for more of the time, failures overlap and only a run can tell."""
@@ -60,7 +59,8 @@ def failure_keys(mtbf: object, overrides: Sequence[str]) -> dict[str, Any]:
         return {}
     _refuse_ignored_overrides(overrides)
     crash = {"kind": "crash", "mtbf": TIME.format(read_positive_quantity("mtbf", mtbf, TIME)), "restart_after": "0 s"}
-    checkpoint = {"every": "1 h", "write_rate": STORAGE_RATE, "read_rate": STORAGE_RATE}
+    rate = THROUGHPUT.format(STORAGE_RATE)
+    checkpoint = {"every": "1 h", "write_rate": rate, "read_rate": rate}
     return {"faults": [crash], "checkpoint": checkpoint, "real": {"startup_time": RESTART_TIME}}
 
 
@@ -74,14 +74,18 @@ def _refuse_ignored_overrides(overrides: Sequence[str]) -> None:
 def describe_failures(resolved: Scenario) -> str:
     """Return the assumptions about failures in words."""
     assert resolved.checkpoint is not None
-    rate = resolved.checkpoint.write_rate
+    rate = stated_or(resolved.checkpoint.write_rate, STORAGE_RATE)
     writing = f"at {THROUGHPUT.format(rate)} per GPU" if rate else "at once"
     return (
         f"Each GPU fails once in {time_text(_gpu_mtbf(resolved))} on average ({option_name('mtbf')}), so the job once "
         f"in {time_text(_gpu_mtbf(resolved) / resolved.world_size)}. It is replaced in "
-        f"{time_text(resolved.real.startup_time or 0)} (real.startup_time). Training pauses to write a checkpoint, "
+        f"{time_text(_startup_time(resolved))} (real.startup_time). Training pauses to write a checkpoint, "
         f"{writing} (checkpoint.write_rate)."
     )
+
+
+def _startup_time(resolved: Scenario) -> float:
+    return stated_or(resolved.real.startup_time, STARTUP_TIME) or 0.0
 
 
 def _gpu_mtbf(resolved: Scenario) -> float:
@@ -103,7 +107,7 @@ def daly_efficiency(interval: float, mtbf: float, write: float, restart: float) 
 def restart_cost(timer: MethodTimer) -> RecoveryCost:
     """Return the cost of failures if each one restarts the job from its last checkpoint."""
     resolved = timer.scenario
-    return _cost_at_best_interval(timer, _gpu_mtbf(resolved) / resolved.world_size, resolved.real.startup_time or 0.0)
+    return _cost_at_best_interval(timer, _gpu_mtbf(resolved) / resolved.world_size, _startup_time(resolved))
 
 
 def _cost_at_best_interval(timer: MethodTimer, mtbf: float, startup: float) -> RecoveryCost:
@@ -124,7 +128,9 @@ def checkpoint_seconds(timer: MethodTimer) -> tuple[float, float]:
     assert resolved.checkpoint is not None
     # The trained parameters, Adam's two moments, and the method's own state.
     nbytes = (3 + method_copies(resolved)) * trained_shard_nbytes(resolved, experiment.task)
-    return nbytes / (resolved.checkpoint.write_rate or math.inf), nbytes / (resolved.checkpoint.read_rate or math.inf)
+    write_rate = stated_or(resolved.checkpoint.write_rate, STORAGE_RATE)
+    read_rate = stated_or(resolved.checkpoint.read_rate, STORAGE_RATE)
+    return nbytes / (write_rate or math.inf), nbytes / (read_rate or math.inf)
 
 
 def can_be_elastic(resolved: Scenario) -> bool:
@@ -148,7 +154,7 @@ def elastic_cost(timer: MethodTimer) -> RecoveryCost | None:
     up = _gpu_mtbf(resolved) / island
     step = timer.variant(elastic_keys(timer.keys)).step().seconds
     between_votes = timer.steps_between_exchanges(timer.period) * step
-    down = (resolved.real.startup_time or 0.0) + between_votes / 2  # it rejoins at the next vote
+    down = _startup_time(resolved) + between_votes / 2  # it rejoins at the next vote
     repeated = step / 2 if timer.period == 1 else 0.0  # a loss in a local step disturbs no other island
     throughput = 1.0
     stalled = 0.0

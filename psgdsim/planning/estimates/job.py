@@ -19,12 +19,12 @@ from psgdsim.planning.estimates.work import WorkOptions, read_work
 from psgdsim.planning.sites import island_size
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.flops import tokens_per_step
+from psgdsim.scenario.building.network import MIN_WAN_LATENCY
 from psgdsim.scenario.examples import examples
 from psgdsim.scenario.experiment import Experiment, build, build_network
 from psgdsim.scenario.load import Source, read_with_data
 from psgdsim.scenario.schema import TIME_KEYS
 from psgdsim.scenario.script import refuse_script
-from psgdsim.scenario.warnings.long_links import MIN_WAN_ROUND_TRIP, longest_route
 from psgdsim.scenario.yaml.writer import write_flow
 
 _COPIED_KEYS: Final = (TIME_KEYS - {"changes"}) | {
@@ -128,9 +128,7 @@ def job_from_scenario(source: Source, overrides: Sequence[str]) -> EstimateJob:
         keys |= _sized_model_keys(experiment, keys)
     keys["model"] = {"dtype": "float32"} | keys["model"]
     stated: dict[str, str] = {key: _format_setting(keys[key]) for key in ("model", *_HARDWARE_KEYS) if key in keys}
-    stated.setdefault("network", "No TCP window, as in the scenario.")
-    if route := longest_route(resolved):
-        stated["network"] = f"Warning: {route.warning}."
+    stated.setdefault("network", f"The TCP preset {experiment.network.tcp}, as in a run of the scenario.")
     title = f"{resolved.name} on {resolved.world_size:,} workers"
     tokens = tokens_per_step(resolved, experiment.task)
     stated |= _ignored_keys_note(resolved)
@@ -170,7 +168,7 @@ def long_latency(resolved: Scenario) -> float | None:
     """Return the latency from the first worker to the last [s]; None if both are in one data centre."""
     topology = build_network(resolved)
     latency = topology.latency(topology.route(topology.host_of(0), topology.host_of(resolved.world_size - 1)))
-    return latency if 2 * latency >= MIN_WAN_ROUND_TRIP else None
+    return latency if latency >= MIN_WAN_LATENCY else None
 
 
 def read_with_keys(source: Source, overrides: Sequence[str]) -> tuple[Scenario, dict[str, Any]]:

@@ -141,7 +141,7 @@ def _describe_batch(job: EstimateJob, experiment: Experiment) -> str:
 
 
 def _describe_compute(job: EstimateJob, experiment: Experiment) -> str:
-    has_time = experiment.codec_device is not None or experiment.scenario.codec_rate is not None
+    has_time = experiment.has_codec_device or experiment.codec_rate is not None
     codecs = f"Codecs take {'' if has_time else 'no '}time."
     if job.is_measured:
         return (

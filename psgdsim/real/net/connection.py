@@ -8,9 +8,11 @@ import socket
 import ssl
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from psgdsim.base.system import event_loop
+from psgdsim.base.system.tcp_sockets import choose_congestion_control, tcp_state
+from psgdsim.core.network_model import ETHERNET_MTU, TCP_HEADER_NBYTES, TcpModel
 from psgdsim.real.net.pipe import Buffer, SocketPipe
 from psgdsim.real.net.tls import TlsRecordError, TlsSession
 
@@ -22,6 +24,21 @@ TrafficAccount = Literal["data", "copies", "warm-up", "control"]
 
 _COALESCE_NBYTES = 2**16
 _YIELD_NBYTES = 2**20
+
+MIN_DISTANT_ROUND_TRIP: Final = 2e-3
+"""A peer with a shorter round trip is near [s]."""
+
+BURST_TIME: Final = 2e-3
+"""How long one connection may occupy a link [s]."""
+
+MIN_BURST_SEGMENTS: Final = 3
+
+MAX_RENO_WINDOW: Final = 2**20
+"""A route that holds more keeps the system's congestion control, because Reno would take long to recover [byte]."""
+
+_LINUX_BURST_NBYTES: Final = 2**16
+_SEGMENT_NBYTES: Final = int(ETHERNET_MTU) - TCP_HEADER_NBYTES
+_FIRST_WINDOW_NBYTES: Final = TcpModel().first_window
 
 
 class ConnectionEnded(ConnectionError):
@@ -65,6 +82,14 @@ class QueuedWrite:
     def __init__(self, run: Callable[[QueuedWrite], Coroutine[Any, Any, None]] | None, *, has_begun: bool) -> None:
         self.has_begun = has_begun
         self.task = None if run is None else asyncio.create_task(run(self))
+
+    def kept_in(self, running: set[asyncio.Task[None]]) -> QueuedWrite:
+        """Keep the task in a set until it ends, and return this write; its error is left to those who wait."""
+        if self.task is not None:
+            running.add(self.task)
+            self.task.add_done_callback(running.discard)
+            self.task.add_done_callback(retrieve_error)
+        return self
 
     async def wait(self) -> None:
         """Wait until the data is sent; a write cancelled before starting is never sent.
@@ -128,6 +153,41 @@ class Connection:
     def is_idle(self) -> bool:
         """Whether no write is in progress or queued."""
         return not self._writes
+
+    @property
+    def is_delivered(self) -> bool:
+        """Whether the peer has acknowledged all writes, as far as the system tells."""
+        state = tcp_state(self._sock)
+        return state is None or (self.is_idle and state.is_delivered)
+
+    @property
+    def needs_large_window(self) -> bool:
+        """Whether a round trip holds more data than TCP sends after a pause."""
+        state = tcp_state(self._sock)
+        if state is None or state.round_trip < MIN_DISTANT_ROUND_TRIP:
+            return False
+        return state.delivery_rate * state.round_trip > _FIRST_WINDOW_NBYTES / 2
+
+    def route_nbytes(self, bandwidth: float) -> float:
+        """Return the data in flight that fills the route to a distant peer, at a bandwidth [bit/s]; 0 if it is near."""
+        state = None if self.is_local else tcp_state(self._sock)
+        if state is None or state.round_trip < MIN_DISTANT_ROUND_TRIP:
+            return 0.0
+        return state.round_trip * bandwidth / 8
+
+    def fit_to_route(self, bandwidth: float, *, chooses_congestion_control: bool) -> None:
+        """Make a connection to another machine predictable, given its route's expected bandwidth [bit/s].
+
+        Linux would hand a slow link 64 kB at once, behind which other connections and all acknowledgements wait. And
+        BBR leaves a link idle whose share changes from message to message.
+        """
+        if self.is_local:
+            return
+        burst_nbytes = BURST_TIME * bandwidth / 8
+        if burst_nbytes < _LINUX_BURST_NBYTES:
+            self._pipe.piece_nbytes = _SEGMENT_NBYTES * max(MIN_BURST_SEGMENTS, int(burst_nbytes / _SEGMENT_NBYTES))
+        if chooses_congestion_control and self.route_nbytes(bandwidth) <= MAX_RENO_WINDOW:
+            choose_congestion_control(self._sock, "cubic", "reno")  # Linux allows Reno to all users
 
     @property
     def is_encrypted(self) -> bool:
@@ -215,18 +275,15 @@ class Connection:
             account: the account under which to count the bytes.
         """
         before, rest = self.sent[account], parts
-        if not isinstance(parts, asyncio.Future) and self.is_idle and not self._is_closed and self._tls is None:
+        is_plain = self._tls is None and self._pipe.piece_nbytes is None
+        if not isinstance(parts, asyncio.Future) and self.is_idle and not self._is_closed and is_plain:
             rest = self._write_now(parts, account)
             if not rest:
                 return QueuedWrite(None, has_begun=True)
         write = QueuedWrite(
             lambda write: self._write_in_turn(rest, account, write), has_begun=self.sent[account] > before
         )
-        if write.task is not None:
-            self._writes.add(write.task)
-            write.task.add_done_callback(self._writes.discard)
-            write.task.add_done_callback(retrieve_error)
-        return write
+        return write.kept_in(self._writes)
 
     def _write_now(self, parts: Iterable[Buffer], account: TrafficAccount) -> list[Buffer]:
         """Write as much as the socket accepts without blocking; return the rest."""

@@ -8,8 +8,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol
 
 from psgdsim.base.errors import ProtocolError
+from psgdsim.base.lazy import np
 from psgdsim.base.xla import host_arrays
 from psgdsim.core import wire
+from psgdsim.core.network_model import IDLE_TIMEOUT
 from psgdsim.core.wire.decode import decode
 from psgdsim.real.net.connection import (
     Connection,
@@ -20,6 +22,7 @@ from psgdsim.real.net.connection import (
     cancel_tasks,
 )
 from psgdsim.real.net.tcp import is_loopback
+from psgdsim.real.net.turns import SendTurns
 
 WARM_UP, TRAINING, OUT_OF_BAND = 0, 1, 2
 """The phases of frames; `OUT_OF_BAND` frames do not belong to a program."""
@@ -59,6 +62,20 @@ async def keep_alive(
             if is_reading() and connection.track_silence(interval) >= timeout:
                 connection.abort(f"it sent no heartbeat for {timeout:g} s (real.heartbeat_timeout)")
             elif connection.is_idle:
+                connection.start_write(beat, "control")
+
+
+WARMING_INTERVAL: Final = 0.6 * IDLE_TIMEOUT
+"""The time between the heartbeats that keep a connection warm [s]."""
+
+
+async def keep_warm(src: int, connections: Callable[[], Iterable[Connection]]) -> None:
+    """Keep long connections from falling idle, after which Linux would begin each step's messages with a slow start."""
+    beat = wire.pack_parts(None, src=src, kind=wire.HEARTBEAT)
+    while True:
+        await asyncio.sleep(WARMING_INTERVAL)
+        for connection in connections():
+            if not connection.is_local and connection.is_idle and connection.needs_large_window:
                 connection.start_write(beat, "control")
 
 
@@ -115,10 +132,13 @@ class PeerMesh:
         self._receivers: dict[int, FrameReceiver] = {}
         self._is_reading = asyncio.Event()
         beating = keep_alive(rank, self._connections, timeout, is_reading=self._is_reading.is_set)
-        self._tasks = [asyncio.create_task(beating)]
+        self._tasks = [asyncio.create_task(beating), asyncio.create_task(keep_warm(rank, self._connections))]
+        self._turns: SendTurns | None = None
+        self._tune: Callable[[int, Connection], None] = lambda _peer, _connection: None
 
     def add_connection(self, peer: int, connection: Connection) -> None:
         """Add the connection to a rank, or to the relay, whose number is `num_ranks`."""
+        self._tune(peer, connection)
         if peer in self._returning:
             self._returning.remove(peer)
             del self.lost[peer]
@@ -167,13 +187,35 @@ class PeerMesh:
     def _connections(self) -> list[Connection]:
         return [*self._peers.values(), *([self._relay] if self._relay is not None else [])]
 
-    def send(self, dst: int, frame: WriteData, phase: int) -> QueuedWrite:
-        """Append a frame to the send queue for one rank.
+    def tune_connections(self, tune: Callable[[int, Connection], None]) -> None:
+        """Call a function with each peer's number and connection, also with those that come later."""
+        self._tune = tune
+        for peer, connection in self._peers.items():
+            tune(peer, connection)
+        if self._relay is not None:
+            tune(self.num_ranks, self._relay)
+
+    def open_window(self, peer: int, nbytes_for: Callable[[Connection], float]) -> None:
+        """Send padding to a peer, if it is there, so that the first real message needs no slow start."""
+        connection = self._peers.get(peer)
+        if connection is not None and (nbytes := int(nbytes_for(connection))):
+            padding = wire.pack_parts(np.zeros(nbytes, np.uint8), src=self.rank, kind=wire.HEARTBEAT)
+            connection.start_write(padding, "warm-up")
+
+    def take_turns(self, rate: float) -> None:
+        """Send one frame at a time to other machines from now on, over a link that carries `rate` [byte/s]."""
+        self._turns = SendTurns(rate)
+
+    def send(self, dst: int, frame: WriteData, phase: int, nbytes: int = 0) -> QueuedWrite:
+        """Append a frame to the send queue for one rank; `nbytes` sets the length of its turn.
 
         Raises:
             ConnectionEnded: that rank is gone.
         """
-        return self._peer_connection(dst).start_write(frame, PHASE_ACCOUNTS[phase])
+        connection = self._peer_connection(dst)
+        if self._turns is None or connection.is_local:
+            return connection.start_write(frame, PHASE_ACCOUNTS[phase])
+        return self._turns.start_write(connection, nbytes, lambda: connection.start_write(frame, PHASE_ACCOUNTS[phase]))
 
     def send_copies(self, dsts: Sequence[int], frame: WriteData, phase: int) -> list[QueuedWrite]:
         """Like `send`, for several ranks; the frame counts once as the program's."""
@@ -303,6 +345,8 @@ class PeerMesh:
 
     async def flush(self) -> None:
         """Wait until all queued data has been handed to the operating system."""
+        if self._turns is not None:
+            await self._turns.flush()
         for connection in self._connections():
             await connection.flush()
 
@@ -310,5 +354,7 @@ class PeerMesh:
         """Close all connections."""
         self._receivers.clear()
         await cancel_tasks(*self._tasks)
+        if self._turns is not None:
+            await self._turns.close()
         for connection in [*self._connections(), *self._replaced]:
             await connection.close()

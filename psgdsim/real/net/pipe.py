@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import socket
 
+from psgdsim.base.system.tcp_sockets import send_pieces
+
 Buffer = bytes | bytearray | memoryview
 
 
@@ -13,16 +15,24 @@ class SocketPipe:
 
     Attributes:
         received: the total that has arrived [byte].
+        piece_nbytes: the most that reaches the link in one burst; None leaves that to the system.
     """
 
     def __init__(self, sock: socket.socket) -> None:
         self.received = 0
+        self.piece_nbytes: int | None = None
         self._sock = sock
         self._loop = asyncio.get_running_loop()
 
     async def send(self, data: Buffer) -> None:
         """Hand all of the data to the operating system."""
-        await self._loop.sock_sendall(self._sock, data)
+        if self.piece_nbytes is None:
+            await self._loop.sock_sendall(self._sock, data)
+            return
+        rest = memoryview(data)
+        while rest := send_pieces(self._sock, rest, self.piece_nbytes):
+            await self._loop.sock_sendall(self._sock, rest[: self.piece_nbytes])  # this waits for room
+            rest = rest[self.piece_nbytes :]
 
     async def receive_into(self, view: memoryview) -> int:
         """Wait for data and read the available bytes; return the byte count."""

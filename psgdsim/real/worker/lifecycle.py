@@ -44,6 +44,7 @@ from psgdsim.real.worker.deadline import RankDeadline
 from psgdsim.real.worker.engine_node import EngineNode
 from psgdsim.real.worker.evaluations import RankEvaluations
 from psgdsim.real.worker.heartbeat import make_heartbeat
+from psgdsim.real.worker.links import follow_topology
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.paced_node import PacedNode
 from psgdsim.real.worker.reconnect import CoordinatorLost
@@ -306,6 +307,8 @@ class RankSession:
         cores = RankCores(welcome.rank, welcome.neighbours)
         await self._check_before_building(welcome)
         experiment = await self._connect_and_build(welcome)
+        assert self._mesh is not None
+        follow_topology(self._mesh, experiment)
         if welcome.inputs:
             digests = await self._run_in_thread(
                 inputs.data_digests, experiment.scenario, experiment.task.dataset, welcome.inputs

@@ -259,7 +259,7 @@ class RealNode(Node):
             if copies:
                 write = self._mesh.send_group(frame.parts, self.phase)
             else:
-                write = self._mesh.send(dst, frame.parts, self.phase)
+                write = self._mesh.send(dst, frame.parts, self.phase, frame.nbytes)
                 if self._mesh.is_remote(dst):
                     self.log.remote_nbytes += frame.nbytes
         except ConnectionEnded as error:

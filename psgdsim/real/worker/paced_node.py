@@ -39,9 +39,9 @@ class PacedNode(RealNode):
 
     def __init__(self, channel: ControlChannel, experiment: Experiment, *arguments: Any, **settings: Any) -> None:
         self._channel = channel
-        self._has_codec_rate = experiment.scenario.codec_rate is not None
+        self._has_codec_rate = experiment.codec_rate is not None
         self._codec_device = experiment.codec_device
-        self._has_server_rate = experiment.scenario.server_rate is not None
+        self._has_server_rate = experiment.costs.server_rate is not None
         self._fault_steps = {fault.when.at_step for fault in experiment.faults}
         self._work_ids = itertools.count()
         self._pending_work: dict[int, WorkFuture] = {}

@@ -24,7 +24,7 @@ from psgdsim.real.control.peering import PeerConnector
 from psgdsim.real.launchers import launch
 from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel_tasks
 from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
-from psgdsim.real.net.mesh import MAX_GROUPS, TRAINING, keep_alive
+from psgdsim.real.net.mesh import MAX_GROUPS, TRAINING, keep_alive, keep_warm
 from psgdsim.real.net.tcp import TcpListener, connect
 from psgdsim.real.net.token import shared_token
 from psgdsim.real.worker import console
@@ -111,7 +111,7 @@ class MulticastRelay:
         # The relay stops reading from a rank whose receivers are slow, so silence proves nothing here. The coordinator
         # still monitors that rank.
         beating = keep_alive(0, self._connections, timeout, is_reading=lambda: False)
-        self._tasks = {asyncio.create_task(beating)}
+        self._tasks = {asyncio.create_task(beating), asyncio.create_task(keep_warm(0, self._connections))}
 
     def add_connection(self, rank: int, connection: Connection) -> None:
         """Take the connection to a rank."""

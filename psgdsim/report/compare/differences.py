@@ -200,9 +200,11 @@ def _scenario_documents(results: Sequence[StoredRun], identities: Sequence[RunId
     """Return the scenarios as requested, without defaults that only some versions of psgdsim have."""
     documents, explicit = [], []
     for result, identity in zip(results, identities, strict=True):
-        data = {key: value for key, value in scenario_data(result.folder).items() if key not in _IGNORED_KEYS}
-        if identity is not None:  # a compute time that was measured differs from run to run
-            data |= {key: identity.settings[key] for key in identity.derived if key == "compute"}
+        stored = scenario_data(result.folder)
+        _ = stored["topology"]  # a file that is cut off before this required key would differ in all later ones
+        data = {key: value for key, value in stored.items() if key not in _IGNORED_KEYS}
+        if identity is not None and "compute" in identity.derived:  # a measured time differs from run to run
+            data["compute"] = identity.requested_compute
         documents.append(data)
         explicit.append(data if identity is None else identity.settings)
     return _without_new_defaults(documents, explicit)

@@ -17,7 +17,6 @@ from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.report.compare import groups
 from psgdsim.report.compare.budgets import ComparisonBudget, check_budget, parse_budget, score_within, spent_until
-from psgdsim.report.compare.free_work import free_work_remarks
 from psgdsim.report.compare.plans import PLAN_ORDER_NOTE
 from psgdsim.report.compare.privacy import has_different_budgets, spent_epsilon
 from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking, Measure, split_groups, varying_keys
@@ -370,8 +369,6 @@ def _comparison_warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanki
         yield from with_code("comparison-method", untraced_notes(run.result for run in runs))
     yield from with_code("personal-models", personal_warnings([run.result for run in runs], ranking.metric))
     yield from model_warnings(run.result.summary for run in runs)
-    if ranking.reading.plan is None:  # a plan states its own assumptions
-        yield from free_work_remarks([run.result for run in runs])
 
 
 def _build_ranking(

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.model_metadata import is_protected
-from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import cli_or_python, setting_advice
+from psgdsim.base.units import THROUGHPUT
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import Outcome
 from psgdsim.report.explain.attribution import NetworkAttribution
@@ -26,7 +26,7 @@ from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.network import read_network
 from psgdsim.runs.results.progress import count_samples, is_emulated
 from psgdsim.runs.results.summary import redundancy_factor
-from psgdsim.scenario.building.tcp_preset import PLAIN_SENDS
+from psgdsim.scenario.building.costs import with_device_links
 from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, Experiment, build_network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.non_defaults import non_default_settings
@@ -36,7 +36,6 @@ from psgdsim.scenario.reading.overrides import top_level_key
 from psgdsim.scenario.schema import BATCH_TIME_KEYS, NULL_IN_REAL_MODE
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.stored import AS_WRITTEN, scenario_data
-from psgdsim.scenario.warnings.changed_batch import unscaled_batch_warning
 from psgdsim.scenario.warnings.rules import timing_warnings
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.topologies.base import Topology
@@ -153,8 +152,7 @@ def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str]
         raise outcome.error
     if changes:
         ended_waiting = [warning for warning in outcome.warnings if warning.code == "out-of-time"]
-        unscaled = with_code("unscaled-compute", [unscaled_batch_warning(scenario_data(run.folder), experiment)])
-        for warning in dict.fromkeys([*timing_warnings(experiment, outcome), *ended_waiting, *unscaled]):
+        for warning in dict.fromkeys([*timing_warnings(experiment, outcome), *ended_waiting]):
             logger.warning(warning)
     events, is_cut, complete_until, disturbances = timeline = simulated_timeline(outcome)
     steps = [StepEnd(row["rank"], row["time"]) for row in outcome.rows]
@@ -223,8 +221,8 @@ def stored_network(
     data = scenario_data(run.folder)
     with suppress(PsgdsimError, ValueError):
         topology = read_network(run.folder) or _build_topology(data, run.summary)
-        has_plain_sends = PLAIN_SENDS.code in run.summary.get("remark_codes", ())
-        model = NetworkModel.model_validate({"tcp": "linux"} if has_plain_sends else data.get("network", {}))
+        preset = run.summary.get("assumed", {}).get("tcp")
+        model = NetworkModel.model_validate(data.get("network", {}) if preset is None else {"tcp": preset})
         return NetworkAttribution(topology, utilisation, _tcp_settings(data, model), timeline)
     return None
 
@@ -232,7 +230,10 @@ def stored_network(
 def _build_topology(data: Mapping[str, Any], summary: Mapping[str, Any]) -> Topology:
     num_servers = summary.get("num_servers", 0)
     part = read_spec(FAMILIES["topologies"], data["topology"]).build()
-    placed = Hosts.model_validate(data.get("hosts", {})).place(part, num_servers)
+    hosts = Hosts.model_validate(data.get("hosts", {}))
+    if link := summary.get("assumed", {}).get("loopback"):
+        hosts = with_device_links(hosts, THROUGHPUT.parse(link))
+    placed = hosts.place(part, num_servers)
     return placed.build(summary["world_size"] + num_servers)
 
 

@@ -60,6 +60,9 @@ _MODEL_CODECS: Final = ("{kind: cast}",)
 _UPDATE_CODECS: Final = ("{kind: qsgd}", "{kind: error_feedback, codec: {kind: power_sgd}}", *_MODEL_CODECS)
 """The codecs to recommend, of which the first that fits is named; parameters tolerate only small errors."""
 
+_SINGLE_CONNECTIONS: Final = ("auto", "warm", "linux", "gloo")
+"""The presets of TCP that carry each message on one connection."""
+
 _ACCUMULATION: Final = "more local steps or accumulation (no_sync in DDP)"
 _SCRIPT_REMEDIES: Final = {
     SEND_LESS: ("16-bit or compressed gradients (register_comm_hook in DDP)", _ACCUMULATION, "faster links"),
@@ -222,7 +225,7 @@ def _send_less_often(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
 
 
 def _relieve_tcp(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
-    if setup.scenario.network.tcp in ("linux", "gloo"):
+    if setup.scenario.network.tcp in _SINGLE_CONNECTIONS:
         yield from setup.remedy_if_valid("parallel connections", "network.tcp=nccl")
     yield from _suggest_codec(setup)
     yield from _suggest_local_work(setup)
@@ -230,7 +233,7 @@ def _relieve_tcp(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
 
 def _avoid_delays(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     has_loss = any(change["kind"] == "loss" for change in setup.run.data.get("changes", ()))
-    if has_loss and setup.scenario.network.tcp in ("none", "unlimited", "linux", "gloo"):
+    if has_loss and setup.scenario.network.tcp in ("none", "unlimited", *_SINGLE_CONNECTIONS):
         yield from setup.remedy_if_valid("parallel connections", "network.tcp=nccl")
     yield from _suggest_local_work(setup)
 

@@ -7,10 +7,10 @@ import os
 import platform
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
@@ -32,6 +32,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks, ranks_fit
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
 from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.yaml.writer import write_flow
@@ -49,7 +50,7 @@ NORMAL_QUARTILES: Final = 1.349
 _IDEAL_NETWORK: Final = (
     "topology={kind: star, bandwidth: null, latency: 0 s}",
     "hosts={}",
-    "network={}",
+    "network={tcp: none}",
     "server_rate=null",
 )
 
@@ -95,6 +96,7 @@ class MachineCalibration:
         speeds: each worker's speed relative to `batch`; only for a hosts file with one machine.
         server_rate: of the sums and updates of servers [byte/s]; None without any.
         cluster: the links and speeds of the machines, if there are several.
+        own_tcp: the scenario's own `network.tcp`, which the file keeps; None if it has left the choice open.
     """
 
     scenario: Scenario
@@ -105,6 +107,7 @@ class MachineCalibration:
     speeds: Sequence[float] = ()
     server_rate: Quartiles | None = None
     cluster: MeasuredCluster | None = None
+    own_tcp: Any = None
 
     def __str__(self) -> str:
         resolved = self.scenario
@@ -184,7 +187,8 @@ class MachineCalibration:
             f"{_format_quartiles(TIME, self.timings.handling)}."
         )
         of_sockets = {} if self.cluster is None else self.cluster.socket_keys()
-        network = {"message_overhead": {"cpu": format_quantity(TIME, wire.cpu)}, **of_sockets}
+        network: dict[str, Any] = {"message_overhead": {"cpu": format_quantity(TIME, wire.cpu)}, **of_sockets}
+        network["tcp"] = self.own_tcp or ("none" if self.cluster is None else self.cluster.tcp_keys())
         yield f"network: {write_flow(network)}"
 
 
@@ -229,6 +233,7 @@ def calibrate(
 def calibrate_hosts(original: Scenario, hosts: HostsFile | None, cluster: MeasuredCluster | None) -> MachineCalibration:
     """Time a scenario's work on this machine or on `hosts`; `cluster` has the links of several hosts."""
     resolved = _calibration_scenario(original)
+    own_tcp = _own_tcp(original)
     if hosts is not None and resolved.real.emulate == "none":
         resolved = _shrink_to_hosts(scenario.read(resolved, [*_IDEAL_NETWORK, *_cluster_overrides(hosts)]), hosts)
     machines = this_machine() if hosts is None else f"the machines of {hosts.source}"
@@ -236,13 +241,20 @@ def calibrate_hosts(original: Scenario, hosts: HostsFile | None, cluster: Measur
     where = f"{today()} on {machines}{emulated}"
     with ensure_fork_server(), folder_for(None) as folder:
         if hosts is not None and cluster is not None:
-            return _calibrate_cluster(resolved, where, hosts, cluster, folder)
+            return replace(_calibrate_cluster(resolved, where, hosts, cluster, folder), own_tcp=own_tcp)
         timings = measure_timings(resolved, hosts)
         short, real = _short_run(
             resolved, timings, MessageCost.from_timings(timings).together.median, hosts, folder / "run"
         )
         batch, codec_rate, speeds = fit_workers(short, real, are_alike=hosts is None)
-        return MachineCalibration(resolved, where, timings, batch, codec_rate, speeds, fit_servers(short, real))
+        server_rate = fit_servers(short, real)
+        return MachineCalibration(resolved, where, timings, batch, codec_rate, speeds, server_rate, None, own_tcp)
+
+
+def _own_tcp(original: Scenario) -> Any:
+    if original.network.model != "fluid":
+        return "none"
+    return non_default_settings(original).get("network", {}).get("tcp")
 
 
 def _calibrate_cluster(

@@ -12,10 +12,11 @@ from typing import Any, Final
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.output.log import log_progress
 from psgdsim.base.units import BANDWIDTH, SIZE, TIME, Dimension
-from psgdsim.core.network_model import ETHERNET_MTU
+from psgdsim.core.network_model import ETHERNET_MTU, LINUX_WINDOW
 from psgdsim.report.fidelity.link_probe import MAX_BURST, HostLink, measure_links, measure_loopback
 from psgdsim.report.fidelity.probing import as_worker_host
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.network import MIN_WAN_LATENCY
 from psgdsim.scenario.cluster.hosts import Host, HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.yaml.writer import write_flow
@@ -99,6 +100,20 @@ class MeasuredCluster:
             "send_buffer": max(link.send_buffer for link in self.links.values()),
         }
         return {key: format_quantity(SIZE, nbytes) for key, nbytes in sizes.items() if nbytes >= ETHERNET_MTU}
+
+    def tcp_keys(self) -> dict[str, Any]:
+        """Return the measured `network.tcp`. It has no `mtu`, because the measured rates are those of the payload."""
+        links = self.links.values()
+        window = max(link.single_rate * link.single_round_trip / 8 for link in links)
+        is_limited = all(
+            0 < link.single_rate < SATURATED_SHARE * min(link.uplink, *(other.downlink for other in links))
+            for link in links
+        )
+        is_far = self.round_trip >= 2 * MIN_WAN_LATENCY  # between near machines, the CPU limits a connection
+        if not (is_limited and is_far):
+            window = max(window, LINUX_WINDOW)
+        has_slow_start = any(link.idle_delay > link.single_round_trip > 0 for link in links)
+        return {"window": format_quantity(SIZE, window), "slow_start": has_slow_start, "fair": True}
 
     def host_lines(self) -> Iterator[str]:
         """Yield the section `hosts` as YAML, with the measurements as comments."""

@@ -16,6 +16,7 @@ import numpy as np
 
 from psgdsim import scenario
 from psgdsim.core import wire
+from psgdsim.core.network_model import TcpModel
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.report.fidelity.probing import as_worker_host, run_probe, serve_probe
@@ -51,6 +52,9 @@ MAX_BURST: Final = 2**16
 STALL_SHARE: Final = 0.1
 """A stream has stalled if nothing arrived for this share of its time, beyond the gaps between bursts."""
 
+IDLE_PAUSE: Final = 2.0
+"""A pause after which an idle connection has lost its window [s]."""
+
 MAX_TRIES: Final = 3
 """The most streams for one rate."""
 
@@ -61,6 +65,7 @@ _NO_TRAINING: Final = {
     "optimizer": {"kind": "sgd", "learning_rate": 0.1},
     "strategy": {"kind": "all_reduce"},
     "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+    "compute": {"kind": "constant", "time": "0 s"},
     "evaluate": {"every": None},
     "trace": "steps",
     "batch_size": 1,
@@ -78,6 +83,9 @@ class HostLink(NamedTuple):
         round_trip: the median round-trip time to the other machines [s].
         send_buffer: the largest message that the socket took at once [byte]; only measured on the first machine.
         has_stalled: whether all tries stalled for the uplink or for the downlink.
+        single_rate: the rate of one connection, to the nearest machine [bit/s].
+        single_round_trip: the round trip of that connection [s].
+        idle_delay: how much longer a message on it takes after a pause [s]; only measured on the first machine.
     """
 
     uplink: float
@@ -85,6 +93,9 @@ class HostLink(NamedTuple):
     round_trip: float
     send_buffer: int = 0
     has_stalled: bool = False
+    single_rate: float = 0.0
+    single_round_trip: float = 0.0
+    idle_delay: float = 0.0
 
 
 class StreamRate(NamedTuple):
@@ -157,6 +168,21 @@ def steady_rate(arrivals: Sequence[tuple[float, int]]) -> StreamRate:
     return StreamRate(float(rate), bool(gap > usual_gap + STALL_SHARE * flowing))
 
 
+async def _measure_idle_delay(node: Node, peer: int, in_flight_nbytes: float) -> float:
+    """Return how much longer a message that fills the route takes after a pause than right after another [s]."""
+    if in_flight_nbytes < 4 * TcpModel().first_window:  # a slow start would be over at once
+        return 0.0
+
+    async def seconds() -> float:
+        start = node.now
+        await _request_reply(node, peer, min(int(in_flight_nbytes), CHUNK_NBYTES[1]), 0)
+        return node.now - start
+
+    warm = min([await seconds() for _ in range(MAX_TRIES)])
+    await node.sleep(IDLE_PAUSE)
+    return max(0.0, await seconds() - warm)
+
+
 async def _measure_send_buffer(node: Node, peer: int) -> int:
     """Return the largest size tried for which most of a message's time came after `send` had returned."""
     size, largest = CHUNK_NBYTES
@@ -176,13 +202,16 @@ async def _measure_own_link(node: Node) -> None:
     peers = [rank for rank in range(node.world_size) if rank != node.rank]
     round_trips = [await _round_trip(node, peer) for peer in peers]
     uplink = await _measure_rate(node, peers, max(round_trips), is_upload=True)
-    if len(peers) > 1:  # many streams in one slow queue make TCP send packets twice, so a single one may get more
-        nearest = peers[round_trips.index(min(round_trips))]
-        uplink = max(uplink, await _measure_rate(node, [nearest], min(round_trips), is_upload=True))
+    nearest = peers[round_trips.index(min(round_trips))]
+    single = uplink if len(peers) == 1 else await _measure_rate(node, [nearest], min(round_trips), is_upload=True)
+    uplink = max(uplink, single)  # many streams in one slow queue make TCP send packets twice
+    in_flight_nbytes = single.rate * min(round_trips) / 8
+    idle_delay = await _measure_idle_delay(node, nearest, in_flight_nbytes) if node.rank == 0 else 0.0
     downlink = await _measure_rate(node, peers, max(round_trips), is_upload=False)
     send_buffer = await _measure_send_buffer(node, peers[0]) if node.rank == 0 else 0
     has_stalled = uplink.has_stalled or downlink.has_stalled
     link = HostLink(uplink.rate, downlink.rate, statistics.median(round_trips), send_buffer, has_stalled)
+    link = link._replace(single_rate=single.rate, single_round_trip=min(round_trips), idle_delay=idle_delay)
     node.record(**link._asdict())
     await node.send_each(peers, None, tag="ask")
 

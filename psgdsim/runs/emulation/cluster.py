@@ -16,6 +16,7 @@ from psgdsim.core.task import Task
 from psgdsim.core.views.groups import RankGroups
 from psgdsim.real.control import emulation
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim.network.reply_turns import reply_turns
 from psgdsim.sim.node.programs import ProgramSupervisor
 from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.simulation import Simulation
@@ -132,13 +133,14 @@ class SimulatedCluster(Simulation):
         strategy = Strategy(_idle_program, server=_idle_program if num_servers else None, num_servers=num_servers)
         # Only the real ranks have the kernels; they report a codec's time as the bytes that the memory moves in it.
         device = experiment.codec_device
-        rate = experiment.scenario.codec_rate if device is None else device.memory_bandwidth
+        rate = experiment.codec_rate if device is None else device.memory_bandwidth
         scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None, "codec_rate": rate})
         idle = replace(experiment, scenario=scenario, strategy=strategy, resumed=None)
         super().__init__(idle, make_node=lambda _, rank: MirrorNode(self, rank))
         self._listener: OnNotice = lambda _rank, _notice, _due: None
         self.saving.policy.absence_known_at = None  # only the real coordinator restarts a run
         self.faults.takes_workers_back = experiment.server_takes_workers_back  # the idle strategy does not say so
+        self.cluster.transport.turns = reply_turns(experiment, self.cluster.physical, self.cluster.network.bandwidths)
         self.finished: set[int] = set()
 
     def notify(self, rank: int, notice: emulation.Notice) -> None:

@@ -50,7 +50,19 @@ def upgrade_scenario(data: Mapping[str, Any], file: Path) -> dict[str, Any]:
         scenario["data"] = {**samples, "partition": _without_weighted(samples["partition"])}
     if _is_of_run(file):
         scenario |= {key: _without_added_feedback(scenario[key]) for key in scenario.keys() & {"codec", "strategy"}}
+    if _is_of_run(file) and isinstance(network := scenario.get("network"), dict) and "replies" not in network:
+        scenario |= _with_former_clock(scenario, network)
     return scenario
+
+
+def _with_former_clock(scenario: Mapping[str, Any], network: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keys that repeat the clock of a run up to 0.27, on which the order of its saved updates depends."""
+    keys: dict[str, Any] = {"network": {**network, "replies": "together"}}
+    compute = scenario.get("compute")
+    has_device = isinstance(compute, dict) and (compute.get("kind") == "flops" or compute.get("device"))
+    if has_device and scenario.get("codec_rate") is None:
+        keys["codec_rate"] = "auto"
+    return keys
 
 
 def _without_weighted(partition: Any) -> Any:

@@ -41,11 +41,12 @@ _DAMAGE: Final = (PsgdsimError, OSError, LookupError, TypeError, ValueError, Ari
 
 
 def upgrade_summary(stored: Summary, folder: Path, read_scenario: ScenarioReader) -> Summary:
-    """Return a run's summary or status with the entries that today's readers expect; none is removed or changed."""
+    """Return a run's summary or status with the entries that today's readers expect; none is removed."""
     summary = dict(stored)
     add_worker_seconds = partial(_add_worker_seconds, folder=folder)
     add_samples = partial(_add_samples, read_scenario=partial(read_scenario, folder))
-    for add in (_add_engine, _add_num_models, _add_remark_codes, _add_lost_members, add_worker_seconds, add_samples):
+    adders = _add_engine, _add_num_models, _add_remark_codes, _add_tcp_preset, _add_lost_members, _count_copies
+    for add in (*adders, add_worker_seconds, add_samples):
         with suppress(*_DAMAGE):  # the reader that needs a damaged entry or file reports it
             add(summary)
     return summary
@@ -82,6 +83,20 @@ def _add_remark_codes(summary: Summary) -> None:
 
 def _remark_code(text: str) -> str:
     return next((code for phrase, code in _REMARK_CODES.items() if phrase in text), "stored-remark")
+
+
+def _add_tcp_preset(summary: Summary) -> None:
+    """Up to 0.27, a note said that `gloo` was simulated as `linux`."""
+    if "plain-sends" in summary.get("remark_codes", ()):
+        summary.setdefault("assumed", {"tcp": "linux"})
+
+
+def _count_copies(summary: Summary) -> None:
+    """Up to 0.27, the bytes relative to a ring left out the copies of multicasts."""
+    ratios, counts = summary["versus_ring"], summary["bytes"]
+    if counts["relay_total"] and ratios["bytes_ratio"] == counts["payload_total"] / ratios["ring_payload_total"]:
+        with_copies = ratios["bytes_ratio"] * max(1, counts["relay_total"] / counts["total"])
+        summary["versus_ring"] = {**ratios, "bytes_ratio": with_copies}
 
 
 def _add_lost_members(summary: Summary) -> None:

@@ -72,6 +72,11 @@ class RunIdentity:
     probe: Mapping[str, Any] | None = None
 
     @property
+    def requested_compute(self) -> Any:
+        """The scenario's `compute` before the run replaced it by a constant."""
+        return self.settings.get("compute") or Scenario.model_fields["compute"].default.document()
+
+    @property
     def key(self) -> str:
         """A hash of everything except the device, which is known only on the machine that computes."""
         return _json_hash([self.settings, self.inputs, self.mode])

@@ -17,6 +17,7 @@ from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, metric_values, res
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe_dataset
 from psgdsim.data.sites.report import site_entries
+from psgdsim.runs.results.assumed import assumed_costs
 from psgdsim.runs.results.lost_workers import lost_workers
 from psgdsim.runs.results.mean_step import mean_step
 from psgdsim.runs.results.private import count_simulated_repeats, privacy_entries
@@ -76,6 +77,12 @@ def initial_entries(
     }
 
 
+def _assumed_entry(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, Any]:
+    is_timed = mode == "sim" or experiment.scenario.real.emulate != "none"
+    assumed = assumed_costs(experiment, outcome) if is_timed else {}
+    return {"assumed": assumed} if assumed else {}
+
+
 def _timed_as_entries(experiment: Experiment) -> dict[str, Any]:
     large = experiment.large
     return {} if large is None else {"timed_as": large.summary(experiment.task), "metrics_of": "the small model"}
@@ -127,6 +134,7 @@ def summarize(
         "samples": samples,
         **({"ended_by": _ended_by(experiment, outcome, steps)} if outcome.error is None else {}),
         "time_s": outcome.time,
+        **_assumed_entry(experiment, mode, outcome),
         **mean_step(experiment, outcome, steps),
         "wall_s": wall,
         "compile_s": compiling,
@@ -300,7 +308,7 @@ def _model_entries(experiment: Experiment) -> dict[str, Any]:
 
 
 def _ring_comparison(experiment: Experiment, summary: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a run's computation and tensor bytes, relative to one uncompressed ring all-reduce per model and step."""
+    """Return a run's computation and its tensor bytes on the links, relative to a plain ring per model and step."""
     redundancy = float(experiment.redundancy)
     if redundancy <= 1:
         return {}
@@ -309,9 +317,14 @@ def _ring_comparison(experiment: Experiment, summary: Mapping[str, Any]) -> dict
     ring_nbytes = num_rings * 2 * (experiment.world_size - 1) * gradient_nbytes
     # A run that ends early may have sent a part of its next step.
     is_comparable = ring_nbytes > 0 and summary["status"] == "completed"
+    counts = summary["bytes"]
+    # The copies of a multicast cross links too. A relay is one more receiver, but a switch is not.
+    sent, copies = counts["total"], counts["relay_total"]
+    carried = sent + copies if experiment.topology.multicast == "relay" else max(sent, copies)
+    payload_nbytes = counts["payload_total"] * (carried / max(1, sent))
     comparison = {
         "computation_ratio": redundancy,
-        "bytes_ratio": summary["bytes"]["payload_total"] / ring_nbytes if is_comparable else None,
+        "bytes_ratio": payload_nbytes / ring_nbytes if is_comparable else None,
         "ring_payload_total": ring_nbytes,
     }
     return {"versus_ring": comparison}

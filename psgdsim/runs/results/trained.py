@@ -83,7 +83,7 @@ def requested_scenario(folder: Path, objects: UserObjects) -> scenario.Scenario:
     stored, identity = stored_scenario(folder, objects), read_identity(folder)
     if identity is None or "compute" not in identity.derived:
         return stored
-    return scenario.read(stored, to_assignments({"compute": identity.settings["compute"]}))
+    return scenario.read(stored, to_assignments({"compute": identity.requested_compute}))
 
 
 def result_params(run: RunFiles, *, best: bool = False) -> Params:

@@ -8,16 +8,19 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import Interrupted, ScenarioError
 from psgdsim.base.units import horizon
+from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.compute_times.devices import FLOPS_PER_BYTE, Accelerator
+from psgdsim.core.compute_times.speeds import DeviceSpeeds
+from psgdsim.core.network_model import TCP_PRESETS
 from psgdsim.core.trace import Outcome, ProgressCallback
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.ring_chunks import CHANNELS, CHUNK_NBYTES
 from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, Experiment, build
 from psgdsim.scenario.fields import Evaluation
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.script import named_gpu, script_backend, script_section
+from psgdsim.scenario.script import script_backend, script_section
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scripts.record import ScriptRecord, SourceLine
-from psgdsim.scripts.timing.speeds import DeviceSpeeds
 
 FLOPS_PER_BYTE_OF_CPU: Final = 5
 """The approximate number of operations that a core computes in the time needed to move one byte."""
@@ -87,14 +90,13 @@ def _simulate_record(
     from psgdsim.scripts.timing.work import ScriptComputeTimes
     from psgdsim.sim.run import run_sim
 
-    chunk = script_section(scenario).chunk
     is_gloo = script_backend(scenario) == "gloo"
     if is_gloo and scenario.world_size <= gloo.MAX_EXACT_MEMBERS:
         scenario = _without_tcp_pauses(scenario)
     work = ScriptComputeTimes(record, device_speeds(scenario, record))
     experiment = _build_experiment(_with_known_compute(_timing_scenario(scenario, num_steps), work.usual_step_time))
     is_fluid = not experiment.scenario.network.has_queues
-    backend = gloo.gloo_library() if is_gloo else nccl.nccl_library(chunk, is_fluid=is_fluid)
+    backend = gloo.gloo_library() if is_gloo else nccl.nccl_library(_nccl_chunk(experiment), is_fluid=is_fluid)
     replay = ScriptReplay(record, num_steps, work, backend)
     experiment = replace(experiment, strategy=replay.strategy())
     outcome = run_sim(experiment, progress)
@@ -104,10 +106,16 @@ def _simulate_record(
     )
 
 
+def _nccl_chunk(experiment: Experiment) -> float | None:
+    """Return what NCCL's rings forward at once [byte]; within a data centre, there are no latencies worth hiding."""
+    is_over_tcp = experiment.network.tcp == "nccl" and not experiment.network.has_queues
+    return script_section(experiment.scenario).chunk or (CHANNELS["nccl"] * CHUNK_NBYTES if is_over_tcp else None)
+
+
 def _without_tcp_pauses(scenario: Scenario) -> Scenario:
     """Remove `tcp.pause_every`, which stands for the waits that gloo's own messages already have."""
-    tcp = scenario.network.tcp_model
-    if tcp is None:
+    tcp = TCP_PRESETS["gloo"] if scenario.network.tcp == "auto" else scenario.network.tcp_model
+    if tcp is None or scenario.network.model != "fluid":
         return scenario
     network = scenario.network.model_copy(update={"tcp": tcp.model_copy(update={"pause_every": None})})
     return scenario.model_copy(update={"network": network})
@@ -115,16 +123,15 @@ def _without_tcp_pauses(scenario: Scenario) -> Scenario:
 
 def device_speeds(scenario: Scenario, record: ScriptRecord) -> DeviceSpeeds | None:
     """Return the speeds that set the absolute or relative compute times; None for measured times."""
-    compute = scenario.compute.build()
+    compute: ComputeTime = scenario.compute.build()
     if compute.is_measured:
         if not record.has_values or any(rank.device not in ("cpu", "") for rank in record.ranks):
             raise ScenarioError("compute: expected flops or a given time, as only a CPU's times are measured")
         return None
-    sheet = named_gpu(scenario)
-    if sheet is not None and compute.device is not None and record.has_number_types:
-        return DeviceSpeeds.of_gpu(compute.device, sheet, scenario.compute.parameters)
+    if compute.speeds is not None and record.has_number_types:
+        return compute.speeds
     ratio = FLOPS_PER_BYTE_OF_CPU if script_backend(scenario) == "gloo" else FLOPS_PER_BYTE
-    unnamed = Accelerator.model_construct(rate=ratio, memory_bandwidth=1, memory=None, launch_time=0)
+    unnamed = Accelerator.of_speeds(ratio, 1)
     return DeviceSpeeds.of_any_type(compute.device or unnamed)
 
 

@@ -13,7 +13,9 @@ from psgdsim.core.trace import Outcome, RankReport
 from psgdsim.runs.script_runs import clock
 from psgdsim.runs.script_runs.clock import TimedRecord
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.script import script_section
+from psgdsim.scenario.spec import read_spec
 from psgdsim.scripts.record import RankRecord, ScriptRecord, SourceLine
 
 
@@ -38,7 +40,7 @@ def _count_bytes(scenario: Scenario, record: ScriptRecord, steps: list[int]) -> 
     """Simulate the given steps to count the bytes sent, which the back end does not report."""
     is_on_cpu = all(recorded.device in ("cpu", "") for recorded in record.ranks)
     script = script_section(scenario).model_copy(update={"backend": "gloo" if is_on_cpu else "nccl"})
-    compute = Scenario.model_fields["compute"].default
+    compute = read_spec(FAMILIES["compute"], {"kind": "constant", "time": "0 s"})
     plain = scenario.model_copy(update={"script": script, "compute": compute, "trace": "steps", "max_time": None})
     ranks = [structs.replace(recorded, steps=[recorded.steps[i] for i in steps]) for recorded in record.ranks]
     return clock.simulate(plain, structs.replace(record, ranks=ranks), len(steps))

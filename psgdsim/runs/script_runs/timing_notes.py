@@ -6,11 +6,12 @@ import statistics
 from collections.abc import Iterator
 from typing import Final
 
+from psgdsim.core.compute_times.speeds import DeviceSpeeds
 from psgdsim.runs.script_runs.clock import TimedRecord, device_speeds
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.script import named_gpu, script_backend, visible_gpu
 from psgdsim.scripts.record import BatchLoad, Compute, RankRecord, ScriptRecord, entries_of_type
-from psgdsim.scripts.timing.speeds import DeviceSpeeds
+from psgdsim.scripts.timing.work import host_time
 
 REAL_CLOCKS_NOTE: Final = "the script's own clocks and timers show this machine's time, not the simulated one"
 
@@ -37,8 +38,6 @@ def timing_notes(scenario: Scenario, record: ScriptRecord, timed: TimedRecord) -
     if scenario.compute.build().flop_rate is not None:
         yield f"compute: a step takes {seconds:.3g} s{_rates_text(scenario, record, speeds)}"
         yield from _host_notes(worker, speeds, seconds)
-    elif seconds == 0:
-        yield "compute: steps take no time; give one, or a device, such as compute: {kind: flops, device: a100}"
     yield from _loader_notes(worker, seconds)
 
 
@@ -78,7 +77,7 @@ def _host_notes(worker: RankRecord, speeds: DeviceSpeeds, step_seconds: float) -
             f"compute: a step copies {nbytes / 1e6:,.1f} MB between host and GPU, "
             f"in {nbytes / speeds.host_link:.3g} s at {speeds.host_link / 1e9:.3g} GB/s"
         )
-    if (seconds := sum(map(speeds.host_time, computes))) > NOTABLE_TIME_SHARE * step_seconds:
+    if (seconds := sum(host_time(speeds, compute) for compute in computes)) > NOTABLE_TIME_SHARE * step_seconds:
         yield (
             f"compute: work on the host takes {seconds:.3g} s of a step, at an assumed "
             f"{speeds.host_bandwidth / 1e9:.3g} GB/s and {speeds.host_rate / 1e12:.3g} TFLOP/s"

@@ -44,8 +44,7 @@ Only throughput matters, so the run ends after a number of steps: a single worke
 def is_missing(jobs: Sequence[SweepJob]) -> bool:
     """Whether a sweep varies the number of workers and has a compute time, but lacks a single-worker run."""
     sizes = {job.resolved.world_size for job in jobs}
-    no_time = Scenario.model_fields["compute"].default
-    return len(sizes) > 1 and 1 not in sizes and any(job.resolved.compute != no_time for job in jobs)
+    return len(sizes) > 1 and 1 not in sizes and not all(job.resolved.compute.build().is_free for job in jobs)
 
 
 def run_baselines(

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError, first_line
+from psgdsim.base.grouping import group_pairs
 from psgdsim.runs.preflight import make_workload
 from psgdsim.runs.probe import CodeProbe
 from psgdsim.runs.results.identity import compute_identity
@@ -24,6 +25,7 @@ from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.fitting.parts import check_fit
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading.objects import SourceWithObjects
+from psgdsim.scenario.reading.timed_batch import has_unscaled_time
 from psgdsim.scenario.sweep import (
     Setting,
     as_overrides,
@@ -140,7 +142,20 @@ def plan(
             refused.append(Refused(setting, first_line(error)))
     if not jobs:
         raise _all_invalid_error(reason for _, reason in refused)
+    _refuse_unscaled_times(jobs.values())
     return list(name_jobs(list(jobs.values()))), refused
+
+
+def _refuse_unscaled_times(jobs: Iterable[SweepJob]) -> None:
+    """Raise `ScenarioError` if batches of several sizes would take one time, because the file itself has no batch."""
+    scenarios = (job.resolved for job in jobs if has_unscaled_time(job.resolved))
+    batches = group_pairs((repr(each.compute), each.global_rows / each.world_size) for each in scenarios)
+    for sizes in batches.values():
+        if min(sizes) < max(sizes):
+            raise ScenarioError(
+                f"compute.rows: expected the samples that the compute time refers to, such as {max(sizes):g}, because "
+                f"a worker has {min(sizes):g} to {max(sizes):g} in this sweep; got none"
+            )
 
 
 def validate(

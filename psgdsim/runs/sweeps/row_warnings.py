@@ -15,7 +15,6 @@ from psgdsim.runs.sweeps.outcome import format_setting
 from psgdsim.runs.sweeps.plan import SweepJob
 from psgdsim.scenario.schema import TIME_KEYS
 from psgdsim.scenario.sweep import distinguishing_keys
-from psgdsim.scenario.warnings.changed_batch import free_samples_warning
 
 MAX_WARNINGS: Final = 3
 """The most warnings about rows that are one experiment."""
@@ -23,9 +22,7 @@ MAX_WARNINGS: Final = 3
 
 def row_warnings(jobs: Sequence[SweepJob], folder: Path) -> list[Diagnostic]:
     """Return the warnings about a sweep's ended jobs."""
-    same = with_code("same-experiment", [*dict.fromkeys(_duplicate_rows(jobs, folder))][:MAX_WARNINGS])
-    free_samples = free_samples_warning((folder / job.name, read_summary(folder / job.name)) for job in jobs)
-    return [*same, *with_code("unfair-comparison", [free_samples])]
+    return list(with_code("same-experiment", [*dict.fromkeys(_duplicate_rows(jobs, folder))][:MAX_WARNINGS]))
 
 
 def _duplicate_rows(jobs: Sequence[SweepJob], folder: Path) -> Iterator[str]:

@@ -10,6 +10,7 @@ from psgdsim.core.compute_times.base import RECOMPUTED_SHARE
 from psgdsim.core.compute_times.devices import DATA_SHEETS
 from psgdsim.core.task import Task
 from psgdsim.models.sized import transformer_shape
+from psgdsim.scenario.building.gradient_work import LAUNCHES_PER_PASS, passes_by_size
 from psgdsim.scenario.building.timed_as import LargeModel
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.schema import Scenario
@@ -52,23 +53,31 @@ def resolve_flops_by_size(
     is_by_size = compute.tokens or compute.context or large or not task.model.facts.has_values
     if compute.flop_rate is None or not is_by_size:
         return scenario, None
-    rows = compute.rows or max(1, round(task.global_rows / scenario.world_size))
-    tokens = compute.tokens or rows * (compute.context or _sequence_length(task) or 1)
+    rows = compute.rows or compute.batch_rows(task.global_rows, scenario.world_size)
+    tokens = compute.tokens or round(rows * (compute.context or _sequence_length(task) or 1))
+    context = compute.context or (compute.tokens and round(compute.tokens / rows)) or None
     parameters = num_parameters(task) if large is None else large.parameters
     has_equal_layers = large is not None or not (task.model.facts.has_values or scenario.model.parameters.get("blocks"))
-    attention, attention_note = _attention_flops(compute.context, parameters, task, large, is_sized=has_equal_layers)
-    per_parameter = FLOPS_PER_TOKEN - FLOPS_OF_WEIGHT_GRADIENT * _frozen_share(
-        task if large is None else large.task(task)
-    )
+    attention, attention_note = _attention_flops(context, parameters, task, large, is_sized=has_equal_layers)
+    timed_task = task if large is None else large.task(task)
+    per_parameter = FLOPS_PER_TOKEN - FLOPS_OF_WEIGHT_GRADIENT * _frozen_share(timed_task)
     again = RECOMPUTED_SHARE * (FLOPS_PER_TOKEN * parameters + attention) if compute.recomputes else 0
-    seconds = (per_parameter * parameters + attention + again) * tokens / compute.flop_rate
+    operations = (per_parameter * parameters + attention + again) * tokens
+    seconds = operations / compute.flop_rate
+    bound = ""
+    if compute.speeds is not None:
+        least = compute.speeds.passes_time(passes_by_size(timed_task, 0.0), compute.flop_rate, LAUNCHES_PER_PASS)
+        bound = ", but memory traffic and launches take longer" if least > seconds else ""
+        seconds = max(seconds, least)
     constant = read_spec(FAMILIES["compute"], compute.as_constant(seconds, rows))
     size = (
         f"{seconds:.3g} s: {per_parameter:.2g} operations for each of {parameters:,} parameters and {tokens:,} tokens"
     )
     rate = f"{compute.flop_rate / 1e12:.3g} TFLOP/s{_describe_utilisation(scenario, compute.flop_rate)}"
     recomputation = ", with recomputed activations" if compute.recomputes else ""
-    reason = BatchTimeReason(size, f"{attention_note}{recomputation}, at {rate}", assumes_tokens=not compute.tokens)
+    reason = BatchTimeReason(
+        size, f"{attention_note}{recomputation}, at {rate}{bound}", assumes_tokens=not compute.tokens
+    )
     return scenario.model_copy(update={"compute": constant}), reason
 
 

@@ -9,12 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from psgdsim.base.errors import ScenarioError
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.schema import Scenario
 from psgdsim.topologies.roles import RELAY
 
 COORDINATOR_MACHINE: Final = "the coordinator's machine"
+
+LOOPBACK_NAMES: Final = ("127.0.0.1", "::1", "localhost")
 
 
 def relay_machine(scenario: Scenario, hosts: HostsFile | None) -> str | None:
@@ -29,24 +32,36 @@ def relay_machine(scenario: Scenario, hosts: HostsFile | None) -> str | None:
     return COORDINATOR_MACHINE if is_one_machine or real.relay == "local" or real.emulate != "none" else None
 
 
+def check_multicast(scenario: Scenario, hosts: HostsFile | None) -> None:
+    """Raise `ScenarioError` if a real run between machines would copy multicasts otherwise than its simulation."""
+    real = scenario.real
+    multicast = scenario.topology.build().multicast
+    if hosts is None:
+        is_on_machines = real.processes == "manual" and real.host not in LOOPBACK_NAMES
+    else:
+        is_on_machines = len({host.name for host in hosts.hosts}) > 1
+    if multicast == "unicast" or real.emulate != "none" or not is_on_machines:
+        return
+    has_relay = relay_machine(scenario, hosts) is not None
+    if multicast == "relay" and has_relay:
+        return
+    naming = "set real.relay: local" if hosts is None else f"give a machine role: relay in {hosts.source}"
+    raise ScenarioError(
+        f"topology.multicast: expected {'relay' if has_relay else 'unicast'} on these machines, because TCP has no "
+        f"multicast; got {multicast}." + ("" if has_relay else f" For a relay on a much faster link, {naming}")
+    )
+
+
 def relay_warnings(scenario: Scenario, hosts: HostsFile | None, outcome: Outcome) -> Iterator[str]:
-    """Yield warnings if a real run between machines copied multicasts differently from its simulation."""
+    """Yield a warning if a relay was named in vain, or if the scenario does not know its link."""
     multicast = scenario.topology.build().multicast
     is_named = scenario.real.relay is not None or (hosts is not None and hosts.relay is not None)
     if is_named and multicast == "unicast":
         yield "the relay that you named was not started: set topology.multicast to relay, instead of unicast"
     has_copies = any(report.relay_nbytes and report.remote_nbytes for report in outcome.reports)
-    if not has_copies or scenario.real.emulate != "none":
-        return
-    if outcome.relay is None:
-        naming = "set real.relay: local" if hosts is None else f"give it role: relay in {hosts.source}"
-        machine = COORDINATOR_MACHINE if hosts is None else "a machine"
-        yield (
-            f"the senders copied their multicasts, so a simulation predicts this run with topology.multicast: unicast, "
-            f"not {multicast}. If {machine} has a much faster link, {naming}"
-        )
-    elif multicast != "relay" or not any(RELAY in kind.role for kind in scenario.hosts.kinds):
+    has_link = any(RELAY in kind.role for kind in scenario.hosts.kinds)
+    if outcome.relay is not None and has_copies and not has_link and scenario.real.emulate == "none":
         yield (
             f"all copies of multicasts crossed the link of the relay on {outcome.relay}, so a simulation predicts this "
-            "run with topology.multicast: relay, and with that host in hosts.kinds: {count: 1, role: relay}"
+            "run with that host in hosts.kinds: {count: 1, role: relay}"
         )

@@ -17,13 +17,13 @@ def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
     if not has_servers:
         is_of_machines = bool(hosts.kinds)  # as in a calibration, which serves all strategies
         is_set = {
-            "server_rate": scenario.server_rate is not None and not is_of_machines,
+            "server_rate": isinstance(scenario.server_rate, float) and not is_of_machines,
             "hosts.servers": hosts.servers != "own",
         }
         yield from (no_effect(key, f"with {strategy.kind}, which has no server") for key in is_set if is_set[key])
     shares_hosts = hosts.ranks_per_host > 1 or (has_servers and hosts.servers == "beside")
     shares_hosts |= any((kind.ranks or 1) > 1 for kind in hosts.kinds)
-    if hosts.loopback != Loopback() and not shares_hosts:
+    if hosts.link_within != Loopback() and not shares_hosts:
         yield no_effect("hosts.loopback", "with one rank per host: set hosts.ranks_per_host")
     if hosts.kinds:
         yield from _host_kind_warnings(scenario)

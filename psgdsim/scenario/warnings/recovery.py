@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from psgdsim.base.errors import join_with_and
 from psgdsim.base.output.diagnostics import Diagnostic, no_effect
 from psgdsim.base.units import horizon, time_text
 from psgdsim.core.trace import Outcome
@@ -15,23 +14,6 @@ from psgdsim.scenario.fields import RealMode
 
 MAX_SHARE_AFTER_TRACE: Final = 0.05
 """The share of a run that may come after the end of its availability trace without a warning."""
-
-
-def _free_restarts(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Warn if a simulation has restarted without a time for starting, writing or reading."""
-    scenario = experiment.scenario
-    if not (outcome.restarts and experiment.may_restart and scenario.checkpoint):
-        return None
-    costs = {
-        "real.startup_time": scenario.real.startup_time,
-        "checkpoint.write_rate": scenario.checkpoint.write_rate,
-        "checkpoint.read_rate": scenario.checkpoint.read_rate,
-    }
-    unset = [key for key, value in costs.items() if not value]
-    if not unset:
-        return None
-    text = f"restarts look too cheap, because a cost that is not set takes no time: set {join_with_and(unset)}"
-    return Diagnostic("uncertain-time", text, "checkpoint")
 
 
 def _outlasted_trace(experiment: Experiment, outcome: Outcome) -> str | None:
@@ -78,7 +60,6 @@ def _unlimited_waits(experiment: Experiment, outcome: Outcome) -> Iterator[float
 
 
 CHECKS_AFTER: Final[dict[Callable[[Experiment, Outcome], str | None], str]] = {
-    _free_restarts: "uncertain-time",
     _outlasted_trace: "late-events",
     _outlasted_join_timeout: "no-effect",
 }

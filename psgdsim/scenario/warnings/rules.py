@@ -12,7 +12,7 @@ from psgdsim.base.errors import CodecError, ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.base.output.diagnostics import Diagnostic, no_effect, with_code
 from psgdsim.base.output.wording import cli_or_python
-from psgdsim.base.units import TIME, horizon
+from psgdsim.base.units import horizon
 from psgdsim.codecs.oriented import adapt_to_layout
 from psgdsim.codecs.shapes import size_ratio
 from psgdsim.core.columns import PREFIXED_COLUMNS, RECORDED_PREFIX
@@ -21,10 +21,9 @@ from psgdsim.core.trace import Outcome
 from psgdsim.data.report import dataset_warnings
 from psgdsim.data.sites.report import site_warnings
 from psgdsim.models.base import split_state
-from psgdsim.scenario.building.tcp_preset import network_notes
 from psgdsim.scenario.codec_facts import kinds_for_matrices
 from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
-from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.experiment import Experiment, scheduled_parts
 from psgdsim.scenario.fitting.nesting import nested_specs
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
@@ -33,12 +32,8 @@ from psgdsim.scenario.warnings import own_code, recovery
 from psgdsim.scenario.warnings.coarse_target import coarse_target_warning
 from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
 from psgdsim.scenario.warnings.learning import no_learning_warning
-from psgdsim.scenario.warnings.long_links import long_link_warning
 from psgdsim.scenario.warnings.missing_sites import missing_sites_warning
-from psgdsim.scenario.warnings.ring_latencies import lv08_warning, unchunked_ring_warning
 from psgdsim.scenario.warnings.skipped_faults import skipped_fault_warning
-from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast_warning
-from psgdsim.scenario.warnings.uncertain_times import uncertain_time_warning
 
 MAX_LISTED: Final = 3
 """The maximum number of items listed in one warning."""
@@ -70,19 +65,6 @@ def _similar_host_names(experiment: Experiment) -> str | None:
         if first != name:
             return f"topology: {first!r} and {name!r} are two places in the network; write them alike if they are one"
     return None
-
-
-def unscaled_compute_warning(experiment: Experiment) -> str | None:
-    """Warn that a worker's share of the global batch takes the full compute time, unless `compute.rows` is set."""
-    scenario, compute = experiment.scenario, experiment.compute
-    is_shared = scenario.global_batch_size is not None and experiment.world_size > 1
-    if not is_shared or compute.rows is not None or compute.mean == 0 or experiment.has_stand_ins:
-        return None
-    return (
-        f"compute: its time is taken for the {experiment.compute_rows:g} rows that each of {experiment.world_size} "
-        "workers has in a step, and with more workers for fewer rows; to have it scaled, say how many rows it was "
-        f"measured for, such as compute.rows={scenario.global_batch_size}"
-    )
 
 
 def kind_needing_matrices(scenario: Scenario) -> str | None:
@@ -137,8 +119,8 @@ def _buckets_without_stages(experiment: Experiment) -> str | None:
     if not has_buckets or task.backward.has_stages or experiment.large is not None:
         return None
     return (
-        "strategy.bucket_size: this model computes its gradient in one call; a simulation assumes that its arrays are "
-        "ready from the last to the first, by their multiplications, and real mode sends them without overlap"
+        "strategy.bucket_size: this model computes its gradient in one call, so its buckets are sent without overlap; "
+        "to simulate the overlap of PyTorch's DDP, add timed_as, or run your script"
     )
 
 
@@ -169,11 +151,9 @@ def _single_group(experiment: Experiment) -> str | None:
 CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
     _similar_host_names: "similar-names",
     _ignored_sweep: "sweep-not-run",
-    unscaled_compute_warning: "unscaled-compute",
     _vectors_for_matrices: "weak-compression",
     _negligible_compression: "weak-compression",
     _buckets_without_stages: "no-overlap",
-    slow_broadcast_warning: "slow-broadcast",
     _exceeds_device_memory: "low-memory",
     _single_group: "single-group",
     **own_code.CHECKS_BEFORE,
@@ -258,17 +238,15 @@ def _idle_server_rule(experiment: Experiment, outcome: Outcome) -> str | None:
 
 
 def _unused_codec_rate(experiment: Experiment, outcome: Outcome) -> str | None:
-    if experiment.scenario.codec_rate is None or not (outcome.engine and outcome.time):
+    if experiment.codec_rate is None or not (outcome.engine and outcome.time):
         return None
     has_coded = any(report.seconds["encode"] for report in outcome.reports)
     return None if has_coded else no_effect("codec_rate", "without a codec: nothing was encoded")
 
 
 def late_event_warning(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Warn about events scheduled after the end of the run, such as a trace with absolute timestamps."""
-    late = [
-        (place, spec, begin) for place, spec, begin in _scheduled_parts(experiment) if begin > horizon(outcome.time)
-    ]
+    """Warn about events scheduled after the end of the run."""
+    late = [(place, spec, begin) for place, spec, begin in scheduled_parts(experiment) if begin > horizon(outcome.time)]
     if not late or not outcome.engine:  # real mode ignores all of these
         return None
     listed = "; ".join(
@@ -277,9 +255,7 @@ def late_event_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     )
     if len(late) > MAX_LISTED:
         listed += "; ..."
-    has_trace = any("trace" in spec.kind for _, spec, _ in late[:MAX_LISTED])
-    advice = "; a trace with the times of a clock needs from_first_row: true" if has_trace else ""
-    return f"the run ended at {outcome.time:.6g} s, so this has changed nothing: {listed}{advice}"
+    return f"the run ended at {outcome.time:.6g} s, so this has changed nothing: {listed}"
 
 
 def long_pause_warning(experiment: Experiment, outcome: Outcome) -> str | None:
@@ -296,38 +272,6 @@ def long_pause_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     )
 
 
-def _scheduled_parts(experiment: Experiment) -> Iterator[tuple[str, PartSpec, float]]:
-    """Yield the path, spec and start time [s] of each part that starts at a given time."""
-    scenario = experiment.scenario
-    yield "compute", scenario.compute, experiment.compute.begin(experiment.world_size)
-    for i, (spec, change) in enumerate(zip(scenario.changes, experiment.changes, strict=True)):
-        yield f"changes.{i}", spec, change.begin
-    for i, (spec, fault) in enumerate(zip(scenario.faults, experiment.faults, strict=True)):
-        yield f"faults.{i}", spec, fault.begin
-
-
-def _simultaneous_uploads(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Warn that identical workers always use the server's link simultaneously, whereas real ones drift apart."""
-    strategy, workers = experiment.strategy, outcome.reports[: experiment.world_size]
-    is_free = strategy.num_servers and not strategy.is_lock_step and len(workers) > 1
-    is_constant = experiment.compute.is_steady and not experiment.compute.ranks
-    if not (is_free and outcome.engine and is_constant):
-        return None
-    firsts = [round(report.rows[0]["time"], 9) for report in workers if report.rows]
-    are_alike = len(set(firsts)) < len(firsts)
-    shares = [
-        workers[0].seconds["compute"] / (outcome.time or 1),
-        max((link.utilisation for link in outcome.links), default=0),
-    ]
-    if not are_alike or min(shares) < 0.1 or not any(outcome.reports[-1].staleness):
-        return None
-    return (
-        "compute: with a constant time the workers stay in step, and share the server's link; real ones take turns, "
-        "and can be twice as fast: give it a spread, such as "
-        f"compute={{kind: lognormal, median: {TIME.format(experiment.compute.mean)}, sigma: 0.05}}"
-    )
-
-
 def _renamed_columns(experiment: Experiment, outcome: Outcome) -> str | None:
     """Name the columns that were renamed because a user's strategy recorded a reserved name."""
     if experiment.scenario.strategy.part.is_built_in:  # spares reading millions of rows
@@ -339,18 +283,6 @@ def _renamed_columns(experiment: Experiment, outcome: Outcome) -> str | None:
         if RECORDED_PREFIX + name in columns
     ]
     return f"steps.csv: the strategy records names that psgdsim uses too; its {', '.join(moved)}" if moved else None
-
-
-def _estimated_codec_time(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Warn that the codec time is an estimate, if encoding took any time."""
-    device = experiment.codec_device
-    if device is None or not outcome.engine or not any(report.seconds["encode"] for report in outcome.reports):
-        return None
-    return (
-        f"compute: a codec's time is estimated from {device.rate / 1e12:.3g} TFLOP/s, "
-        f"{device.memory_bandwidth / 1e9:.4g} GB/s of memory bandwidth and {TIME.format(device.launch_time)} per "
-        "launch; set codec_rate if you have measured it"
-    )
 
 
 def _guessed_redundancy(experiment: Experiment, outcome: Outcome) -> str | None:
@@ -405,14 +337,8 @@ CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
     _unused_codec_rate: "no-effect",
     late_event_warning: "late-events",
     skipped_fault_warning: "skipped-faults",
-    long_link_warning: "long-links",
-    uncertain_time_warning: "uncertain-time",
-    unchunked_ring_warning: "uncertain-time",
-    lv08_warning: "uncertain-time",
     long_pause_warning: "out-of-time",
-    _simultaneous_uploads: "constant-compute",
     _renamed_columns: "renamed-columns",
-    _estimated_codec_time: "assumed-codec-time",
     _guessed_redundancy: "undeclared-redundancy",
     _reset_programs: "lost-state",
     **recovery.CHECKS_AFTER,
@@ -430,14 +356,5 @@ def warnings_after(experiment: Experiment, outcome: Outcome) -> Iterator[Diagnos
 def timing_warnings(experiment: Experiment, outcome: Outcome) -> Iterator[Diagnostic]:
     """Yield the warnings about a run of which only the clock was simulated."""
     yield from idle_key_warnings(experiment.scenario)
-    yield from network_notes(experiment.scenario, experiment.strategy)
-    for check in (
-        late_event_warning,
-        skipped_fault_warning,
-        long_link_warning,
-        uncertain_time_warning,
-        unchunked_ring_warning,
-        lv08_warning,
-        long_pause_warning,
-    ):
+    for check in (late_event_warning, skipped_fault_warning, long_pause_warning):
         yield from with_code(CHECKS_AFTER[check], [check(experiment, outcome)])

@@ -65,11 +65,13 @@ class YamlDocument:
         """Return the number of the last override that has set a path, counted from 1; 0 if not overridden."""
         return max((i for i, known in enumerate(self.overrides, 1) if _is_within(path, known)), default=0)
 
-    def include(self, key: str, other: YamlDocument) -> None:
-        """Take a top-level key from another document, with the source marks."""
-        self.data[key] = other.data[key]
+    def include(self, key: str, other: YamlDocument, *, merges: bool = False) -> None:
+        """Take a top-level key from another document, with the source marks; `merges` keeps the keys it lacks."""
+        own, new = self.data.get(key), other.data[key]
+        is_merged = merges and isinstance(own, dict) and isinstance(new, dict)
+        self.data[key] = own | new if is_merged else new
         for marks, other_marks in ((self.keys, other.keys), (self.values, other.values)):
-            for path in [path for path in marks if _is_within(path, (key,))]:
+            for path in [path for path in marks if _is_within(path, (key,)) and not is_merged]:
                 del marks[path]
             for path, mark in other_marks.items():
                 if _is_within(path, (key,)):

@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import cache
 
+from psgdsim.core.compute_times.speeds import DeviceSpeeds
 from psgdsim.scripts.record import Compute, RecordedStep, ScriptRecord, entries_of_type
-from psgdsim.scripts.timing.speeds import DeviceSpeeds
 
 
 class ScriptComputeTimes:
@@ -43,4 +43,32 @@ class ScriptComputeTimes:
 
     def _roofline_seconds(self, index: int, pattern: int) -> list[float]:
         assert self._device is not None
-        return self._device.step_times(entries_of_type(self._record.ranks[index].patterns[pattern], Compute))
+        return step_times(self._device, entries_of_type(self._record.ranks[index].patterns[pattern], Compute))
+
+
+def step_times(speeds: DeviceSpeeds, computes: Sequence[Compute]) -> list[float]:
+    """Return the time of each computation of one step [s].
+
+    The host launches kernels ahead of the device, and copies on other streams run beside the kernels. Either sets the
+    pace only if slower over the whole step. The device waits for the host's own work.
+    """
+    on_device = [_device_time(speeds, compute) for compute in computes]
+    launching = [compute.launches * speeds.launch_time for compute in computes]
+    copying = [compute.host.overlapped_nbytes / speeds.host_link for compute in computes]
+    slowest = max(on_device, launching, copying, key=sum)
+    return [seconds + host_time(speeds, compute) for seconds, compute in zip(slowest, computes, strict=True)]
+
+
+def host_time(speeds: DeviceSpeeds, compute: Compute) -> float:
+    """Return the time of a computation's work on the host [s]."""
+    return compute.host.flops / speeds.host_rate + compute.host.nbytes / speeds.host_bandwidth
+
+
+def _device_time(speeds: DeviceSpeeds, compute: Compute) -> float:
+    kernels = [
+        (part.flops / speeds.product_rate(part.kind, part.number_type), part.nbytes) for part in compute.products
+    ]
+    kernels = kernels or [(compute.flops / speeds.rate, compute.product_nbytes)]
+    kernels.append((compute.irregular_elements / speeds.element_rate, compute.irregular_nbytes))
+    kernels.append((0.0, compute.other_nbytes - compute.irregular_nbytes))
+    return speeds.busy_time(kernels) + compute.host.copied_nbytes / speeds.host_link

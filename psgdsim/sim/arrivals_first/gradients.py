@@ -71,9 +71,10 @@ _Carry = tuple[TrainState, list[Array]]
 class AsyncUpdateRunner:
     """The model and all workers' state. Raises `EngineNotApplicable` if an update cannot run in a compiled loop.
 
-    `payload` has the shapes and dtypes that a worker sends. `has_marked` says whether the codec has marked any of the
-    updates whose results have been read. A resumed run passes `saved`, the result of `state`; the gradients up to that
-    checkpoint are not computed again. `file` takes the older losses of a long run.
+    `payload` has the shapes and dtypes that a worker sends, and `initial_row` those of its state.
+    `has_marked` says whether the codec has marked any of the updates whose results have been read. A resumed run
+    passes `saved`, the result of `state`; the gradients up to that checkpoint are not computed again. `file` takes the
+    older losses of a long run.
     """
 
     def __init__(
@@ -99,7 +100,7 @@ class AsyncUpdateRunner:
         self.has_marked = False
 
         self._state: TrainState = task.init.function(0, None)
-        row = self._initial_row()
+        self.initial_row = row = self._initial_row()
         jaxpr, shapes = self._trace_update(row)
         is_fixed = self._fixed_leaves(jaxpr, row)
         self.payload = shapes.payload
@@ -108,6 +109,11 @@ class AsyncUpdateRunner:
         self._worker_states = _replicate_state(row, is_fixed, num_workers)
         if saved is not None:
             self._restore(saved)
+
+    @property
+    def server_state(self) -> TrainState:
+        """The server's state, for its shapes; the arrays are donated to the next updates."""
+        return self._state
 
     def _initial_row(self) -> AsyncWorkerState:
         """Return the state with which every worker starts."""

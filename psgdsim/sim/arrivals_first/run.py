@@ -84,7 +84,7 @@ class _ArrivalsFirstRun:
             experiment.task, rule, num, updates, None if journal is None else journal.row_file
         )
         self._first_step = 1 if saved is None else saved.step  # the model is that of the checkpoint until then
-        self._arrivals = ArrivalLoop(experiment, links, self._measure_frames(rule))
+        self._arrivals = ArrivalLoop(experiment, links, self._measure_frames(rule), rule, self._updates)
         self._losses: dict[int, float] = {}  # by version, until the reply to that update has arrived
         self._versions = itertools.count(1)
         # A resumed run makes all rows again from the losses in its checkpoint, so this file need not last.

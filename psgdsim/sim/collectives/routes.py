@@ -69,9 +69,13 @@ class GroupRouteCache:
 
     def _find_star(self, ranks: Sequence[int]) -> StarAllToAll | None:
         network = self._network
-        if network.model.model != "fluid" or network.model.tcp_model is not None or self.ring_routes(ranks) is None:
+        ring = self.ring_routes(ranks)
+        if network.model.model != "fluid" or ring is None:
             return None
         topology = network.topology
         states = zip(topology.links, network.bandwidths, network.latencies, strict=True)
         links = tuple(replace(link, bandwidth=bandwidth, latency=latency) for link, bandwidth, latency in states)
-        return StarAllToAll.for_hosts(replace(topology, links=links), [topology.host_of(rank) for rank in ranks])
+        hosts = [topology.host_of(rank) for rank in ranks]
+        star = StarAllToAll.for_hosts(replace(topology, links=links), hosts, ring.paths[0].goodput)
+        tcp = network.model.tcp_model
+        return star if star is None or tcp is None or star.is_unhindered_by(tcp) else None

@@ -18,6 +18,7 @@ from psgdsim.sim.disturbances.link_changes import BackgroundTraffic, LinkConditi
 from psgdsim.sim.disturbances.partitions import PartitionTracker
 from psgdsim.sim.network.link_stats import LinkOccupancy, LinkStats
 from psgdsim.sim.network.network import SimNetwork
+from psgdsim.sim.network.reply_turns import reply_turns
 from psgdsim.sim.network.server_links import ServerLinks
 from psgdsim.sim.network.transport import SimTransport, TransportEndpoint
 from psgdsim.sim.network.virtual_links import with_virtual_links
@@ -75,13 +76,14 @@ class SimCluster:
         self.links_of_fault = virtual.links_by_fault
 
         occupancy = LinkOccupancy(len(self.topology.links))
-        is_plain_async = experiment.engines.arrivals_first and not (experiment.faults or model.tcp_model)
+        is_plain_async = experiment.engines.arrivals_first and not (experiment.faults or model.has_slow_start)
         server_links = ServerLinks.for_experiment(experiment, self.topology) if is_plain_async else None
         self.network = SimNetwork(env, self.topology, model, occupancy=occupancy, server_links=server_links)
         self.link_stats = LinkStats(self.network, occupancy, len(self.physical.links))
 
         delays = MessageDelays(experiment.changes, virtual, experiment.scenario.seed)
         self.transport = SimTransport(env, self.network, nodes, deliver, delays if delays.has_any else None)
+        self.transport.turns = reply_turns(experiment, self.physical, self.network.bandwidths)
         self.timeline_budget = experiment.timeline_budget()
         self.event_log = DisturbanceLog(
             lambda: float(env.now), experiment.max_simulated_events(), self.timeline_budget.note_fault

@@ -66,7 +66,7 @@ class SimFaultInjector:
         ]
         self._slowdowns: dict[int, dict[int, float]] = {}  # by rank, and then by fault
         self._step_triggers: dict[int, list[tuple[int, int]]] = defaultdict(list)  # (fault, target), by step
-        self._startup_time = self._cluster.experiment.scenario.real.startup_time
+        self._startup_time = self._cluster.experiment.costs.startup_time
         self.num_events = 0
         self.triggered: set[int] = set()
         self._back_at: dict[int, float] = {}  # when each rank that is down returns [s]

@@ -121,7 +121,8 @@ class OutageSchedule:
         self.incarnations = np.ones(experiment.world_size, np.int64)
         self.history: list[RankStatusChange] = []
         self._faults = experiment.faults
-        self._real = experiment.scenario.real
+        self._heartbeat_timeout = experiment.scenario.real.heartbeat_timeout
+        self._startup_time = experiment.costs.startup_time
         self._changes: list[RankStatusChange] = []
 
     @property
@@ -155,7 +156,7 @@ class OutageSchedule:
         """Replace the processes of all ranks that are up at a time [s]."""
         for rank in range(len(self.incarnations)):
             if rank not in self.down_until:
-                self._keep_down(rank, now + self._real.startup_time)
+                self._keep_down(rank, now + self._startup_time)
 
     def _keep_down(self, rank: int, until: float) -> None:
         if until > self.down_until.get(rank, -math.inf):
@@ -166,10 +167,8 @@ class OutageSchedule:
         fault = self._faults[occurrence.source]
         cause = f"faults.{occurrence.source}: {fault}"
         start, length = occurrence.outage
-        timeout = self._real.heartbeat_timeout
-        loss = RankStatusChange(
-            occurrence.deadline, start, occurrence.rank, True, start + length + self._real.startup_time
-        )
+        timeout = self._heartbeat_timeout
+        loss = RankStatusChange(occurrence.deadline, start, occurrence.rank, True, start + length + self._startup_time)
         if kill := fault.effect(KillEffect):
             loss = loss._replace(reason=f"it crashed at {start:.9g} s ({cause})", at_step=kill.restart_at_step or 0)
         elif occurrence.rank in self.down_until:

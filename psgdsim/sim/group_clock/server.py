@@ -13,6 +13,7 @@ from psgdsim.base.arrays.spans import merge_spans
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.core import wire
+from psgdsim.core.columns import Activity
 from psgdsim.core.node import Kernel, Message, Take, snapshot
 from psgdsim.core.trace import LinkBin, LinkReport, RankLog, RankReport
 from psgdsim.scenario.experiment import Experiment
@@ -26,11 +27,19 @@ from psgdsim.sim.network.server_links import ServerLinks
 from psgdsim.sim.network.server_network import ServerNetwork
 from psgdsim.sim.node.lock_step import LockStepChannel, LockStepNode, refuse_message
 from psgdsim.sim.ranks.frame_sizes import FrameSizeCache
-from psgdsim.sim.ranks.kernel_times import KernelTimes
+from psgdsim.sim.ranks.kernel_times import KernelTimes, TimedCall
 from psgdsim.sim.recovery.column_log import StepTable
 from psgdsim.sim.values.handles import contents_if_ready
 
 # ruff: noqa: D102, ARG002 - `Node` documents the methods
+
+
+_Span = tuple[Activity, float, float]
+"""An activity of the server, with its start and end [s]."""
+
+
+def _transfer_spans(starts: Floats, ends: Floats) -> list[_Span]:
+    return [("transfer", start, end) for start, end in merge_spans(zip(starts.tolist(), ends.tolist(), strict=True))]
 
 
 def _decline_outage(*_: object) -> NoReturn:
@@ -67,7 +76,7 @@ class _GeneralNetwork:
 
 
 class GroupServerNode(LockStepNode):
-    """The server, whose time is that of its network. All pushes must arrive before the replies leave, and vice versa.
+    """The server, with the messages of all workers. All pushes must arrive before the replies leave, and vice versa.
 
     Attributes:
         replies: for each reply to all workers, the payload, its departure [s], and its arrivals [s].
@@ -82,6 +91,7 @@ class GroupServerNode(LockStepNode):
         self._verdicts = LockStepChannel(cluster.env)
         self._cluster = cluster
         self._now = 0.0
+        self._calls_per_push: list[TimedCall] | None = None  # while one call of `take` stands for all pushes
         self._log = RankLog(self.rank, lambda: self._now, max_events=0, keeps_rows=False)
         self._kernel_times = KernelTimes(experiment, cluster.topology, self.rank)
         self._sizes = FrameSizeCache()
@@ -100,9 +110,18 @@ class GroupServerNode(LockStepNode):
         return self._log.sent_nbytes
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        if not self._kernel_times.is_free(kernel):
-            raise EngineNotApplicable("codec" if kernel.kind == "codec" else "server_rate")
-        return result_shapes(self._cluster.shapes, kernel, arguments)
+        result = result_shapes(self._cluster.shapes, kernel, arguments)
+        if kernel.is_concurrent or self._kernel_times.is_free(kernel):
+            return result
+        if kernel.rows is not None:
+            raise EngineNotApplicable("strategy (its server computes gradients)")
+        if seconds := self._kernel_times.timer(kernel, arguments, result)(self._now):
+            call = TimedCall.of_kernel(kernel, seconds)
+            if self._calls_per_push is None:
+                self._log_spans(self._run_calls([call], np.array([self._now])))
+            else:
+                self._calls_per_push.append(call)
+        return result
 
     async def read(self, value: PyTree) -> Any:
         return self._cluster.shapes.read(value)
@@ -113,12 +132,18 @@ class GroupServerNode(LockStepNode):
         """Carry the messages that the workers send at `starts`, and return their arrivals [s]."""
         sizes = self._sizes.measure(payload)
         self._cluster.counters.sent += sizes
-        self._pushes.put(tag, snapshot(payload))
-        return self._carry(tag, sizes[0], starts, is_push=True)
+        ends = self._carry(tag, sizes[0], starts, is_push=True)
+        self._pushes.put(tag, (snapshot(payload), starts, ends))
+        return ends
 
     async def recv_each(self, srcs: Sequence[int], take: Take, *, tag: str) -> Sequence[Any]:
         self._expect_all_workers(srcs, tag)
-        return [await take(Message(0, tag, await self._pushes.take(tag)))] * len(srcs)
+        payload, starts, ends = await self._pushes.take(tag)
+        calls = self._calls_per_push = []
+        result = await take(Message(0, tag, payload))
+        self._calls_per_push = None
+        self._log_spans([*_transfer_spans(starts, ends), *self._run_calls(calls, np.sort(ends))])
+        return [result] * len(srcs)
 
     async def send_each(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
         self._expect_all_workers(dsts, tag)
@@ -128,6 +153,7 @@ class GroupServerNode(LockStepNode):
         self._log.count_sent(len(dsts) * nbytes, len(dsts) * tensor_nbytes)
         start = self.now
         ends = self._carry(tag, nbytes, np.full(len(dsts), start), is_push=False)
+        self._log_spans([("transfer", start, float(ends.max()))])
         self.replies.put(tag, (snapshot(payload), start, ends))
 
     def _carry(self, tag: str, nbytes: int, starts: Floats, *, is_push: bool) -> Floats:
@@ -136,18 +162,32 @@ class GroupServerNode(LockStepNode):
         if starts.min() < self.now:
             raise EngineNotApplicable("topology (some workers push while others still wait for the model)")
         ends = self._network.carry_all(starts, nbytes, is_push=is_push)
-        self._log_transfers(starts, ends)
         self._cluster.timeline.add_messages(
             tag, self._uplinks if is_push else self._uplinks[::-1], starts, ends, nbytes
         )
         return ends
 
-    def _log_transfers(self, starts: Floats, ends: Floats) -> None:
-        """Advance the server's time through the spans in which any message is in flight [s]."""
-        for start, end in merge_spans(zip(starts.tolist(), ends.tolist(), strict=True)):
-            self._now = start
-            with self._log.during("transfer"):
-                self._now = end
+    def _run_calls(self, calls: Sequence[TimedCall], ready: Floats) -> list[_Span]:
+        """Return the spans of a queue that makes the calls once from each of the ascending times `ready` on [s]."""
+        if not calls:
+            return []
+        backlog = sum(call.seconds for call in calls) * np.arange(len(ready))
+        starts: Floats = np.maximum.accumulate(np.maximum(ready, self._now) - backlog) + backlog
+        spans: list[_Span] = []
+        for activity, name, seconds in calls:
+            ends = starts + seconds
+            self._cluster.timeline.add(activity, name, np.full(len(ready), self.rank), starts, ends)
+            spans += [(activity, start, end) for start, end in zip(starts.tolist(), ends.tolist(), strict=True)]
+            starts = ends
+        return spans
+
+    def _log_spans(self, spans: Sequence[_Span]) -> None:
+        """Advance the server's time through spans, which may overlap."""
+        edges = [(start, False, activity) for activity, start, _ in spans]
+        edges += [(end, True, activity) for activity, _, end in spans]
+        for time, is_end, activity in sorted(edges):
+            self._now = time
+            (self._log.leave if is_end else self._log.enter)(activity)
 
     # --- steps ------------------------------------------------------------------------------------------------
 

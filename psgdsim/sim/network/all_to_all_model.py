@@ -17,6 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from psgdsim.base.arrays.spans import span_progress
+from psgdsim.core.network_model import TcpModel
 from psgdsim.sim.network.fluid import TIME_TOLERANCE
 from psgdsim.sim.network.link_stats import AnalyticTraffic
 from psgdsim.sim.network.max_min import Floats, Ints, fair_levels
@@ -30,14 +31,14 @@ _Number = TypeVar("_Number", bound=np.generic)
 class StarAllToAll:
     """The all-to-all model of N ranks; `links` holds the uplinks and downlinks, with shape (2, N).
 
-    The messages of rank i enter `delay[i]` after being sent [s].
+    The messages of rank i enter `delay[i]` after being sent [s]. `goodput` is the payload per bit on a link.
     """
 
-    def __init__(self, topology: Topology, links: Ints) -> None:
+    def __init__(self, topology: Topology, links: Ints, goodput: float = 1.0) -> None:
         self.links = links
         self.num_links = len(topology.links)
         self._num_ranks = links.shape[1]
-        self.bandwidth = np.array([min(link.bandwidth, UNLIMITED_RATE) for link in topology.links])[links]
+        self.bandwidth = np.array([min(goodput * link.bandwidth, UNLIMITED_RATE) for link in topology.links])[links]
         latency = np.array([link.latency for link in topology.links])[links]
         self.delay = latency.sum(axis=0)
 
@@ -49,7 +50,7 @@ class StarAllToAll:
         self._is_other = ~np.eye(self._num_ranks, dtype=bool)
 
     @staticmethod
-    def for_hosts(topology: Topology, hosts: Sequence[int]) -> StarAllToAll | None:
+    def for_hosts(topology: Topology, hosts: Sequence[int], goodput: float = 1.0) -> StarAllToAll | None:
         """Return the star of the ranks on `hosts`; None if the model does not describe the network."""
         # The routes around a ring reveal each host's uplink and its successor's downlink.
         successors = [*hosts[1:], hosts[0]]
@@ -58,7 +59,7 @@ class StarAllToAll:
             return None
         ups = [up for up, _ in routes]
         downs = [down for _, down in [routes[-1], *routes[:-1]]]
-        star = StarAllToAll(topology, np.array([ups, downs]))
+        star = StarAllToAll(topology, np.array([ups, downs]), goodput)
         has_shared_link = len({*ups, *downs}) < 2 * len(hosts)
         if not star._fits_model or has_shared_link:
             return None
@@ -67,6 +68,12 @@ class StarAllToAll:
             if any(topology.route(src, dst) != (up, down) for dst, down in receivers if dst != src):
                 return None
         return star
+
+    def is_unhindered_by(self, tcp: TcpModel) -> bool:
+        """Return whether TCP only adds its headers: flows share the links equally, and no window limits them."""
+        has_only_window = tcp == TcpModel(window=tcp.window, mtu=tcp.mtu, fair=True)
+        round_trip = 2 * float(self.delay.max())
+        return has_only_window and self.bandwidth[0].max() * round_trip <= 8 * tcp.goodput * (tcp.window or np.inf)
 
     def ends_together(self, nbits: Floats) -> bool:
         """Return whether all tails surely end before the next message of any rank can enter."""

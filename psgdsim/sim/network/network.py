@@ -16,6 +16,7 @@ from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.link_stats import LinkOccupancy
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import FlowPath, MessageRemainder, PathFactory, hop_tree
+from psgdsim.sim.network.reply_turns import ReplyTurns
 from psgdsim.sim.network.server_links import ServerCarrier, ServerLinks
 from psgdsim.sim.network.slow_start import SlowStart
 from psgdsim.sim.network.store_and_forward import StoreAndForward
@@ -60,7 +61,7 @@ class SimNetwork:
         server_links: ServerLinks | None = None,
     ) -> None:
         self.topology = topology
-        self.model = NetworkModel() if model is None else model
+        self.model = NetworkModel(tcp="none") if model is None else model
         self.claims = LinkClaims(len(topology.links))
         self.num_changes = 0
         self._env = env
@@ -85,15 +86,18 @@ class SimNetwork:
 
     # --- messages ---------------------------------------------------------------------------------------------
 
-    def send(self, src: int, dst: int, nbytes: float, routes: Topology | None = None) -> DeliveryEvent:
+    def send(
+        self, src: int, dst: int, nbytes: float, routes: Topology | None = None, turns: ReplyTurns | None = None
+    ) -> DeliveryEvent:
         """Send one message; the event fires when the whole message has arrived.
 
-        `routes` has the same links as `topology`, but possibly different routes.
+        `routes` has the same links as `topology`, but possibly different routes. `turns` are those of the sender.
         """
         delivery = DeliveryEvent(self._env, (dst,))
         # Only the paths of the network's own routes are cached.
         path = self.path(src, dst) if routes is None else self._find_path(src, dst, routes)
-        self._start_flow(delivery, path, nbytes, src)
+        wait = 0.0 if turns is None else turns.wait(path, 8.0 * nbytes + self._header_bits, self._env.now)
+        self._start_flow(delivery, path, nbytes, src, wait)
         return delivery
 
     def nbits(self, nbytes: Ints) -> Floats:
@@ -165,10 +169,15 @@ class SimNetwork:
         delivery.flow = Flow(path, nbits, delivery)
         return delivery.flow
 
-    def _start_flow(self, delivery: DeliveryEvent, path: FlowPath, nbytes: float, src: int | None) -> None:
+    def _start_flow(
+        self, delivery: DeliveryEvent, path: FlowPath, nbytes: float, src: int | None, wait: float = 0.0
+    ) -> None:
+        """Put a message on the network, once it has waited `wait` for its sender's turn [s]."""
         nbits = 8.0 * nbytes + self._header_bits
         if self.slow_start is not None:
-            path = path._replace(delay=path.delay + self.slow_start.extra_delay(path, nbits, self._env.now))
+            wait += self.slow_start.extra_delay(path, nbits, self._env.now + wait)
+        if wait:
+            path = path._replace(delay=path.delay + wait)
         until = self._reserve_cpu(src) if self._cpu_overhead and src is not None else None
         if self._bursts is not None and path.route:
             delivery.has_burst_left = nbits > self._bursts.nbits

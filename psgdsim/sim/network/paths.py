@@ -130,7 +130,8 @@ class PathFactory:
         bound = math.inf
         if latency > 0:
             open_links = [link for link in route if self._bandwidth[link] > 0]
-            penalty = latency + sum(8 * tcp.weight_s / self._bandwidth[link] for link in open_links)
+            if not tcp.fair:
+                penalty = latency + sum(8 * tcp.weight_s / self._bandwidth[link] for link in open_links)
             window = tcp.largest_window
             if window is not None:
                 bound = 8 * window / (2 * latency)  # one window per round trip

@@ -19,6 +19,7 @@ from psgdsim.core.node import Message
 from psgdsim.core.trace import RankLog
 from psgdsim.sim.network.network import DeliveryEvent, SimNetwork
 from psgdsim.sim.network.paths import MessageRemainder
+from psgdsim.sim.network.reply_turns import ReplyTurns
 from psgdsim.sim.network.virtual_links import RELAY
 from psgdsim.topologies.base import Topology
 
@@ -62,7 +63,8 @@ class SimTransport:
     """The transport of messages from rank to rank.
 
     `deliver` is called with each message that arrives, and `delay` gives the delay in addition to the network's
-    transfer time. `lost` maps each rank to its lost peers and the causes.
+    transfer time. `lost` maps each rank to its lost peers and the causes, and `turns` each server that replies in
+    turn to its turns.
     """
 
     def __init__(
@@ -81,6 +83,7 @@ class SimTransport:
         self._topology = network.topology
         self._in_flight: dict[InFlightMessage, None] = {}
         self.lost: dict[int, dict[int, str]] = {}
+        self.turns: Mapping[int, ReplyTurns] = {}
 
     @property
     def is_busy(self) -> bool:
@@ -96,11 +99,12 @@ class SimTransport:
             raise PeerLost(src, dst, cause)
         start = self._nodes[src].host
         end = self._nodes[dst].host
+        turns = self.turns.get(src)
         if self._delay is None:
-            return self._track_delivery(self._network.send(start, end, nbytes), dst, message, nbytes)
+            return self._track_delivery(self._network.send(start, end, nbytes, None, turns), dst, message, nbytes)
         transfer = InFlightMessage(src, [dst], message, nbytes, self._env.now, self._env.event())
         topology = self._delay.topology(src, (dst,), nbytes)
-        return self._start_transfer(transfer, lambda: self._network.send(start, end, nbytes, topology), (dst,))
+        return self._start_transfer(transfer, lambda: self._network.send(start, end, nbytes, topology, turns), (dst,))
 
     def send_remainder(self, dst: int, message: Message, nbytes: int, rest: MessageRemainder) -> simpy.Event:
         """Like `send`, for the rest of a message that a collective has begun."""

@@ -3,15 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from psgdsim.base import rng
 from psgdsim.base.arrays.trees import tree_nbytes
 from psgdsim.base.types import PyTree
 from psgdsim.core.codec_times import codec_seconds
+from psgdsim.core.columns import Activity
 from psgdsim.core.node import Kernel
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.topologies.base import Topology
+
+
+class TimedCall(NamedTuple):
+    """A call of a kernel whose time is known [s]."""
+
+    activity: Activity
+    name: str
+    seconds: float
+
+    @staticmethod
+    def of_kernel(kernel: Kernel, seconds: float) -> TimedCall:
+        """Return a call of a kernel."""
+        return TimedCall("encode" if kernel.kind == "codec" else "compute", kernel.name, seconds)
 
 
 class KernelTimes:
@@ -22,9 +36,10 @@ class KernelTimes:
         self._draw = experiment.compute.start(rank, rng.stream(scenario.seed, "compute", rank))
         self._rank_rows = experiment.compute_rows  # the batch size that a drawn time refers to
         self._speed = topology.speed(rank)
-        self._codec_rate: float | None = scenario.codec_rate
-        self._update_rate = scenario.server_rate if rank >= experiment.world_size else None
-        self._codec_device = experiment.codec_device
+        self._codec_rate = experiment.codec_rate
+        self._update_rate = experiment.costs.server_rate if rank >= experiment.world_size else None
+        self._experiment = experiment
+        self._has_codec_device = experiment.has_codec_device
         self._amount = 0.0  # of the last gradient, as from `measure`
         self._gradient_seconds = 0.0  # its time [s], of which the kernels that continue it take their shares
         self._unused_draws: list[float] = []  # a time that was drawn, but not used yet [s]
@@ -33,7 +48,7 @@ class KernelTimes:
         """Whether a kernel takes no time."""
         if kernel.timed == ():
             return True
-        if kernel.kind == "codec" and self._codec_device is not None:
+        if kernel.kind == "codec" and self._has_codec_device:
             return False
         rate = self._codec_rate if kernel.kind == "codec" else self._update_rate
         return kernel.rows is None and rate is None
@@ -48,14 +63,16 @@ class KernelTimes:
         The amount is in seconds for a codec on a device, in bytes for other codecs and for an update, and otherwise in
         batches of `Experiment.compute_rows` samples.
         """
-        if kernel.kind == "codec" and self._codec_device is not None:
+        if kernel.kind == "codec" and self._has_codec_device:
             if kernel.timed == ():
                 return 0.0, None
-            return codec_seconds(kernel, arguments, self._codec_device), None
+            device = self._experiment.codec_device
+            assert device is not None
+            return codec_seconds(kernel, arguments, device), None
         if kernel.kind == "codec" and self._codec_rate is not None:
             return float(_coded_nbytes(kernel, arguments, result)), None
         if kernel.rows is None:
-            nbytes = 0 if self.is_free(kernel) else tree_nbytes(arguments)
+            nbytes = 0 if self.is_free(kernel) else _read_nbytes(kernel, arguments)
             return float(nbytes), None
         share = None if kernel.share is None else kernel.share(*arguments)
         if kernel.continues:  # the first kernel of the computation has counted its samples
@@ -64,7 +81,7 @@ class KernelTimes:
 
     def draw_duration(self, kernel: Kernel, amount: float, share: float | None, begin: float) -> float:
         """Draw the duration [s] of a call that starts at `begin` [s], once per call; `amount` is from `measure`."""
-        if kernel.kind == "codec" and self._codec_device is not None:
+        if kernel.kind == "codec" and self._has_codec_device:
             return amount / self._speed
         if kernel.kind == "codec" and self._codec_rate is not None:
             return amount / self._codec_rate / self._speed
@@ -84,6 +101,13 @@ class KernelTimes:
     def put_back(self, seconds: float) -> None:
         """Keep the result of `draw_gradient_time` for the next gradient, which starts at the same time."""
         self._unused_draws.append(seconds)
+
+
+def _read_nbytes(kernel: Kernel, arguments: tuple[Any, ...]) -> int:
+    """Return the size of an update's arguments [byte]; the thousands of terms of a sum are alike."""
+    if not kernel.is_weighted_sum or not arguments[1]:
+        return tree_nbytes(arguments)
+    return len(arguments[1]) * tree_nbytes(arguments[1][0])
 
 
 def _coded_nbytes(kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> int:

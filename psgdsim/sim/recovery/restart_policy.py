@@ -8,7 +8,7 @@ from collections.abc import Iterable, Set
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from psgdsim.base.units import horizon
+from psgdsim.base.units import horizon, time_text
 from psgdsim.core.trace import RestartRecord
 from psgdsim.core.views.rules import describe_ranks
 from psgdsim.scenario.disturbances.faults import SuspendEffect
@@ -16,6 +16,9 @@ from psgdsim.scenario.experiment import Experiment
 
 MAX_FUTILE_RESTARTS: Final = 1000
 """After this many restarts from one checkpoint, a run without `max_time` fails, because it might never end."""
+
+MAX_EVENTS_IN_WAIT: Final = 20_000
+"""The same for the losses and returns of ranks in one wait, which ends only when they all stay up until they start."""
 
 
 def _absence_known_at(experiment: Experiment) -> float | None:
@@ -58,6 +61,7 @@ class RestartPolicy:
         self.records: list[RestartRecord] = []
         self.saved_step = 0
         self.has_states = True
+        self._num_events_in_wait = 0
         self.absence_known_at = _absence_known_at(experiment)
         self._experiment = experiment
         self._settings = experiment.scenario.checkpoint
@@ -87,7 +91,7 @@ class RestartPolicy:
 
     def writing_seconds(self, nbytes: int) -> float:
         """Return how long a rank takes to write its state [s]."""
-        return nbytes / self._settings.write_rate if self._settings and self._settings.write_rate else 0.0
+        return nbytes / (self._experiment.costs.write_rate or math.inf)
 
     def record_checkpoint(self, step: int, now: float) -> None:
         """Record that the last rank has written a checkpoint at a time [s]."""
@@ -104,6 +108,7 @@ class RestartPolicy:
 
     def record_stop(self, now: float, last_step: int) -> None:
         """Record that training stops [s], given the last step that has ended."""
+        self._num_events_in_wait = 0
         if self.records:  # the reading of the checkpoint may have been cut short
             before = self.records[-1]
             self.records[-1] = before._replace(wait_s=min(before.wait_s, now - before.time))
@@ -120,7 +125,14 @@ class RestartPolicy:
 
     def _no_progress_reason(self) -> str | None:
         """Return a reason to stop if many restarts have not reached the next checkpoint, otherwise None."""
-        if self._max_time is not None or len(self.records) < MAX_FUTILE_RESTARTS:
+        if self._max_time is not None:
+            return None
+        if self._num_events_in_wait > MAX_EVENTS_IN_WAIT + 4 * self._experiment.num_ranks:
+            startup = time_text(self._experiment.costs.startup_time)
+            return (
+                f"the run cannot restart, because ranks are lost again while they start ({startup}, real.startup_time)"
+            )
+        if len(self.records) < MAX_FUTILE_RESTARTS:
             return None
         if self.records[-MAX_FUTILE_RESTARTS].after_step < self.records[-1].after_step:
             return None
@@ -129,6 +141,7 @@ class RestartPolicy:
     def decide(self, now: float, ready: RankSet, possible: RankSet) -> WaitOutcome | str:
         """Return how the wait continues at a time [s], or the reason to give up; `possible` ranks are up or will be."""
         self._extend_wait(now)
+        self._num_events_in_wait += 1
         if reason := self._no_progress_reason():
             return reason
         is_late = self._max_time is not None and now >= self._max_time
@@ -151,7 +164,7 @@ class RestartPolicy:
 
     def resume(self, now: float, nbytes: int) -> float:
         """End the wait at a time [s], and return how long the ranks then read their states of up to `nbytes` [s]."""
-        seconds = nbytes / self._settings.read_rate if self._settings and self._settings.read_rate else 0.0
+        seconds = nbytes / (self._experiment.costs.read_rate or math.inf)
         self._extend_wait(now, seconds)
         self._saved_at = now + seconds
         self.begin_interval(self._saved_at)

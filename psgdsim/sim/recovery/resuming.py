@@ -60,14 +60,15 @@ def _timing_signature(experiment: Experiment) -> str:
     """Describe the settings that a resume may change, and that the steps before a checkpoint depend on."""
     settings = experiment.scenario.checkpoint
     real = experiment.scenario.real
+    costs = experiment.costs
     faults = experiment.faults
     parts: list[object] = []
     if settings is not None and experiment.times_checkpoints:
-        parts += [str(settings.every), settings.restart, settings.write_rate, settings.read_rate]
+        parts += [str(settings.every), settings.restart, costs.write_rate, costs.read_rate]
     if experiment.strategy.recovery.elasticity is not None:
         parts.append(real.coordinator_latency)
-    if real.startup_time or sum(fault.may_lose_ranks for fault in faults) > 1:  # these may overlap
-        parts.append(real.startup_time)
+    if costs.startup_time or sum(fault.may_lose_ranks for fault in faults) > 1:  # these may overlap
+        parts.append(costs.startup_time)
     schedule = experiment.task.schedule
     if schedule.evaluate_seconds is not None and schedule.has_target and experiment.strategy.is_lock_step:
         parts.append("verdicts")  # ranks wait for them, which moves the later evaluations to other steps

@@ -65,6 +65,9 @@ SUM_COLLECTIVES: Final[dict[str, SumCollective]] = {
 }
 """The collective for each algorithm that sums payloads in transit."""
 
+MAX_BROADCAST_WORKERS: Final = 4
+"""With N workers, `broadcast` sends N / 2 times the bytes of `direct`, which has a second latency and encoding."""
+
 _GROUPED_ALGORITHMS: Final = ("hierarchical", "leaders")
 
 _RECODING_ALGORITHMS: Final = ("direct", "hierarchical")
@@ -102,10 +105,11 @@ class Reducer:
         return replace(self, algorithm=self.algorithm if is_sharded else "ring", chunk=chunk * (channels or 1))
 
     def resolve_auto(self, world_size: int, codec: Codec) -> Reducer:
-        """Return the settings with `auto` resolved: `ring` if payloads can be summed, else `broadcast`."""
+        """Return the settings with `auto` resolved: to the algorithm that sends least of those that suit the codec."""
         if self.algorithm != "auto":
             return self
-        return replace(self, algorithm="ring" if can_sum_payloads(codec, world_size) else "broadcast")
+        is_summed = can_sum_payloads(codec, world_size)
+        return replace(self, algorithm="ring" if is_summed else gathering_algorithm(codec, world_size))
 
     def make_strategy(self, worker: Program, **declared: Any) -> Strategy:
         """Return a strategy that averages with these settings. `declared` holds further `Strategy` arguments."""
@@ -177,9 +181,10 @@ class Reducer:
         return SideStreamCoder(node, lambda stream: self._make_coder(stream, task, coding, rows))
 
     def _make_coder(self, node: Node, task: Task, coding: CodecKernels, rows: Sequence[int]) -> MeanCoder:
-        if self.resolve_auto(node.world_size, task.codec).algorithm == "broadcast":
+        algorithm = self.resolve_auto(node.world_size, task.codec).algorithm
+        if algorithm == "broadcast":
             return AllGatherCoder(node, task, coding, rows)
-        if self.algorithm in _RECODING_ALGORITHMS and not can_sum_payloads(task.codec, node.world_size):
+        if algorithm in _RECODING_ALGORITHMS and not can_sum_payloads(task.codec, node.world_size):
             size = self.group_size or 1
             if size > 1 and node.world_size % size == 0:  # after a loss, the workers may not fit the groups
                 return HierarchicalCoder(node, task, coding, rows, size)
@@ -217,6 +222,12 @@ def can_sum_payloads(codec: Codec, world_size: int) -> bool:
     """Return whether a collective can sum a codec's payloads over this many ranks, in one round or several."""
     reduction = codec.reduction
     return codec.is_summable or (reduction is not None and world_size <= (reduction.max_ranks or world_size))
+
+
+def gathering_algorithm(codec: Codec, world_size: int) -> AllReduceAlgorithm:
+    """Return the quicker algorithm for payloads that are not summed in transit."""
+    # Encoding a mean again would make another method of a codec that drops values, such as top-k.
+    return "direct" if codec.facts.is_quantizer and world_size > MAX_BROADCAST_WORKERS else "broadcast"
 
 
 def check_accepts_pieces(key: str, codec: Codec) -> None:

@@ -22,7 +22,7 @@ from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Recovery, Shard, StaggeredExchanges, Steps, Updates
-from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer, check_accepts_pieces
+from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer, check_accepts_pieces, gathering_algorithm
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE
@@ -102,7 +102,7 @@ def streaming_diloco(
     async def worker(node: Node, task: Task) -> None:
         blocks = task.blocks(node.world_size)
         state = await node.compute(task.init, 0, None)
-        model = _StreamingModel(node, task, _resolve_algorithm(reducer, task.codec), outer, mixing)
+        model = _StreamingModel(node, task, _resolve_algorithm(reducer, node.world_size, task.codec), outer, mixing)
         await model.start(state.params, fragments)
         state, model.snapshot = await node.restore((state, model.snapshot))
         for step in task.steps():
@@ -135,7 +135,7 @@ def streaming_diloco(
         ),
         updates=Updates(is_in_pieces=True, fragments=fragments, weighting="mean"),
         recovery=Recovery(invariant=_find_state_mismatch),
-        choose=lambda _, codec: {"algorithm": _resolve_algorithm(reducer, codec).algorithm},
+        choose=lambda size, codec: {"algorithm": _resolve_algorithm(reducer, size, codec).algorithm},
     )
     strategy = with_islands(strategy, shard, reducer.chunk)
     return elastic(
@@ -163,16 +163,17 @@ def _find_state_mismatch(states: Sequence[Any]) -> str | None:
     return describe_mismatch("outer states", ([part["momentum"] for part in parts] for parts in models))
 
 
-def _resolve_algorithm(reducer: Reducer, codec: Codec) -> Reducer:
+def _resolve_algorithm(reducer: Reducer, world_size: int, codec: Codec) -> Reducer:
     """Resolve the algorithm `auto`: a fragment is gathered, unless it is summed in one round or has low rank."""
     if reducer.algorithm != "auto":
         return reducer
-    return replace(reducer, algorithm="ring" if codec.is_summable or codec.is_structured else "broadcast")
+    is_summed = codec.is_summable or codec.is_structured
+    return replace(reducer, algorithm="ring" if is_summed else gathering_algorithm(codec, world_size))
 
 
 def _check_codec(reducer: Reducer, world_size: int, codec: Codec) -> None:
     check_accepts_pieces("codec", codec)
-    _resolve_algorithm(reducer, codec).check(world_size, codec)
+    _resolve_algorithm(reducer, world_size, codec).check(world_size, codec)
 
 
 @dataclass

@@ -85,12 +85,13 @@ def all_reduce(
     Note:
         With `bucket_size`, the backward pass of a stage computes the stage's activations again from its inputs, but no
         matrix product twice. A PyTorch module, and any model with dropout, state, augmentation or `accumulation`,
-        computes the gradient in one call. The simulated clock then releases the gradient's arrays in reverse order of
-        use, or of registration as in PyTorch's DDP; real mode sends the same buckets after that call, without overlap.
+        computes the gradient in one call. Its buckets, in reverse order of use or of registration as in PyTorch's DDP,
+        then follow that call without overlap, in both modes. The model `sized` and `timed_as` always overlap.
 
     Args:
-        algorithm: `auto`, `ring` if the codec's payloads can be summed and `broadcast` otherwise; the run's
-            scenario.yaml shows the choice. `broadcast`, every rank sends its encoded gradient to all others. `direct`,
+        algorithm: `auto`, `ring` if the codec's payloads can be summed, `direct` for a quantiser on more than four
+            workers, and `broadcast` otherwise; the summary names the choice.
+            `broadcast`, every rank sends its encoded gradient to all others. `direct`,
             parts go straight to the rank that adds them up, as in Hivemind; if payloads cannot be summed, it decodes
             them and encodes their mean again, as in torchft. `hierarchical`, within groups, then between all ranks of
             the groups; if payloads cannot be summed, the codec applies only between groups, as in `direct`. All other
@@ -108,9 +109,10 @@ def all_reduce(
             rounding. `batch_size` counts the samples of all micro-batches.
         bucket_size: smallest size of a bucket of gradients, such as 25 MiB; null sums all gradients at once at the end.
         double_buffer: whether to sum the gradients of a step while the next ones are computed.
-        channels: for `ring` with `chunk`: rings side by side, each for its share of the gradient; 1 if null.
+        channels: for `ring` with `chunk`: rings side by side, each for its share of the gradient; if null, 1, or
+            NCCL's 2 where `chunk` is null too.
         chunk: for `ring`: the amount each channel forwards at once while more is in flight, such as 1 MiB, as in NCCL;
-            null forwards whole parts. Affects only simulated times.
+            null forwards whole parts, but 1 MiB with `shard` or the TCP of NCCL or Gloo. Affects only simulated times.
         shard: such as `{stage: 3, group: 8}`: groups of neighbouring ranks divide the model, as in ZeRO, FSDP and HSDP.
             `algorithm`, `double_buffer` and the codec then apply between the groups; with one group, `double_buffer`
             and the codec `cast` apply to its own sums. For the model `sized`, or with `timed_as`; affects only times,

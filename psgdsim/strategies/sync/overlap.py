@@ -125,8 +125,8 @@ class BucketedMean(MeanGradient):
     """Averages the gradient in buckets of layers. Later layers are in flight while earlier layers are computed.
 
     Buckets are added up one after the other, in the order in which backpropagation fills them. Without stages, or in
-    micro-batches, a gradient takes one call; only a simulated or emulated clock then spreads the buckets over the
-    call's duration.
+    micro-batches, a gradient takes one call, and the buckets follow it. A model without values stands for a framework
+    that overlaps even then, so its buckets are spread over the call's duration.
     """
 
     saved_attributes = saved_as(channels="_channels")
@@ -160,13 +160,16 @@ class BucketedMean(MeanGradient):
         return loss, await self._wait_for_buckets()
 
     async def _backward_at_once(self, params: Params, ids: Array, step: int) -> Array:
-        """Compute the whole gradient, start each sum after the bucket's share of the time, and return the loss."""
+        """Compute the whole gradient, start the sums, and return the loss."""
         node = self._node
         task = self._task
-        [loss], [gradient] = await node.compute(task.early_gradients, [params], [ids], *task.draws(step))
+        is_spread = not task.model.facts.has_values
+        kernel = task.early_gradients if is_spread else task.gradients
+        [loss], [gradient] = await node.compute(kernel, [params], [ids], *task.draws(step))
         leaves = dict(enumerate(jax.tree.leaves(gradient)))
         for i, bucket in enumerate(self._buckets):
-            await node.compute(task.backward.ready(tuple(bucket)), leaves[bucket[0]])
+            if is_spread:
+                await node.compute(task.backward.ready(tuple(bucket)), leaves[bucket[0]])
             await self._begin_bucket(i, leaves, step)
         return loss
 

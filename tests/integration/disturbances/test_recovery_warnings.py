@@ -1,4 +1,4 @@
-"""Warnings about simulated restarts, traces and pauses whose results could mislead."""
+"""Warnings about simulated traces and pauses whose results could mislead."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings.rules import warnings_after
 
-RATES = {"write_rate": "1 kB/s", "read_rate": "1 kB/s"}
 ELASTIC = {"kind": "all_reduce", "on_peer_loss": "drop"}
 
 pytestmark = pytest.mark.parametrize("engine", [by_group_clock, by_messages])
@@ -26,21 +25,6 @@ def warnings(engine, label, **changes):
     assert outcome.error is None
     outcome.engine = "time only"
     return [line for line in warnings_after(build(from_dict(given)), outcome) if line.label == label]
-
-
-@pytest.mark.parametrize(
-    ("rates", "startup_time", "at", "unset"),
-    [
-        ({}, "0 s", "3.5 s", "real.startup_time, checkpoint.write_rate and checkpoint.read_rate"),
-        (RATES, "0 s", "3.5 s", "real.startup_time"),
-        (RATES, "30 s", "3.5 s", None),
-        ({}, "0 s", "1 h", None),
-    ],
-)
-def test_a_restart_names_the_costs_that_are_not_set(engine, rates, startup_time, at, unset):
-    changes = {"checkpoint": {"every": "2 steps", **rates}, "real": {"startup_time": startup_time}}
-    lines = warnings(engine, "uncertain-time:checkpoint", faults=crash(at=at), **changes)
-    assert [line.partition(": set ")[2] for line in lines] == ([unset] if unset else [])
 
 
 @pytest.mark.parametrize(("max_steps", "is_warned"), [(5, False), (6, False), (20, True)])

@@ -111,6 +111,9 @@ def test_built_in_codecs_declare_only_what_they_add_themselves():
         "error_feedback": CodecFacts(has_feedback=True),
         "worker_momentum": CodecFacts(momentum="mean"),
         **dict.fromkeys(["identity", "cast", "layers"], CodecFacts(suits_state=True)),
+        **dict.fromkeys(
+            ["qsgd", "block_quantize", "natural", "natural_dithering", "eden", "drive"], CodecFacts(is_quantizer=True)
+        ),
         "ef21": CodecFacts(sends_differences=True),
         "power_sgd": CodecFacts(needs_matrices=True, rank_key="rank"),
     }

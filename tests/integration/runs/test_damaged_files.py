@@ -97,7 +97,7 @@ def test_damage_is_also_found_without_a_list(run, name, kind):
 def test_a_scenario_that_is_cut_off_between_two_keys_is_named_without_a_list(run):
     remove_lists()
     (run / "scenario.yaml").write_text((run / "scenario.yaml").read_text().partition("\ncodec:")[0])
-    with pytest.raises(PsgdsimError, match=r"scenario\.yaml: cut off or changed: expected the key codec"):
+    with pytest.raises(PsgdsimError, match=r"scenario\.yaml: cut off or changed: expected the key topology"):
         str(psgdsim.compare("sweep"))
 
 

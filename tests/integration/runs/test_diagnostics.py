@@ -82,10 +82,10 @@ def test_a_sweep_leaves_out_silenced_warnings(tiny, tmp_path, monkeypatch, capsy
 
 
 def test_an_unknown_code_is_refused_with_the_nearest_one(tiny, tmp_path, monkeypatch):
-    monkeypatch.setenv(SILENCE_VARIABLE, "long_link")
-    with pytest.raises(PsgdsimError, match="such as long-links; got 'long_link'"):
+    monkeypatch.setenv(SILENCE_VARIABLE, "late_event")
+    with pytest.raises(PsgdsimError, match="such as late-events; got 'late_event'"):
         psgdsim.run(tiny, out=tmp_path / "run")
-    assert "such as long-links" in str(CliRunner().invoke(app, ["list", "codecs"]).exception)
+    assert "such as late-events" in str(CliRunner().invoke(app, ["list", "codecs"]).exception)
 
 
 def test_remarks_without_stored_codes_keep_their_meaning(tmp_path):
@@ -106,7 +106,7 @@ def test_what_if_gives_the_timing_warnings_of_a_new_run(tiny, tmp_path):
     settings["topology"] = star("10 Gbit/s", "50 us")
     changes = ["topology.latency=80 ms", "server_rate=1 GB/s"]
     expected = psgdsim.run(settings, overrides=changes, out=tmp_path / "changed").summary
-    assert expected["remark_codes"] == ["no-effect:server_rate", "long-links"]
+    assert expected["remark_codes"] == ["no-effect:server_rate"]
     run, messages = psgdsim.run(settings, out=tmp_path / "run"), []
     with messages_to(messages.append):
         psgdsim.what_if(run, changes)

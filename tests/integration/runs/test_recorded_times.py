@@ -33,25 +33,20 @@ def test_link_trace_with_unix_timestamps_needs_from_first_row(kind, tmp_path):
     for name, begin in (("clock", CLOCK), ("run", 0)):
         (tmp_path / f"{name}.csv").write_text(LINKS[kind].format(begin))
     change = {"kind": kind, "path": str(tmp_path / "clock.csv")}
-    ignored, said = run(tmp_path / "a", changes=[change])
-    assert ignored == run(tmp_path / "b")[0]
-    assert len(said) == 1
-    assert f"this has changed nothing: changes.0 ({kind}) begins at 1700000000.3 s" in said[0]
-    assert "from_first_row: true" in said[0]
+    with pytest.raises(ScenarioError, match=r"changes\.0: .* at 1700000000\.3 s; .* `from_first_row: true`"):
+        run(tmp_path / "a", changes=[change])
     moved, said = run(tmp_path / "c", changes=[{**change, "from_first_row": True}])
     assert said == []
     expected = {"kind": kind, "path": str(tmp_path / "run.csv"), "from_first_row": True}
-    assert moved == run(tmp_path / "d", changes=[expected])[0] > ignored
+    assert moved == run(tmp_path / "d", changes=[expected])[0] > run(tmp_path / "b")[0]
 
 
 def test_compute_trace_with_unix_timestamps_needs_from_first_row(tmp_path):
     (tmp_path / "factors.csv").write_text(FACTORS.format(CLOCK))
     compute = {"kind": "trace_file", "path": str(tmp_path / "factors.csv"), "time": "100 ms"}
     changes = {"world_size": 1, "max_steps": 4, "topology": STILL}
-    time, said = run(tmp_path / "a", **changes, compute=compute)
-    assert time == pytest.approx(0.4)
-    assert len(said) == 1
-    assert "compute (trace_file) begins at 1700000000.4 s" in said[0]
+    with pytest.raises(ScenarioError, match=r"compute: .* its first row is at 1700000000\.4 s"):
+        run(tmp_path / "a", **changes, compute=compute)
     time, said = run(tmp_path / "b", **changes, compute={**compute, "from_first_row": True})
     assert time == pytest.approx(0.1 + 0.2 + 0.2 + 0.3)  # rank 0 has its first row 0.1 s after that of rank 1
     assert said == []

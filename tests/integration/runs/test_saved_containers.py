@@ -36,6 +36,7 @@ def test_a_program_resumes_with_its_containers():
 def test_containers_survive_a_crash(is_elastic, tiny, tmp_path):
     tiny |= {"strategy": STRATEGY | {"is_elastic": is_elastic}, "max_steps": 12, "checkpoint": {"every": "2 steps"}}
     tiny["faults"] = [{"kind": "crash", "rank": 1, "at_step": 4, "restart_after": "10 ms"}]
+    tiny["real"] = {"startup_time": "0 s"}
     steps = psgdsim.run(tiny, out=tmp_path / "run", quiet=True).steps
     assert steps["step"][steps["rank"] == 1].max() == 12
 

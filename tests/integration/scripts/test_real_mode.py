@@ -131,7 +131,7 @@ def test_each_message_of_gloo_waits_for_a_notification(op, size, nbytes, latenci
         record.ScriptRecord(world_size=size, has_values=True, torch="", ranks=ranks, copies=[*range(size)]), tmp_path
     )
     changes = {"world_size": size, "script": {"record": str(tmp_path), "backend": "gloo"}}
-    run = psgdsim.run(CASE | changes, overrides=["topology.bandwidth=null"], out=tmp_path / "run")
+    run = psgdsim.run(CASE | changes, overrides=["topology.bandwidth=null", "network.tcp=none"], out=tmp_path / "run")
     assert run.steps["time"].max() == pytest.approx(latencies * 1e-3)
 
 

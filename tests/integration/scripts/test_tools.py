@@ -183,7 +183,7 @@ def test_a_script_gets_the_common_warnings_but_none_about_its_stand_in_model(rec
 
 def test_a_killed_script_is_not_advised_to_resume(record, tmp_path):
     folder = run_record(record, tmp_path / "run").folder
-    assert suggest_next_command({"status": "killed"}, folder, has_free_gradients=False) is None
+    assert suggest_next_command({"status": "killed"}, folder) is None
 
 
 @pytest.mark.parametrize(

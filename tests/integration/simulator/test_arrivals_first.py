@@ -69,6 +69,9 @@ CASES: dict[str, dict[str, Any]] = {
         "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
     },
     "no_latency": {"topology": {**SLOW_LINK, "latency": "0 s"}},
+    "replies_in_turn": {"network": {}, "compute": CONSTANT, "topology": SLOW_LINK},
+    "timed_server": {"server_rate": "1 MB/s"},
+    "timed_codec": {**WITHOUT, "codec": {"kind": "qsgd", "levels": 4}, "codec_rate": "auto", "server_rate": "auto"},
     "headers": {"network": {"message_overhead": {"nbytes": "66 B"}}},
     "momentum_and_a_schedule": {
         **WITHOUT,
@@ -138,7 +141,7 @@ def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
         {"codec_rate": "1 GB/s"},
         {"network": {"model": "fifo"}},
         {"network": {"model": "ideal"}},
-        {"network": {"tcp": "lv08"}},
+        {"network": {"tcp": "linux"}},
         {"network": {"message_overhead": {"cpu": "1 us"}}},
         {"faults": [{"kind": "crash", "rank": 1, "at_step": 2}], "strategy": {**SERVER, "on_peer_loss": "drop"}},
     ],

@@ -77,32 +77,12 @@ def test_the_same_rows_on_more_workers_take_less_time(strategy, engine, tmp_path
         assert said == []
 
 
-def test_global_batch_without_compute_rows_keeps_the_time_and_warns(tmp_path):
-    shared = {"batch_size": None, "global_batch_size": 120}
+def test_a_time_without_rows_is_that_of_a_worker_in_the_file(tmp_path):
     for num in (2, 4):
-        summary, said = run(tmp_path / str(num), **shared, world_size=num, compute=CONSTANT)
-        assert summary["time_s"] == pytest.approx(3 * 0.120)
-        assert len(said) == 1
-        assert f"for the {120 // num} rows that each of {num} workers has" in said[0]
-        assert "compute.rows=120" in said[0]
-
-
-@pytest.mark.parametrize(
-    "changes",
-    [
-        {"world_size": 2, "compute": CONSTANT},
-        {"batch_size": None, "global_batch_size": 120, "compute": CONSTANT},
-        {"batch_size": None, "global_batch_size": 120, "world_size": 2},
-        {
-            "batch_size": None,
-            "global_batch_size": 120,
-            "world_size": 2,
-            "compute": {"kind": "flops", "rate": "1 GFLOP/s"},
-        },
-    ],
-)
-def test_no_compute_rows_warning_when_the_setting_is_irrelevant(changes, tmp_path):
-    assert run(tmp_path / "run", **changes)[1] == []
+        summary, said = run(
+            tmp_path / str(num), batch_size=None, global_batch_size=120, world_size=num, compute=CONSTANT
+        )
+        assert (summary["time_s"], said) == (pytest.approx(3 * 0.120), [])
 
 
 def test_a_measured_time_keeps_the_rows_that_it_was_measured_for():

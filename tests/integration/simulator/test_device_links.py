@@ -21,7 +21,7 @@ def simulate(tcp, *, world_size=4, per_host=4, loopback=LOOPBACK, **changes):
 
 
 @pytest.mark.parametrize("tcp", ["nccl", "gloo", "lv08"])
-@pytest.mark.parametrize("strategy", [{"algorithm": "ring"}, {"algorithm": "direct"}, {"chunk": "1 MiB", "shard": {}}])
+@pytest.mark.parametrize("strategy", [{"chunk": "1 MiB"}, {"algorithm": "direct"}, {"chunk": "1 MiB", "shard": {}}])
 def test_tcp_does_not_change_the_time_within_one_host(tcp, strategy):
     with_tcp, without = (simulate(name, strategy={"kind": "all_reduce", **strategy}) for name in (tcp, "none"))
     assert with_tcp.time == pytest.approx(without.time, rel=1e-9)

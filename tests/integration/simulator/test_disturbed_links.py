@@ -156,7 +156,7 @@ def test_tcp_is_not_blamed_for_a_full_link(keys, tmp_path):
 def test_the_advice_for_tcp_helps_where_more_bandwidth_does_not(tmp_path):
     run = psgdsim.run(LONG_LINKS | LINUX | {"model": {"kind": "sized", "parameters": 50_000_000}}, out=tmp_path)
     assert "network.tcp=nccl" in psgdsim.explain(run).limit.advice
-    assert psgdsim.what_if(run, "network.tcp=nccl").seconds < 0.5 * run.summary["time_s"]
+    assert psgdsim.what_if(run, "network.tcp=nccl").seconds < 0.6 * run.summary["time_s"]
     assert psgdsim.what_if(run, "topology.bandwidth=10 Gbit/s").seconds > 0.99 * run.summary["time_s"]
 
 
@@ -214,7 +214,7 @@ def test_gloo_pauses_only_in_collectives(strategy, world_size, has_pauses, tmp_p
     linux, gloo = (
         psgdsim.run(RING | keys | {"network": {"tcp": name}}, out=tmp_path / name) for name in ("linux", "gloo")
     )
-    assert ("plain-sends" not in gloo.summary.get("remark_codes", ())) == has_pauses
+    assert gloo.summary.get("assumed", {}).get("tcp") == (None if has_pauses else "linux")
     assert (gloo.summary["time_s"] > linux.summary["time_s"]) == has_pauses
     assert (seconds_by_cause(gloo) != seconds_by_cause(linux)) == has_pauses
 

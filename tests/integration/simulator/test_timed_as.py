@@ -171,7 +171,9 @@ def test_results_name_the_small_model(tiny: dict[str, Any], tmp_path: Path) -> N
     summary = psgdsim.load_run(folder).summary
     assert (summary["metrics_of"], summary["timed_as"]["small_parameters"]) == ("the small model", 610)
     assert summary["bytes"]["payload_total"] == 4 * 2 * (3 - 1) * 4 * 124_000_000
-    assert summary["seconds"]["compute"] == pytest.approx(4 * 6 * 124e6 * 1000 / (0.52 * 312e12))
+    assert summary["seconds"]["compute"] == pytest.approx(
+        4 * (6 * 124e6 + 12 * 12 * 1024 * 125) * 1000 / (0.52 * 312e12)
+    )
     assert plot(folder, kind="loss").get_ylabel() == "test loss of the small model"
     plt.close()
     CliRunner().invoke(app, ["report", str(folder), "--out", str(tmp_path / "report.html")])

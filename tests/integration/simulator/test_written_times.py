@@ -80,6 +80,7 @@ def arrivals(starts, **changes):
             await node.recv(0, tag=f"m{start}")
             times.append(node.now)
 
+    changes["network"] = {"tcp": "none", **changes.get("network", {})}
     outcome = simulate(only(lambda node: _send(node, *starts), take), **{**changes, "topology": LINE})
     assert outcome.error is None
     return times

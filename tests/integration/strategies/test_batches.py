@@ -116,7 +116,7 @@ def test_a_robust_rule_counts_only_the_clients_that_train(tiny):
         build(from_dict(tiny | UNEQUAL | {"strategy": strategy}))
 
 
-def test_dropout_leaves_the_times_of_buckets_as_they_are(tiny, tmp_path):
+def test_with_dropout_buckets_follow_the_gradient_as_in_real_mode(tiny, tmp_path):
     def run(name, dropout, bucket_size):
         model = {"kind": "mlp", "hidden": [64] * 11, "dropout": dropout}
         strategy = {"kind": "all_reduce", "bucket_size": bucket_size}
@@ -124,8 +124,8 @@ def test_dropout_leaves_the_times_of_buckets_as_they_are(tiny, tmp_path):
         return psgdsim.run(tiny | changes | {"max_steps": 1}, out=tmp_path / name)
 
     staged, whole, plain = run("staged", 0.0, "16 KiB"), run("whole", 0.1, "16 KiB"), run("plain", 0.1, None)
-    assert whole.summary["time_s"] == pytest.approx(staged.summary["time_s"], rel=0.03)
-    assert whole.summary["time_s"] < 0.85 * plain.summary["time_s"]
+    assert staged.summary["time_s"] < 0.85 * plain.summary["time_s"]
+    assert whole.summary["time_s"] >= plain.summary["time_s"]
     assert_close(plain, whole)
 
 

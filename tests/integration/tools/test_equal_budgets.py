@@ -158,5 +158,5 @@ def test_a_long_time_between_two_close_steps_is_a_range(tmp_path, changes, step)
 
 def test_a_section_that_only_one_run_has_is_shown_without_its_defaults(tmp_path):
     saving = [{}, {"checkpoint": {"every": "2 steps"}}]
-    runs = [psgdsim.run(small_scenario(**keys), out=tmp_path / str(len(keys))) for keys in saving]
+    runs = [psgdsim.run(small_scenario() | keys, out=tmp_path / str(len(keys))) for keys in saving]
     assert {row.settings["checkpoint"] for row in psgdsim.compare(*runs).rows} == {"null", "{every: 2 steps}"}

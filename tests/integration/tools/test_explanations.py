@@ -120,13 +120,9 @@ def test_what_if_compares_samples_per_second_if_a_step_has_more_samples(change, 
     assert "compute.rows" not in caplog.text
 
 
-@pytest.mark.parametrize(
-    ("changes", "is_warned"),
-    [(["batch_size=4"], True), (["batch_size=4", "compute.time=20 ms"], False), (["world_size=8"], False)],
-)
-def test_what_if_warns_of_a_larger_batch_in_the_same_time(changes, is_warned, tmp_path, caplog):
-    what_if(psgdsim.run(SIZED, out=tmp_path), changes)
-    assert ("also set compute.rows=1" in caplog.text) == is_warned
+def test_what_if_scales_the_compute_time_with_the_batch(tmp_path):
+    run = psgdsim.run(SIZED | {"world_size": 1}, out=tmp_path)
+    assert what_if(run, "batch_size=4").seconds == pytest.approx(4 * run.summary["time_s"])
 
 
 def test_a_run_without_a_timeline_says_what_to_do(tmp_path):

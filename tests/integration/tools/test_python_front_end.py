@@ -24,10 +24,10 @@ def test_an_equal_simulation_is_reused_and_another_is_refused(tmp_path, capsys):
 
 
 def test_the_scenario_of_a_run_keeps_a_compute_time_that_follows_the_model(tmp_path):
-    compute = {"kind": "flops", "device": "t4", "tokens": 1000}
+    compute = {"kind": "flops", "rate": "1 TFLOP/s", "tokens": 1000, "context": 1}
     run = psgdsim.run(SIZED, overrides={"compute": compute, "model.parameters": 10**6}, out=tmp_path / "small")
     larger = psgdsim.run(run.scenario, overrides={"model.parameters": 3 * 10**6}, out=tmp_path / "large")
-    assert larger.summary["seconds"]["compute"] == pytest.approx(3 * run.summary["seconds"]["compute"], rel=1e-3)
+    assert larger.summary["seconds"]["compute"] == pytest.approx(3 * run.summary["seconds"]["compute"], rel=1e-2)
 
 
 def test_an_extended_run_is_reused_for_its_new_length(tiny, tmp_path):

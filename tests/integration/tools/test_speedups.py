@@ -53,7 +53,7 @@ def test_a_guessed_redundancy_is_named(tmp_path):
     ids=["plain", "ring", "ccdc"],
 )
 def test_a_step_on_the_shared_medium_takes_its_computation_and_its_bytes(tmp_path, changes, compute, gradients):
-    slow = {"topology.kind": "shared_medium", "topology.bandwidth": "10 Mbit/s"}
+    slow = {"topology.kind": "shared_medium", "topology.bandwidth": "10 Mbit/s", "network.tcp": "none"}
     summary = psgdsim.run("ccdc_speedup", overrides=slow | changes, out=tmp_path).summary
     assert summary["time_s"] / summary["steps"] == pytest.approx(compute + gradients * 26_122 * 32 / 10e6, rel=0.005)
 

@@ -48,11 +48,11 @@ def test_one_period_ranks_streaming_first_although_it_ends_later(runs: list[Stor
 
 def test_steps_of_different_sizes_are_ranked_by_their_throughput(runs: list[StoredRun], tmp_path: Path) -> None:
     found = psgdsim.compare(runs, psgdsim.run(JOB, overrides=["batch_size=2"], out=tmp_path / "run"))
-    assert [row.measures[found.by].mean for row in found.rows] == pytest.approx([4 / 0.3, 2 / 0.25, 2 / 0.3], rel=1e-3)
+    assert [row.measures[found.by].mean for row in found.rows] == pytest.approx([4 / 0.4, 2 / 0.25, 2 / 0.3], rel=1e-3)
 
 
 def test_unlike_scenarios_are_listed_by_name(runs: list[StoredRun], tmp_path: Path) -> None:
-    far = {"name": "far", "max_steps": 12, "network": {"tcp": {"window": "3 MiB"}}}
+    far = {"name": "far", "max_steps": 12, "network": JOB["network"] | {"tcp": {"window": "3 MiB"}}}
     far["topology"] = {"kind": "wan", "sites": 2, "hosts_per_site": 1, "bandwidth": "1 Gbit/s", "latency": "20 ms"}
     other = psgdsim.run(JOB | far, out=tmp_path / "far")
     found = psgdsim.compare(runs[0], other)

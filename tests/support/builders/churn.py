@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from builders.scenarios import small_scenario, star
+from builders.scenarios import small_scenario, star, with_ideal_costs
 
 STRATEGIES: dict[str, dict[str, Any]] = {
     "all_reduce": {},
@@ -37,7 +37,7 @@ def scenario(strategy: dict[str, Any], **changes: Any) -> dict[str, Any]:
         topology=star("1 Mbit/s", "1 ms"), compute={"kind": "constant", "time": "30 ms"}, faults=SCRIPT,
         evaluate={"every": "5 steps"}, execution="exact",
     )  # fmt: skip
-    return base | changes
+    return with_ideal_costs(base | changes)
 
 
 def views(summary: dict[str, Any]) -> list[tuple[int, list[int]]]:

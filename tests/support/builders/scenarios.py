@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Any
 
 HEARTBEAT_TIMEOUT = "60 s"
@@ -17,8 +17,28 @@ def star(bandwidth: str | None, latency: str, **keys: Any) -> dict[str, Any]:
     return {"kind": "star", "bandwidth": bandwidth, "latency": latency, **keys}
 
 
+def with_ideal_costs(scenario: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a scenario in which only the stated times and links count, as in a calculation by hand."""
+    ideal = {"compute": {"kind": "constant", "time": "0 s"}, **scenario}
+    if isinstance(network := scenario.get("network", {}), Mapping):
+        ideal["network"] = {"tcp": "none", "replies": "together", **network}
+    if "script" in scenario:
+        return ideal
+    compute = ideal["compute"]
+    has_device = isinstance(compute, Mapping) and (compute.get("kind") == "flops" or "device" in compute)
+    ideal = {"server_rate": None, **({} if has_device else {"codec_rate": None}), **ideal}
+    if isinstance(hosts := scenario.get("hosts"), Mapping):
+        ideal["hosts"] = {"loopback": {}, **hosts}
+    if isinstance(checkpoint := scenario.get("checkpoint"), Mapping):
+        ideal["checkpoint"] = {"write_rate": None, "read_rate": None, **checkpoint}
+        ideal["real"] = {"startup_time": "0 s", **scenario.get("real", {})}
+    return ideal
+
+
 def small_scenario(name: str = "small", *, without: Collection[str] = (), **changes: Any) -> dict[str, Any]:
     """Return a new scenario that trains a softmax regression, on a star whose messages take no time.
+
+    It has `with_ideal_costs`.
 
     Expected values all over the tests depend on these defaults, so do not change them.
 
@@ -40,7 +60,7 @@ def small_scenario(name: str = "small", *, without: Collection[str] = (), **chan
     }
     if "global_batch_size" in changes:
         del defaults["batch_size"]
-    scenario = defaults | changes
+    scenario = with_ideal_costs(defaults | changes)
     for key in without:
         del scenario[key]
     return scenario

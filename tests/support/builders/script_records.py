@@ -31,6 +31,7 @@ MB = 1_000_000
 ON_A_STAR: dict[str, Any] = {
     "name": "script",
     "topology": star("1 MB/s", "0 s"),
+    "network": {"tcp": "none"},
     "compute": {"kind": "flops", "rate": "1 GFLOP/s"},
 }
 

@@ -57,7 +57,8 @@ SECTIONS: list[tuple[float, dict[str, list[Any]]]] = [
     (
         0.4,
         {
-            "network.tcp": ["linux", "nccl", "gloo", "cm02", "lv08"],
+            "network.tcp": ["none", "warm", "linux", "nccl", "gloo", "cm02", "lv08"],
+            "network.replies": ["together"],
             "network.model": ["fifo", "ideal"],
             "network.message_overhead.nbytes": ["66 B"],
             "network.message_overhead.cpu": ["50 us"],
@@ -79,6 +80,7 @@ SECTIONS: list[tuple[float, dict[str, list[Any]]]] = [
             "network.tcp.cross_traffic": [True],
             "network.tcp.pause_every": ["4 KiB"],
             "network.tcp.chunks_in_flight": [2],
+            "network.tcp.fair": [True],
         },
     ),
     (
@@ -135,7 +137,7 @@ LARGE_JOBS: list[Settings] = [
 ]
 
 _OF_REAL_MODE = ("processes", "servers", "host", "port", "replicas", "adopt_every", "restarts", "emulate", "record")
-_OF_REAL_MODE += ("collectives", "encrypt", "max_message", "may_differ")
+_OF_REAL_MODE += ("collectives", "encrypt", "max_message", "may_differ", "congestion_control")
 NOT_DRAWN = {
     "real.relay": "it only matters between machines",
     "execution": "the laws run each scenario with exact, and with one of the other values",

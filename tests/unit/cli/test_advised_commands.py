@@ -18,8 +18,6 @@ from psgdsim.runs.restarts import resume_command
 def test_words_with_spaces_are_quoted(is_windows, quote, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     run = psgdsim.load_run(write_run(Path("my run")))
-    with (run.folder / "scenario.yaml").open("a") as file:
-        file.write("compute: {kind: constant, time: 0 s}")
     monkeypatch.setattr(output, "saved_steps", lambda _: [3])
     monkeypatch.setattr(platforms, "IS_WINDOWS", is_windows)
     resume = f"psgdsim resume {quote}{run.folder}{quote}"
@@ -28,4 +26,4 @@ def test_words_with_spaces_are_quoted(is_windows, quote, tmp_path, monkeypatch, 
         with pytest.raises(Interrupted) as raised:
             output.finish(replace(run, error=Interrupted(2)), is_json=False)
     assert raised.value.__notes__[-1].endswith(resume)
-    assert f"--what-if {quote}compute=" in capsys.readouterr().out
+    assert f"psgdsim report {quote}my run{quote}" in capsys.readouterr().out

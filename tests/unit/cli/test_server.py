@@ -146,4 +146,4 @@ def test_a_simulation_prints_its_assumptions_and_follows_them(capsys, tmp_path):
     assert "--set 'topology={kind: star, bandwidth: 1Mbit/s, latency: 200 us, multicast: unicast}'" in err
     assert "--set 'compute={kind: flops, rate: 10 GFLOP/s" in err
     summary = json.loads(out)
-    assert summary["time_s"] == pytest.approx(summary["bytes"]["total"] / 4 * 8 / 1e6, rel=0.02)
+    assert summary["time_s"] == pytest.approx(summary["bytes"]["total"] / 4 * 8 / 1e6 * 1514 / 1448, rel=0.02)

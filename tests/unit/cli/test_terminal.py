@@ -142,8 +142,8 @@ def test_colour_marks_the_status_the_next_command_and_errors():
 
 
 def test_a_runs_warning_has_a_colour():
-    text = on_a_terminal("run s.yaml --out warned --set topology.latency=1s")
-    assert re.search(r"\x1b\[35m.*tcp", text)
+    text = on_a_terminal("run s.yaml --out warned --set codec_rate=1GB/s")
+    assert re.search(r"\x1b\[35m.*codec_rate", text)
 
 
 @pytest.mark.parametrize(("name", "value"), [("NO_COLOR", "1"), ("TERM", "dumb")])

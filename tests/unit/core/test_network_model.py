@@ -8,9 +8,10 @@ from pydantic import ValidationError
 from psgdsim.core.network_model import MessageOverhead, NetworkModel, TcpModel, tcp_model
 
 
-def test_the_default_is_plain_fairness():
+def test_the_default_is_fair_sharing_with_warm_tcp():
     assert NetworkModel().model == "fluid"
-    assert NetworkModel().tcp_model is None
+    assert NetworkModel().tcp_model == TcpModel(window="3 MiB", mtu=1500, fair=True)
+    assert NetworkModel(model="fifo").tcp_model is None
     assert NetworkModel().message_overhead == MessageOverhead(nbytes="0 B", cpu="0 s")
 
 
@@ -50,7 +51,7 @@ def test_network_model_round_trips_through_json():
     ("settings", "place", "message"),
     [
         ({"tcp": "cm2"}, ("tcp",), "did you mean 'cm02'"),
-        ({"tcp": None}, ("tcp",), "expected none, linux, nccl, gloo, cm02, lv08, unlimited or a mapping"),
+        ({"tcp": None}, ("tcp",), "expected auto, none, warm, linux, nccl, gloo, cm02, lv08, unlimited or a mapping"),
         ({"tcp": {"gama": 1}}, ("tcp", "gama"), "Extra inputs"),
         ({"tcp": {"gamma": 0}}, ("tcp", "gamma"), "greater than 0"),
         ({"tcp": {"bandwidth_factor": 1.5}}, ("tcp", "bandwidth_factor"), "less than or equal to 1"),

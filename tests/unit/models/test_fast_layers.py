@@ -12,7 +12,7 @@ import pytest
 
 from psgdsim.models import fast_layers
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.building.calibration import GradientProfiler
+from psgdsim.scenario.building.compute import GradientProfiler
 from psgdsim.scenario.experiment import build
 
 
@@ -57,5 +57,5 @@ def test_no_fast_form_is_counted(tiny, monkeypatch, model, data):
     task = build(from_dict(tiny | {"model": {"kind": model, **small}, "data": {"kind": data}})).task
     counted = GradientProfiler(task, 4, None).flops()
     with fast_layers.reference_layers():
-        monkeypatch.setattr("psgdsim.scenario.building.calibration.reference_layers", nullcontext)
+        monkeypatch.setattr("psgdsim.scenario.building.gradient_work.reference_layers", nullcontext)
         assert counted == GradientProfiler(task, 4, None).flops()

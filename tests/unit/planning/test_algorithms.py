@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import re
-
 import networkx as nx
 import pytest
-from builders.scenarios import star
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
@@ -18,7 +15,6 @@ from psgdsim.planning.methods import MethodVariant
 from psgdsim.planning.networks import site_notes
 from psgdsim.planning.search import MethodSearch
 from psgdsim.planning.sites import site_sizes
-from psgdsim.planning.tcp import tcp_notes
 from psgdsim.planning.trials import PlanRunStore, TrialRunner
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.step_time import SteadyStep, StepTimer
@@ -137,29 +133,6 @@ def test_power_sgd_keeps_its_two_sums(tiny, tmp_path):
 
 # 800 kB need five more round trips from a window of 14 kB, which are added to a step of 1.16 s.
 # A connection that is never idle needs them only at first.
-@pytest.mark.parametrize(
-    ("changes", "factor"),
-    [
-        ({}, 2.16 / 1.16),
-        ({"compute": {"kind": "constant", "time": "20 ms"}}, 1),
-        ({"model": {"kind": "sized", "parameters": 100}}, 1),
-        ({"network": {"tcp": "unlimited"}}, None),
-    ],
-)
-def test_a_plan_warns_of_slow_start_on_a_link_that_no_window_limits(changes, factor, tmp_path):
-    job = {"name": "far", "world_size": 2, "batch_size": 1, "max_steps": 1}
-    job["model"] = {"kind": "sized", "parameters": 200_000}
-    job["strategy"] = {"kind": "all_reduce", "algorithm": "broadcast"}
-    job["topology"] = star("100 Mbit/s", "100 ms")
-    job["compute"] = {"kind": "constant", "time": "1 s"}
-    search = MethodSearch(trials_of(job | changes, PlanAxis(), tmp_path), 1, "time", bool)
-    search.admit([MethodVariant("all-reduce")])
-    said = "".join(tcp_notes(search))
-    assert ("how TCP slows down long links" in said) == (factor is not None)
-    found = [float(each) for each in re.findall(r"^warning: .* takes (\S+) times as long", said)]
-    assert found == pytest.approx([factor] if (factor or 1) > 1 else [], rel=0.05)
-
-
 @pytest.mark.parametrize(
     ("keys", "codec", "name"), [({"algorithm": "ring"}, "identity", "ring"), ({}, "top_k", "broadcast")]
 )

@@ -8,6 +8,7 @@ from builders.scenarios import sized_scenario
 
 import psgdsim
 from psgdsim import scenario
+from psgdsim.core.network_model import tcp_model
 from psgdsim.errors import ScenarioError
 from psgdsim.fidelity import CurveComparison, compare_curves
 from psgdsim.report.compare.groups import source_folders
@@ -34,6 +35,17 @@ def calibrated(tiny, folder, hosts, rates, *changes):
     topology = placed_topology(found).build(found.num_ranks)
     by_name = {link.name: link.bandwidth / 1e6 for link in topology.links}
     return text, [(by_name[f"{host}.up"], by_name[f"{host}.down"]) for host in topology.hosts]
+
+
+@pytest.mark.parametrize(
+    ("single_rate", "idle_delay", "window", "has_slow_start"),
+    [(1e9, 0.0, 12.5e6, False), (0.2e9, 0.0, 2.5e6, False), (0.2e9, 0.3, 2.5e6, True)],
+)
+def test_a_calibration_has_the_window_and_the_slow_start(single_rate, idle_delay, window, has_slow_start, tmp_path):
+    (tmp_path / "hosts").write_text("a\nb")
+    link = HostLink(1e9, 1e9, 0.1, single_rate=single_rate, single_round_trip=0.1, idle_delay=idle_delay)
+    tcp = tcp_model(MeasuredCluster(load_hosts(tmp_path / "hosts"), {"a": link, "b": link}).tcp_keys())
+    assert (tcp.window, tcp.slow_start) == (pytest.approx(window), has_slow_start)
 
 
 def test_one_slow_host_slows_no_other(tiny, tmp_path):

@@ -96,8 +96,10 @@ def test_four_rows_give_the_latency() -> None:
 
 def test_four_rows_give_a_fixed_time_that_does_not_shrink_with_the_batch() -> None:
     steps = {1: 2.3, 2: 1.3, 3: 0.3 + 2 / 3 + 1.6 / 3, 4: 0.8 + 0.6}
-    fit = fit_steps(JOB, steps, overrides=["global_batch_size=48", "hosts.ranks_per_host=2"], leave_out=False)
-    assert _values(fit) == pytest.approx((0.5, 2e9), rel=2e-3)
+    changes = ["global_batch_size=48", "hosts={ranks_per_host: 2, loopback: {}}"]
+    fit = fit_steps(JOB, steps, overrides=changes, leave_out=False)
+    assert fit.settings["compute"]["rows"] == JOB["batch_size"]
+    assert _values(fit) == pytest.approx((2 * 8 / 48, 2e9), rel=2e-3)
     assert fit.settings["strategy"] == {"kind": "all_reduce", "round_time": "300 ms"}
 
 

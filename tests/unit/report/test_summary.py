@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import shlex
-
 import pytest
 from builders.scenarios import star
 
-import psgdsim
 from psgdsim.base.output.display import as_text
-from psgdsim.base.output.wording import cli_wording
-from psgdsim.cli import main
 from psgdsim.report.run_setup import method_name
 from psgdsim.report.summary import summary_blocks, summary_rows
 
@@ -25,14 +20,14 @@ TIMELINE = {"trace.json": '{"traceEvents": [{"cat": "compute"}]}'}
 CHECKPOINT = {"checkpoints/step-2.safetensors": ""}
 
 
-def test_a_simulation_names_its_setup_and_says_that_gradients_are_free():
-    assert summary_rows(SUMMARY, SCENARIO) == {
+def test_a_simulation_names_its_setup_and_its_assumptions():
+    assert summary_rows(SUMMARY | {"assumed": {"server_rate": "10 GB/s", "tcp": "warm"}}, SCENARIO) == {
         "status": "completed",
         "mode": "simulation",
         "method": "from_a_plugin (period: 4), no codec",
         "workers": "4, and 1 server",
         "network": "star, 1 Gbit/s, latency 1 ms",
-        "compute": "gradients take no time; to change that, add compute: {kind: constant, time: 20 ms}",
+        "assumed": "server_rate 10 GB/s, tcp warm",
         "steps": "3",
         "simulated time": "1.5 s",
     }
@@ -85,17 +80,6 @@ def last_line(tmp_path, summary, files):
 )
 def test_the_next_command_fits_the_run(tmp_path, command_line, summary, files, command):
     assert last_line(tmp_path, summary, files).partition(": ")[2] == command
-
-
-def test_the_advice_for_free_gradients_can_be_followed(tiny, tmp_path, capsys):
-    sized = {key: value for key, value in tiny.items() if key not in ("compute", "data")}
-    run = psgdsim.run(sized | {"model": {"kind": "sized", "parameters": 1}}, out=tmp_path / "my run")
-    assert eval(str(run).splitlines()[-1].partition(": ")[2]).seconds > run.summary["steps"] * 0.02
-    with cli_wording():
-        _, *arguments = shlex.split(str(run).splitlines()[-1].partition(": ")[2])
-    with pytest.raises(SystemExit, match="0"):
-        main(arguments)
-    assert "a step takes 0.02" in capsys.readouterr().out
 
 
 def test_next_step_hint_in_python_is_a_function_call(tmp_path):

@@ -27,7 +27,7 @@ def load(tiny, tmp_path, monkeypatch):
 def test_later_key_replaces_the_earlier_one_without_merging(load):
     last, first = load(below="include: machine.yaml"), load(above="include: [machine.yaml]")
     assert (last.seed, last.codec_rate, last.topology.build().multicast) == (7, 2e9, "unicast")
-    assert (first.seed, first.codec_rate, first.topology.build().multicast) == (1, 2e9, "native")
+    assert (first.seed, first.codec_rate, first.topology.build().multicast) == (1, None, "native")
 
 
 def test_overrides_come_after_all_files(load):

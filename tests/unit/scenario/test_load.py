@@ -86,7 +86,7 @@ def test_omitted_keys_get_their_defaults(tiny: dict[str, Any]) -> None:
     scenario = from_dict(tiny)
     assert scenario.seed == 0
     assert scenario.codec.kind == "identity"
-    assert scenario.compute.build().mean == 0.0
+    assert (scenario.compute.kind, scenario.compute.parameters["device"]) == ("flops", "a100")
     assert isinstance(scenario.data, DataSpec)
     assert scenario.data.partition.kind == "iid"
     assert str(scenario.evaluate.every) == "auto"

@@ -7,10 +7,10 @@ from builders.scenarios import sized_scenario, small_scenario, star
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
+from psgdsim.runs.preflight import make_workload
 from psgdsim.scenario.building.device_memory import worker_memory
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.refusals import check_new_experiment
-from psgdsim.scenario.warnings.ring_latencies import emulated_chunk_warnings
 from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies import Strategy, register_strategy
@@ -62,37 +62,17 @@ def test_keys_of_sgd_that_a_strategy_bypasses_are_refused(keys, expected):
     check_new_experiment(build(scenario.read(job | {"optimizer": {"kind": "sgd", "learning_rate": 0.1}})))
 
 
-RING = sized_scenario(
-    world_size=4, parameters=10**8, max_steps=1, topology=star("100 Gbit/s", "400 us"), network={"tcp": "nccl"},
-    strategy={"kind": "all_reduce", "bucket_size": "25 MiB"},
-)  # fmt: skip
-RING["model"]["layers"] = 8
-
-
-@pytest.mark.parametrize(
-    ("overrides", "expected"),
-    [
-        ([], "add {channels: 2, chunk: 1 MiB}"),
-        (["network.tcp=none", "strategy=fsdp"], "add {channels: 2, chunk: 1 MiB}"),
-        (["network.tcp=gloo", "model.parameters=4000000", "topology.latency=100 us"], "add {chunk: 1 MiB}"),
-        (["network.tcp=lv08"], "lv08 charges 13 latencies"),
-        (["network.tcp=lv08", "strategy=parameter_server"], None),
-        (["network.tcp=linux"], None),
-        (["strategy=fsdp", "hosts.ranks_per_host=2", "topology.latency=100 us"], None),
-        (["strategy.chunk=1 MiB"], None),
-        (["topology.latency=5 us"], None),
-        (["model.parameters=10000"], None),
-        (["compute={kind: constant, time: 1 s}"], None),
-    ],
-)
-def test_rings_warn_of_latencies_that_real_libraries_do_not_pay(overrides, expected):
-    text = said_after(RING, overrides)
-    assert (expected in text) if expected else not text
+def test_lv08_is_refused_for_collectives():
+    job = sized_scenario(topology=star("100 Gbit/s", "400 us"), network={"tcp": "lv08"})
+    with pytest.raises(ScenarioError, match="got lv08, which charges 13 latencies"):
+        check_new_experiment(build(scenario.read(job)))
+    check_new_experiment(build(scenario.read(job, ["strategy=parameter_server"])))
 
 
 def test_only_an_emulation_warns_of_chunk():
     def codes(*overrides):
-        return [line.code for line in emulated_chunk_warnings(scenario.read(small_scenario(), overrides))]
+        workload = make_workload(scenario.read(small_scenario(), overrides), "real")
+        return [line.code for line in workload.mode_warnings()]
 
     assert codes("strategy.chunk=1 MiB", "real.emulate=user") == ["emulation-differs"]
     assert codes("strategy.chunk=1 MiB") == codes("real.emulate=user") == []

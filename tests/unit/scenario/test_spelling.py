@@ -23,6 +23,7 @@ BASE = small_scenario(
     "words", world_size="4", batch_size="16", max_steps="8",
     model="{kind: mlp}", data="{kind: digits}", optimizer="{kind: sgd, learning_rate: 0.1}",
     strategy="{kind: all_reduce}", topology="{kind: star, bandwidth: 1 Gbit/s, latency: 50 us}",
+    without=["compute", "network", "codec_rate", "server_rate"],
 )  # fmt: skip
 
 

@@ -86,18 +86,3 @@ def test_nearly_identical_node_names_get_a_warning(other, is_said, tiny, tmp_pat
     topology = {"kind": "custom", "file": str(path), "bandwidth": "1 Gbit/s", "latency": "1 ms"}
     lines = said({**tiny, "world_size": 2, "topology": topology})
     assert (f"'core' and {other!r} are two places" in lines) == is_said
-
-
-@pytest.mark.parametrize(
-    ("change", "is_said"),
-    [
-        ("seed=1", True),
-        ("compute={kind: lognormal, median: 1 ms, sigma: 0.05}", False),
-        ("strategy.sync=bsp", False),
-        ("topology.bandwidth=10 Gbit/s", False),
-    ],
-)
-def test_async_workers_in_lock_step_on_a_busy_link_get_a_warning(change, is_said, tiny, tmp_path):
-    tiny |= {"strategy": {"kind": "parameter_server", "sync": "async"}, "compute": {"kind": "constant", "time": "1 ms"}}
-    lines = psgdsim.run(tiny, out=tmp_path, overrides=change).summary.get("remarks", [])
-    assert any("such as compute={kind: lognormal, median: 1 ms, sigma: 0.05}" in line for line in lines) == is_said

@@ -26,7 +26,9 @@ class Run:
     def __init__(self, model=None, latency=0.0, **settings):
         self.env = simpy.Environment()
         topology = star(bandwidth=8e3, latency=latency, multicast="native").build(4)
-        self.network = SimNetwork(self.env, topology, NetworkModel(model=model or "fluid", **settings))
+        self.network = SimNetwork(
+            self.env, topology, NetworkModel(model=model or "fluid", **{"tcp": "none"} | settings)
+        )
         self.ends = {}
 
     def at(self, time, action):

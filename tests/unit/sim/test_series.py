@@ -27,7 +27,7 @@ class Run:
         self.env = simpy.Environment()
         topology = star(bandwidth=8e3, latency=latency).build(3)
         self.occupancy = LinkOccupancy(len(topology.links))
-        self.network = SimNetwork(self.env, topology, NetworkModel(model=model), occupancy=self.occupancy)
+        self.network = SimNetwork(self.env, topology, NetworkModel(model=model, tcp="none"), occupancy=self.occupancy)
         self.series = LinkSeries(self.network.counters, num_bins)
         self.names = [link.name for link in topology.links]
 

@@ -21,6 +21,7 @@ from psgdsim.report.fidelity.job.unknowns import FitParameter
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.load import Source, read_with_data
+from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.yaml.writer import write_flow
 
@@ -112,10 +113,12 @@ def _with_stated_compute(original: Scenario) -> list[str]:
     """Return the overrides that state the compute time and the corresponding number of samples."""
     model = original.compute.build()
     rows = model.rows or max(1, round(original.global_rows / original.world_size))
-    if model.resolve is None and "compute" in original.model_fields_set:
+    if model.resolve is None:
         return [f"compute.rows={rows}"]
     seconds = build(scenario.read(original, TIMING_OVERRIDES), time.perf_counter).compute.mean if model.resolve else 0.0
     constant = model.as_constant(float(f"{seconds:.4g}"), rows)
+    if "compute" not in non_default_settings(original):  # the job has not run on the default device
+        constant["device"] = None
     return [f"compute={write_flow({key: value for key, value in constant.items() if value is not None})}"]
 
 

@@ -11,6 +11,7 @@ from psgdsim.report.fidelity.job.result import FittedRow
 from psgdsim.report.fidelity.job.timing import Values
 from psgdsim.report.fidelity.job.unknowns import COMPUTE_TIME, MAX_BANDWIDTH, NETWORK_BANDWIDTH, FitParameter
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.non_defaults import non_default_settings
 
 NOISE: Final = 0.03
 """The relative difference between two rows that is not worth a note."""
@@ -49,7 +50,7 @@ def _assumption_notes(scenario: Scenario) -> Iterator[str]:
         yield "A step is one of the server's, as in a run's summary."
     elif strategy.steps.period > 1:
         yield f"step_s is the mean over a round of {strategy.steps.period} steps, with its exchange."
-    if scenario.compute.build().resolve is not None:
+    if scenario.compute.build().resolve is not None and "compute" in non_default_settings(scenario):
         yield f"A constant time replaces compute {scenario.compute.kind}."
     if scenario.faults or scenario.changes or scenario.checkpoint:
         yield "The fit leaves out the scenario's faults, changes and checkpoints."

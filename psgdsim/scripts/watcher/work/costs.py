@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 import torch
 from torch.utils.flop_counter import flop_registry
 
-from psgdsim.scripts.record import ProductKind
+from psgdsim.core.compute_times.speeds import ProductKind
 from psgdsim.scripts.watcher.tensors import collect_tensors, tensor_nbytes, tensors_in_arguments, written_arguments
 
 _METADATA_OPS: Final = frozenset({

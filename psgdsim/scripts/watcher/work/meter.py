@@ -8,7 +8,8 @@ from typing import Final
 
 import torch
 
-from psgdsim.scripts.record import MAIN_STREAM, ProductKind, ProductWork
+from psgdsim.core.compute_times.speeds import ProductKind
+from psgdsim.scripts.record import MAIN_STREAM, ProductWork
 from psgdsim.scripts.watcher.placement import is_offloaded
 from psgdsim.scripts.watcher.work import fusion
 from psgdsim.scripts.watcher.work.costs import ExecutedOp, OpCost, total_nbytes

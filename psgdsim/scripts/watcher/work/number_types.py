@@ -6,7 +6,8 @@ from typing import Final
 
 import torch
 
-from psgdsim.scripts.record import NumberType, ProductKind
+from psgdsim.core.compute_times.speeds import ProductKind
+from psgdsim.scripts.record import NumberType
 
 _BY_ITEMSIZE: Final[dict[int, NumberType]] = {1: "float8", 2: "float16", 4: "float32", 8: "float64"}
 

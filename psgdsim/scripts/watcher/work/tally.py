@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from psgdsim.scripts.record import Compute, HostWork, NumberType, ProductKind, ProductWork
+from psgdsim.core.compute_times.speeds import ProductKind
+from psgdsim.scripts.record import Compute, HostWork, NumberType, ProductWork
 
 
 class WorkTally:

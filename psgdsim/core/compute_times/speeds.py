@@ -1,15 +1,18 @@
-"""The speeds at which a device does the work of a record."""
+"""The speeds at which a device works: one model of a kernel's time, for gradients, codecs and scripts."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final, Literal
 
-from psgdsim.core.compute_times.devices import DATA_SHEETS, Accelerator
-from psgdsim.core.compute_times.gpus import GpuSheet
-from psgdsim.scripts.record import Compute, ProductKind, ProductWork
+from psgdsim.base.xla.passes import MemoryPass
+from psgdsim.core.compute_times.devices import DATA_SHEETS, Accelerator, DeviceName
+from psgdsim.core.compute_times.gpus import GPU_SHEETS
+
+ProductKind = Literal["matmul", "unaligned matmul", "convolution", "attention"]
 
 KIND_SHARES: Final[Mapping[ProductKind, float]] = {
     "matmul": 0.75,
@@ -81,9 +84,13 @@ class DeviceSpeeds:
         )
 
     @staticmethod
-    def of_gpu(device: Accelerator, sheet: GpuSheet, settings: Mapping[str, Any]) -> DeviceSpeeds:
-        """Return the speeds of a GPU with the `settings` of `flops`; their `utilisation` applies to all products."""
-        utilisation, launch_time = settings.get("utilisation"), settings.get("launch_time")
+    def of_named(
+        device: Accelerator, name: DeviceName, utilisation: float | None, launch_time: float | None
+    ) -> DeviceSpeeds:
+        """Return the speeds of a device with these keys of `flops`; a `utilisation` applies to all products."""
+        sheet = GPU_SHEETS.get(name)
+        if sheet is None:
+            return DeviceSpeeds.of_any_type(device)
         return replace(
             DeviceSpeeds.of_any_type(device),
             memory_bandwidth=MEMORY_SHARE * device.memory_bandwidth,
@@ -93,41 +100,27 @@ class DeviceSpeeds:
             launch_time=EAGER_LAUNCH_TIME if launch_time is None else device.launch_time,
             element_rate=ELEMENT_RATE * sheet.multiprocessors,
             float32_share=utilisation or FLOAT32_SHARE * sheet.best_share,
-            peaks={"float16": DATA_SHEETS[settings["device"]].peak, **sheet.peaks},
+            peaks={"float16": DATA_SHEETS[name].peak, **sheet.peaks},
             shares={kind: utilisation or share * sheet.best_share for kind, share in KIND_SHARES.items()},
         )
 
-    def product_rate(self, products: ProductWork) -> float:
+    def product_rate(self, kind: ProductKind, number_type: str) -> float:
         """Return the speed of products [FLOP/s]."""
         if not self.peaks:
             return self.rate
-        number_type: str = products.number_type
         if number_type not in self.peaks:
             number_type = "float16" if number_type == "float8" else "float32"
-        share = self.float32_share if number_type == "float32" else self.shares[products.kind]
+        share = self.float32_share if number_type == "float32" else self.shares[kind]
         return self.peaks[number_type] * share
 
-    def step_times(self, computes: Sequence[Compute]) -> list[float]:
-        """Return the time of each computation of one step [s].
+    def busy_time(self, kernels: Iterable[tuple[float, float]]) -> float:
+        """Return the time of kernels, given the time of each one's arithmetic [s] and its memory traffic [byte].
 
-        The host launches kernels ahead of the device, and copies on other streams run beside the kernels. Either sets
-        the pace only if slower over the whole step. The device waits for the host's own work.
+        A kernel takes the longer of the two (Williams, Waterman and Patterson, "Roofline", CACM 2009).
         """
-        on_device = [self._device_time(compute) for compute in computes]
-        launching = [compute.launches * self.launch_time for compute in computes]
-        copying = [compute.host.overlapped_nbytes / self.host_link for compute in computes]
-        slowest = max(on_device, launching, copying, key=sum)
-        return [seconds + self.host_time(compute) for seconds, compute in zip(slowest, computes, strict=True)]
+        return sum(max(seconds, nbytes / self.memory_bandwidth) for seconds, nbytes in kernels)
 
-    def host_time(self, compute: Compute) -> float:
-        """Return the time of a computation's work on the host [s]."""
-        return compute.host.flops / self.host_rate + compute.host.nbytes / self.host_bandwidth
-
-    def _device_time(self, compute: Compute) -> float:
-        """Each kernel takes the time of its arithmetic or that of its memory traffic, whichever is longer."""
-        kernels = [(part.flops / self.product_rate(part), part.nbytes) for part in compute.products]
-        kernels = kernels or [(compute.flops / self.rate, compute.product_nbytes)]
-        kernels.append((compute.irregular_elements / self.element_rate, compute.irregular_nbytes))
-        kernels.append((0.0, compute.other_nbytes - compute.irregular_nbytes))
-        on_device = sum(max(seconds, nbytes / self.memory_bandwidth) for seconds, nbytes in kernels)
-        return on_device + compute.host.copied_nbytes / self.host_link
+    def passes_time(self, passes: Counter[MemoryPass], rate: float, launches_per_pass: int = 1) -> float:
+        """Return the time of passes whose operations run at `rate` [s]; the host launches them ahead of the device."""
+        busy = self.busy_time((num * each.operations / rate, num * each.nbytes) for each, num in passes.items())
+        return max(busy, passes.total() * launches_per_pass * self.launch_time)
