@@ -127,7 +127,16 @@ class Scenario(ScenarioFields):
         parameters = self.strategy.parameters
         chosen = self.strategy.build().choose(self.world_size, self.codec.build())
         changes = {name: value for name, value in chosen.items() if parameters.get(name) == "auto"}
+        if changes.get("algorithm") == "direct" and self._uploads_bind_multicasts():
+            changes["algorithm"] = "broadcast"
         vars(self)["strategy"] = replace(self.strategy, parameters={**parameters, **changes}, chosen=frozenset(changes))
+
+    def _uploads_bind_multicasts(self) -> bool:
+        """Whether one upload of a multicast and all its downloads are quicker than the two uploads of `direct`."""
+        keys = self.topology.parameters
+        if self.topology.kind != "star" or keys["multicast"] == "unicast" or keys["uplink"] is None:
+            return False
+        return bool(keys["bandwidth"] is None or self.world_size * keys["uplink"] < 2 * keys["bandwidth"])
 
     def _machine_conflicts(self) -> Iterator[tuple[KeyPath, str]]:
         """Yield the conflicts between the ranks, the machines and the network."""

@@ -231,8 +231,8 @@ def test_module_instance_and_mixed_precision_are_refused(torch):
 
 def test_a_gradient_takes_six_operations_per_multiplication(torch, tiny, tmp_path):
     model = from_torch(lambda: torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(64, 10, bias=False)))
-    changes = {"model": model, "compute": {"kind": "flops", "rate": "1 MFLOP/s"}, "max_steps": 1}
-    seconds = psgdsim.run(tiny | changes, out=tmp_path).summary["seconds"]["compute"]
+    changes = {"compute": {"kind": "flops", "rate": "1 MFLOP/s"}, "max_steps": 1}
+    seconds = psgdsim.run(tiny | changes, model=model, out=tmp_path).summary["seconds"]["compute"]
     assert seconds == pytest.approx(6 * 64 * 10 * tiny["batch_size"] / 1e6)
 
 

@@ -181,6 +181,15 @@ def test_many_workers_do_not_broadcast_a_quantised_update(strategy, codec, world
     assert found.strategy.parameters["algorithm"] == expected
 
 
+@pytest.mark.parametrize("uplink", ["1 Mbit/s", "50 Mbit/s"])
+@pytest.mark.parametrize("multicast", ["unicast", "relay"])
+def test_a_quantiser_gets_the_quicker_algorithm_on_slow_uplinks(multicast, uplink):
+    topology = star("100 Mbit/s", "50 us", uplink=uplink, multicast=multicast)
+    job = {"world_size": 8, "topology": topology, "codec": "block_quantize", "max_steps": 1}
+    times = [step_time(f"strategy.algorithm={name}", **job) for name in ("broadcast", "direct")]
+    assert step_time(**job) == min(times)
+
+
 def test_eight_bits_are_faster_than_no_codec():
     job = {"world_size": 32, "topology": star("1 Gbit/s", "50 us"), "max_steps": 1}
     assert step_time(**job, codec="block_quantize") < step_time(**job) / 2

@@ -171,7 +171,7 @@ class GroupServerNode(LockStepNode):
         """Return the spans of a queue that makes the calls once from each of the ascending times `ready` on [s]."""
         if not calls:
             return []
-        backlog = sum(call.seconds for call in calls) * np.arange(len(ready))
+        backlog = sum(call.seconds for call in calls) * np.arange(len(ready), dtype=float)
         starts: Floats = np.maximum.accumulate(np.maximum(ready, self._now) - backlog) + backlog
         spans: list[_Span] = []
         for activity, name, seconds in calls:

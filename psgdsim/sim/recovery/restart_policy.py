@@ -11,14 +11,25 @@ from typing import Final, NamedTuple
 from psgdsim.base.units import horizon, time_text
 from psgdsim.core.trace import RestartRecord
 from psgdsim.core.views.rules import describe_ranks
-from psgdsim.scenario.disturbances.faults import SuspendEffect
+from psgdsim.scenario.disturbances.faults import KillEffect, SuspendEffect
 from psgdsim.scenario.experiment import Experiment
 
 MAX_FUTILE_RESTARTS: Final = 1000
 """After this many restarts from one checkpoint, a run without `max_time` fails, because it might never end."""
 
-MAX_EVENTS_IN_WAIT: Final = 20_000
-"""The same for the losses and returns of ranks in one wait, which ends only when they all stay up until they start."""
+MAX_CRASHES_IN_START: Final = 10
+"""With this many crashes on average while ranks start, only one start in 20,000 would succeed."""
+
+
+def _crashes_in_start(experiment: Experiment) -> float:
+    """Return the mean number of random crashes of the ranks that a restart needs, during `real.startup_time`."""
+    needs_all = not experiment.strategy.recovery.tolerates_loss
+    rate = 0.0
+    for fault in experiment.faults:
+        if fault.effect(KillEffect) and fault.when.mtbf and (needs_all or fault.ranks is None):
+            num_needed = len(fault.ranks or range(experiment.num_ranks)) if needs_all else 1
+            rate += num_needed / fault.when.mtbf
+    return rate * experiment.costs.startup_time
 
 
 def _absence_known_at(experiment: Experiment) -> float | None:
@@ -61,7 +72,7 @@ class RestartPolicy:
         self.records: list[RestartRecord] = []
         self.saved_step = 0
         self.has_states = True
-        self._num_events_in_wait = 0
+        self._crashes_in_start = _crashes_in_start(experiment)
         self.absence_known_at = _absence_known_at(experiment)
         self._experiment = experiment
         self._settings = experiment.scenario.checkpoint
@@ -108,7 +119,6 @@ class RestartPolicy:
 
     def record_stop(self, now: float, last_step: int) -> None:
         """Record that training stops [s], given the last step that has ended."""
-        self._num_events_in_wait = 0
         if self.records:  # the reading of the checkpoint may have been cut short
             before = self.records[-1]
             self.records[-1] = before._replace(wait_s=min(before.wait_s, now - before.time))
@@ -124,14 +134,12 @@ class RestartPolicy:
         self.records[-1] = restart._replace(wait_s=now - restart.time + reading_seconds)
 
     def _no_progress_reason(self) -> str | None:
-        """Return a reason to stop if many restarts have not reached the next checkpoint, otherwise None."""
+        """Return a reason to stop if restarts do not reach the next checkpoint, otherwise None."""
         if self._max_time is not None:
             return None
-        if self._num_events_in_wait > MAX_EVENTS_IN_WAIT + 4 * self._experiment.num_ranks:
+        if self._crashes_in_start > MAX_CRASHES_IN_START:
             startup = time_text(self._experiment.costs.startup_time)
-            return (
-                f"the run cannot restart, because ranks are lost again while they start ({startup}, real.startup_time)"
-            )
+            return f"the run cannot restart, because ranks crash again while they start; real.startup_time is {startup}"
         if len(self.records) < MAX_FUTILE_RESTARTS:
             return None
         if self.records[-MAX_FUTILE_RESTARTS].after_step < self.records[-1].after_step:
@@ -141,7 +149,6 @@ class RestartPolicy:
     def decide(self, now: float, ready: RankSet, possible: RankSet) -> WaitOutcome | str:
         """Return how the wait continues at a time [s], or the reason to give up; `possible` ranks are up or will be."""
         self._extend_wait(now)
-        self._num_events_in_wait += 1
         if reason := self._no_progress_reason():
             return reason
         is_late = self._max_time is not None and now >= self._max_time

@@ -172,12 +172,11 @@ def test_a_pause_loses_nothing_and_ends_only_by_a_timeout_that_was_set(tmp_path)
         ({"faults": [crash(1, 6.5, 9), crash(1, 7)]}, "too few workers come back"),
         ({"faults": [crash(1, 1.5, 9)], "max_time": "5 s"}, "before the first checkpoint"),
         ({"faults": [FREQUENT_CRASHES], "real": {"startup_time": "0 s"}}, "lower checkpoint.every"),
-        ({"faults": [FREQUENT_CRASHES], "real": {"startup_time": "auto"}}, r"lost again while they start \(10 s"),
+        ({"faults": [FREQUENT_CRASHES], "real": {"startup_time": "auto"}}, "crash again while they start"),
     ],
 )
 def test_a_run_that_cannot_restart_says_why(changes, words, monkeypatch):
     monkeypatch.setattr(restart_policy, "MAX_FUTILE_RESTARTS", 5)
-    monkeypatch.setattr(restart_policy, "MAX_EVENTS_IN_WAIT", 50)
     with pytest.raises(RankFailed, match=words):
         run_scenario(scenario(FAIL, **CLOCK, **SAVED, **changes))
 

@@ -347,7 +347,9 @@ class Draw:
             self._add_churn()
 
     def _add_checkpoint(self) -> None:
-        if self._grow([{"checkpoint.every": self._random.choice(["2 steps", "8 ms", "1 epoch"])}]):
+        every = self._random.choice(["2 steps", "8 ms", "1 epoch"])
+        startup_time = self._random.choice(["0 s", "0 s", "5 ms", "30 ms"])  # the default would outlast these runs
+        if self._grow([{"checkpoint.every": every, "real.startup_time": startup_time}]):
             self._grow_half_of(CHECKPOINT)
 
     def _add_restart(self) -> None:
