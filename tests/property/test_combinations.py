@@ -191,12 +191,14 @@ def _check_script(case: Case) -> None:
     """On the drawn clock, a script that computes and then sums takes what `all_reduce` does; or it is refused."""
     kept = {key: case.scenario[key] for key in OF_SCRIPTS if key in case.scenario} | {"max_steps": 3}
     kept["faults"] = [fault for fault in case.scenario.get("faults", ()) if fault["kind"] == "slow"]
+    kept["network"] = {"tcp": "none"} | kept.get("network", {})  # by default, each has the TCP of its own library
+    chunk = "1 MiB" if kept["network"]["tcp"] == "gloo" else None  # as that preset gives a strategy
     record = alike(
         kept["world_size"], [BatchLoad(0, 0), work(1), call("all_reduce", 4 * 3072), Wait(1)], steps=3, loads=[0.5]
     )
     built_in = plain_scenario(kept["world_size"]) | SIZED | {"strategy": {"kind": "all_reduce"}}
     try:
-        got = run_record(record, case.folder / "script", **kept)
+        got = run_record(record, case.folder / "script", chunk=chunk, **kept)
         expected = psgdsim.run(
             {key: built_in[key] for key in ("model", "data", "optimizer", "strategy")} | kept | {"batch_size": 1},
             out=case.folder / "like_script",
