@@ -4,37 +4,49 @@ from __future__ import annotations
 
 import time
 
+from psgdsim.real.control.messages import HoldClock, ReleaseClock
+
 
 class TrainingClock:
-    """A monotonic clock that can be paused, and that runs only after `start`."""
+    """A monotonic clock that runs only after `start`, and stands still until each `hold` has had its `release`."""
 
     def __init__(self) -> None:
         self._offset: float | None = None
-        self._paused_at: float | None = 0.0
+        self._held_at = 0.0
+        self._num_holds = 0
 
     def __call__(self) -> float:
         """Return the time [s]."""
-        if self._paused_at is not None or self._offset is None:
-            return self._paused_at or 0.0
+        if self._num_holds or self._offset is None:
+            return self._held_at
         return time.perf_counter() - self._offset
 
     def start(self, at: float = 0.0) -> None:
         """Start the clock at the time `at` [s]."""
-        self._offset, self._paused_at = time.perf_counter() - at, None
+        self._offset = time.perf_counter() - at
+        self._num_holds = 0
 
     def hold(self) -> None:
         """Pause the clock."""
-        self._paused_at = self()
+        self._held_at = self()
+        self._num_holds += 1
 
     def release(self, pause: float) -> None:
-        """Resume the clock.
+        """End a hold; a rank that has joined during it has none.
 
         Args:
             pause: how much of the time since `hold` does not count [s].
         """
-        paused_at = self._paused_at or 0.0
+        if not self._num_holds:
+            return
+        self._num_holds -= 1
         if self._offset is not None:
-            now = time.perf_counter()
-            elapsed = max(0.0, now - self._offset - paused_at - pause)
-            self._offset = now - paused_at - elapsed
-        self._paused_at = None
+            held = time.perf_counter() - self._offset - self._held_at
+            self._offset += min(pause, held)
+
+    def follow(self, message: HoldClock | ReleaseClock) -> None:
+        """Hold or release the clock, as a leading server has done with its own."""
+        if isinstance(message, HoldClock):
+            self.hold()
+        else:
+            self.release(message.pause)

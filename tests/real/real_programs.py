@@ -176,7 +176,7 @@ def build(text):
         start_log=RankLog,
         end_time=lambda reports: max((each.rows[-1]["time"] for each in reports if each.rows), default=0.0),
         task=_record(
-            model=SimpleNamespace(host=None, setup=SimpleNamespace(origins={})),
+            model=SimpleNamespace(host=None, is_opaque=False, setup=SimpleNamespace(origins={})),
             dataset=SimpleNamespace(sites=(), agreement=None),
             backward=SimpleNamespace(leaf_nbytes=[PAYLOAD.nbytes]),
             schedule=schedule,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from own_parts.paired_code import with_straggler
+from rank_plugins import slow_score
 
 import psgdsim
 
@@ -22,3 +23,12 @@ def test_the_times_are_those_of_the_server(changes, tmp_path):
     assert run.evals["time"][run.evals["step"] > 0] == pytest.approx(server_ends[1::2])
     assert server_ends[2] < straggler_ends[1]  # a barrier at the first evaluation would reverse this order
     assert run.summary["final"] == pytest.approx(psgdsim.run(scenario, out=tmp_path / "sim").summary["final"])
+
+
+def test_the_clock_pauses_while_the_server_evaluates(tmp_path):
+    scenario = with_straggler() | {"max_steps": 4, "target_accuracy": 1.0}
+    scenario["evaluate"] = {"every": "1 step", "metrics": ["slow_score"]}
+    scenario["plugins"] = [*scenario.get("plugins", []), "rank_plugins.slow_score"]
+    run = psgdsim.run(scenario, mode="real", out=tmp_path)
+    assert run.summary["leading_server"] == 4
+    assert run.summary["time_s"] < 2 * slow_score.SECONDS  # three evaluations come before the end

@@ -156,12 +156,12 @@ def test_ranks_ending_at_different_steps_are_an_error():
 def test_target_reached_by_one_async_worker_stops_all():
     outcome = start("roams", 3)
     assert outcome.error is None
-    assert [row["step"] for row in outcome.reports[0].rows] == [1, 2]
+    rows = outcome.reports[0].rows
     assert all(1 <= len(report.rows) < 10**6 for report in outcome.reports)
-    assert [(row["step"], row["time"]) for row in outcome.evals] == [
-        (2, pytest.approx(outcome.reports[0].rows[1]["time"], abs=0.05))
-    ]
-    np.testing.assert_array_equal(outcome.models[0]["w"], PROGRAMS["PAYLOAD"] * 2)
+    first, last = outcome.evals[0], outcome.evals[-1]
+    assert (first["step"], first["time"]) == (2, pytest.approx(rows[1]["time"], abs=0.05))
+    assert last["step"] == rows[-1]["step"]
+    np.testing.assert_array_equal(outcome.models[0]["w"], PROGRAMS["PAYLOAD"] * last["step"])
 
 
 @pytest.mark.parametrize("is_in_a_loop", [False, True])

@@ -10,10 +10,12 @@ from pathlib import Path
 import numpy as np
 import pytest
 from builders.scenarios import HEARTBEAT_TIMEOUT, SMALL
+from rank_plugins import slow_score
 
 import psgdsim
 from psgdsim.base.errors import RankFailed
-from psgdsim.real.worker import barriers
+from psgdsim.core import run_checkpoints
+from psgdsim.real.worker import snapshots
 
 pytestmark = pytest.mark.real
 
@@ -94,7 +96,7 @@ def test_shards_make_every_step_together(tmp_path):
 
 
 def test_no_evaluation_is_lost_beyond_the_snapshot_limit(tmp_path):
-    steps = barriers.MAX_SNAPSHOTS + 6
+    steps = snapshots.MAX_SNAPSHOTS + 6
     result = run(tmp_path, "async", max_steps=steps, evaluate={"every": "1 step"})
     assert list(result.evals["step"]) == list(range(1, steps + 1))
     assert np.all(np.diff(result.evals["time"]) >= 0)
@@ -105,9 +107,23 @@ def test_no_evaluation_is_lost_beyond_the_snapshot_limit(tmp_path):
 def test_a_target_ends_an_asynchronous_run(tmp_path):
     result = run(tmp_path, "async", max_steps=400, target_accuracy=0.7)
     accuracies = result.evals["test_accuracy"]
-    assert accuracies[-1] >= 0.7 > max([0.0, *accuracies[:-1]])
+    assert accuracies[-1] >= 0.7
+    first = np.argmax(accuracies >= 0.7)
+    reached = result.summary.get("target_reached", {"step": result.summary["steps"]})
+    assert reached["step"] == result.evals["step"][first]
     assert result.summary["steps"] == result.evals["step"][-1] < 400
     assert result.summary["ended_by"] == "target_accuracy"
+
+
+@pytest.mark.parametrize("need", [{"target_accuracy": 1.0}, {"checkpoint": {"every": "15 steps"}}], ids=str)
+def test_slow_evaluations_do_not_hold_up_an_asynchronous_server(need, tmp_path):
+    evaluate = {"every": "2 steps", "metrics": ["slow_score"]}
+    result = run(tmp_path, "async", plugins=["rank_plugins.slow_score"], evaluate=evaluate, **need)
+    assert list(result.evals["step"]) == list(range(2, 21, 2))
+    assert result.summary["time_s"] < 5 * slow_score.SECONDS  # nine evaluations come before the end
+    if "checkpoint" in need:
+        saved = run_checkpoints.load_lazily(result.folder, 15)
+        assert [row["step"] for row in saved.evals] == list(range(2, 15, 2))
 
 
 def test_time_ends_an_asynchronous_run(tmp_path):

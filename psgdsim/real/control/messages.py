@@ -352,6 +352,16 @@ class ServerStepEnded(ControlMessage):
     continues: bool
 
 
+class HoldClock(ControlMessage):
+    """A leading server begins an evaluation; the coordinator passes this on to the workers."""
+
+
+class ReleaseClock(ControlMessage):
+    """That evaluation has ended after `pause` [s], which does not count as training time."""
+
+    pause: float
+
+
 class ProgramFinished(ControlMessage):
     """A worker's program has ended.
 

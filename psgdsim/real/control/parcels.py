@@ -80,14 +80,18 @@ class ParcelSender:
         """Start sending a tree with all arrays. The awaitable may raise `CheckpointError` or `ConnectionEnded`."""
         return self._start_transfer(kind, tree, math.inf)
 
-    def offer(self, kind: PartKind, tree: Any) -> Awaitable[None]:
-        """Like `send`, but send only the requested arrays; complete once the receiver has all arrays."""
-        return self._start_transfer(kind, tree, ENCLOSED_NBYTES)
+    def offer(self, kind: PartKind, tree: Any, after: Awaitable[Any] | None = None) -> Awaitable[None]:
+        """Like `send`, but begin `after` that, and send only the requested arrays; complete once all have arrived."""
+        return self._start_transfer(kind, tree, ENCLOSED_NBYTES, after)
 
-    def _start_transfer(self, kind: PartKind, tree: Any, max_enclosed: float) -> Awaitable[None]:
-        return asyncio.shield(start_task(self._transfer(kind, tree, max_enclosed), self._tasks))
+    def _start_transfer(
+        self, kind: PartKind, tree: Any, max_enclosed: float, after: Awaitable[Any] | None = None
+    ) -> Awaitable[None]:
+        return asyncio.shield(start_task(self._transfer(kind, tree, max_enclosed, after), self._tasks))
 
-    async def _transfer(self, kind: PartKind, tree: Any, max_enclosed: float) -> None:
+    async def _transfer(self, kind: PartKind, tree: Any, max_enclosed: float, after: Awaitable[Any] | None) -> None:
+        if after is not None:
+            await after
         async with self._locks[kind]:
             packed = await asyncio.to_thread(pack, tree)
             del tree  # its arrays on an accelerator are now on the host too

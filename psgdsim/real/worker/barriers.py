@@ -2,28 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractContextManager
-from dataclasses import dataclass, replace
-from typing import Final, Protocol
+import contextlib
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from dataclasses import replace
+from typing import Protocol
 
-from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
 from psgdsim.core.metrics.base import EvaluationRow
 from psgdsim.core.stop_rules import EvaluationTimer, Schedule
 from psgdsim.core.trace import RankLog
+from psgdsim.real.clock import TrainingClock
 from psgdsim.real.control import messages
-from psgdsim.real.last_steps import total_nbytes
-from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.worker.deadline import RankDeadline, WaitingNode
-
-MAX_SNAPSHOTS: Final = 256
-MAX_SNAPSHOT_NBYTES: Final = 2**28
-"""The maximum number and size of snapshots kept until after the run; others are evaluated at once."""
-
-EvalRows = list[EvaluationRow]
-"""The results of an evaluation, one row per model."""
+from psgdsim.real.worker.snapshots import Snapshot, SnapshotQueue
 
 
 class SteppingNode(WaitingNode, Protocol):
@@ -71,95 +64,19 @@ class SyncBarrier:
             return await self._wait_at_barrier(step)
 
 
-@dataclass(frozen=True)
-class PendingEvalSnapshot:
-    """The models after a step, awaiting evaluation; arrays are immutable, so no copy is needed."""
-
-    step: int
-    time: float
-    models: Sequence[Params]
-
-
-class DeferredEvaluations:
-    """The deferred evaluations of the first counting rank in an asynchronous run, or of a leading server.
-
-    Args:
-        evaluate: evaluates the models of a step, a row each.
-        observe: called with the step of each snapshot, to fetch what the evaluation needs of other ranks.
-        on_result: called with the step, the step's time [s] and the rows of each evaluation.
-        is_urgent: whether an evaluation may end the run, has to be in a checkpoint, or needs other ranks' models.
-        is_eager: whether other evaluations begin at once, in the background, because other ranks compute them.
-    """
-
-    def __init__(
-        self,
-        evaluate: Callable[[int, Sequence[Params]], Awaitable[EvalRows]],
-        observe: Callable[[int], Awaitable[None]],
-        on_result: Callable[[int, float, EvalRows], Awaitable[None]],
-        *,
-        is_urgent: bool,
-        is_eager: bool = False,
-    ) -> None:
-        self._is_eager = is_eager
-        self._background: asyncio.Task[None] | None = None
-        self._evaluate = evaluate
-        self._observe = observe
-        self._on_result = on_result
-        self._is_urgent = is_urgent
-        self._snapshots: list[PendingEvalSnapshot] = []
-
-    async def submit(self, snapshot: PendingEvalSnapshot) -> EvalRows:
-        """Defer or immediately evaluate a snapshot; return the evaluation rows, if known."""
-        await self._observe(snapshot.step)
-        num = len(self._snapshots) + 1
-        if (
-            not self._is_urgent
-            and num <= MAX_SNAPSHOTS
-            and num * total_nbytes(jax.tree.leaves(snapshot.models)) <= MAX_SNAPSHOT_NBYTES
-        ):
-            self._snapshots.append(snapshot)
-            if self._is_eager and (self._background is None or self._background.done()):
-                await self._await_background()
-                self._background = asyncio.create_task(self._evaluate_kept())
-            return []
-        await self._await_background()
-        return await self._evaluate_deferred(snapshot)
-
-    async def _await_background(self) -> None:
-        """Wait for the evaluations in the background, and raise their error, if any."""
-        background, self._background = self._background, None
-        if background is not None:
-            await background
-
-    async def _evaluate_deferred(self, snapshot: PendingEvalSnapshot) -> EvalRows:
-        rows = await self._evaluate(snapshot.step, snapshot.models)
-        await self._on_result(snapshot.step, snapshot.time, rows)
-        return rows
-
-    async def evaluate_all(self) -> None:
-        """Evaluate the snapshots that are kept."""
-        await self._await_background()
-        await self._evaluate_kept()
-
-    async def _evaluate_kept(self) -> None:
-        while self._snapshots:
-            await self._evaluate_deferred(self._snapshots.pop(0))
-
-    async def close(self) -> None:
-        """Cancel the evaluations in the background."""
-        if self._background is not None:
-            await cancel_tasks(self._background)
-
-
 class AsyncStop:
     """The stop decision of a counting rank in an asynchronous run.
 
+    An evaluation beside training finds a target some steps after its snapshot. From then on the rank waits for its
+    evaluations, so that the run ends with a model that meets the target too.
+
     Args:
         schedule: when the run is evaluated and when it ends.
-        deferred: receives the models to evaluate; None if another rank's models are evaluated.
+        snapshots: receives the models to evaluate; None if another rank's models are evaluated.
         wait_at_barrier: waits for the other counting ranks at the end, given the step and whether the target is
             reached; None if there are no others.
         ends_at_barrier: whether the last evaluation comes at that barrier, because it needs all ranks' final models.
+        pause: returns a context that the clocks do not count, for evaluations at once.
 
     Attributes:
         must_end: whether another rank's models have reached the target.
@@ -170,23 +87,26 @@ class AsyncStop:
     def __init__(
         self,
         schedule: Schedule,
-        deferred: DeferredEvaluations | None,
+        snapshots: SnapshotQueue | None,
         wait_at_barrier: Callable[[int, bool], Awaitable[bool]] | None,
         *,
         ends_at_barrier: bool = False,
+        pause: Callable[[], AbstractAsyncContextManager[None]] = contextlib.nullcontext,
     ) -> None:
         self._ends_at_barrier = ends_at_barrier
         self._schedule = schedule
-        self._deferred = deferred
+        self._snapshots = snapshots
+        self._pause = pause
+        self._must_confirm = False  # whether an earlier snapshot has just been found to meet the target
         self._wait_at_barrier = wait_at_barrier
         self.must_end = False
         self.evaluation_seconds = 0.0
         self.since_best: list[EvaluationRow] = []
         self._timer = EvaluationTimer(schedule)
 
-    def begin(self, time: float, since_best: list[EvaluationRow]) -> None:
+    def begin(self, start: float, since_best: list[EvaluationRow]) -> None:
         """Start or resume training at a time [s], with `Schedule.since_best` of the run so far."""
-        self._timer = EvaluationTimer(self._schedule, time)
+        self._timer = EvaluationTimer(self._schedule, start)
         self.since_best = since_best
 
     async def is_last(self, node: SteppingNode, step: int) -> bool:
@@ -195,27 +115,51 @@ class AsyncStop:
 
     async def should_continue(self, node: SteppingNode, step: int) -> bool:
         """Return whether the rank continues after a step."""
-        schedule = self._schedule
         # The time in the step's row decides, so that the last row of a run that `max_time` ended has reached it.
         now = node.step_time
-        score = None
-        is_end = self.must_end or schedule.is_end(step, now, None)
-        is_due = not self._ends_at_barrier if is_end else self._timer.is_due(step, now)
-        if self._deferred is not None and is_due:
-            start = node.now
-            with node.busy():
-                rows = await self._deferred.submit(PendingEvalSnapshot(step, now, node.models))
-            new = [{"step": step, **row} for row in rows]
-            self.since_best = schedule.since_best([*self.since_best, *new])
-            score = schedule.score(rows, self.since_best)
-            if rows and not (is_end or schedule.is_reached(score)):
-                self.evaluation_seconds += node.now - start
-        is_reached = schedule.is_reached(score)
+        is_reached = self._take_results(step)
+        is_end = is_reached or self.must_end or self._schedule.is_end(step, now, None)
+        if is_end:
+            is_due = is_reached or not self._ends_at_barrier
+        else:
+            is_due = self._timer.is_due(step, now) or self._must_confirm
+        if is_due:
+            seconds = await self._submit(node, Snapshot(step, now, node.models, is_last=is_end))
+            is_reached |= self._take_results(step)
+            self._must_confirm = False
+            if not (is_end or is_reached):
+                self.evaluation_seconds += seconds
         if not (is_end or is_reached):
             return True
         if self._wait_at_barrier is not None:
             with node.at_barrier():
                 await self._wait_at_barrier(step, is_reached)
+        return False
+
+    async def _submit(self, node: SteppingNode, snapshot: Snapshot) -> float:
+        """Hand over a snapshot, and return the training time that this takes [s]."""
+        if self._snapshots is None:
+            return 0.0
+        start = node.now
+        with node.busy():
+            async with self._pause() if self._snapshots.when == "at once" else contextlib.nullcontext():
+                await self._snapshots.submit(snapshot)
+        return node.now - start
+
+    def _take_results(self, step: int) -> bool:
+        """Take in the evaluations that have finished; return whether they end the run with this step."""
+        schedule, snapshots = self._schedule, self._snapshots
+        if snapshots is None:
+            return False
+        for rows in snapshots.take_finished():
+            self.since_best = schedule.since_best([*self.since_best, *rows])
+            score = schedule.score(rows, self.since_best)
+            if not schedule.is_reached(score):
+                continue
+            if score == "stalled" or rows[0]["step"] == step:
+                return True
+            snapshots.when = "at once"
+            self._must_confirm = True
         return False
 
 
@@ -225,7 +169,8 @@ class ServerBarrier:
     Args:
         schedule: when the run is evaluated and when it ends.
         barrier: the barrier of all ranks.
-        deferred: receives the models to evaluate.
+        snapshots: receives the models to evaluate.
+        clock: this rank's clock.
         send: sends a message to the coordinator.
     """
 
@@ -233,24 +178,37 @@ class ServerBarrier:
         self,
         schedule: Schedule,
         barrier: SyncBarrier,
-        deferred: DeferredEvaluations,
+        snapshots: SnapshotQueue,
+        clock: TrainingClock,
         send: Callable[[messages.ControlMessage], Awaitable[None]],
     ) -> None:
         self._schedule = schedule
         self._barrier = barrier
+        self._clock = clock
         self._send = send
         self._is_lead_known = False  # to the coordinator
         # All ranks must agree on the step with which `max_time` ends the run, so the barrier names it.
-        self._local_stop = AsyncStop(replace(schedule, max_time=None), deferred, None)
+        self._local_stop = AsyncStop(replace(schedule, max_time=None), snapshots, None, pause=self._pause_clocks)
+
+    @contextlib.asynccontextmanager
+    async def _pause_clocks(self) -> AsyncIterator[None]:
+        """Pause all clocks during an evaluation, while the workers wait for the next model."""
+        since = time.perf_counter()
+        self._clock.hold()
+        await self._send(messages.HoldClock())
+        yield
+        pause = time.perf_counter() - since
+        self._clock.release(pause)
+        await self._send(messages.ReleaseClock(pause))
 
     @property
     def evaluation_seconds(self) -> float:
         """See `AsyncStop`."""
         return self._local_stop.evaluation_seconds
 
-    def begin(self, time: float, since_best: list[EvaluationRow]) -> None:
+    def begin(self, start: float, since_best: list[EvaluationRow]) -> None:
         """Start or resume training; see `AsyncStop.begin`."""
-        self._local_stop.begin(time, since_best)
+        self._local_stop.begin(start, since_best)
 
     async def is_last(self, node: SteppingNode, step: int) -> bool:
         """Return whether the run ends with a step."""

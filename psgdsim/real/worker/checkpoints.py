@@ -22,8 +22,8 @@ from psgdsim.real.control.channel import ControlChannel
 from psgdsim.real.control.parcels import ParcelReceiver, ParcelSender
 from psgdsim.real.last_steps import LARGE_NBYTES, MAX_STEPS, RecentStates, saving_on_exit, total_nbytes
 from psgdsim.real.row_index import save_tail
-from psgdsim.real.worker.barriers import EvalRows
 from psgdsim.real.worker.rows import send_rows
+from psgdsim.real.worker.snapshots import EvalRows, SnapshotQueue
 from psgdsim.runs.migrate.states import program_state
 from psgdsim.scenario.experiment import Experiment
 
@@ -36,7 +36,10 @@ class CheckpointSender:
         personal: the saved local parameters of this worker, or a server's copies for all workers.
     """
 
-    def __init__(self, experiment: Experiment, channel: ControlChannel, parcels: ParcelSender) -> None:
+    def __init__(
+        self, experiment: Experiment, channel: ControlChannel, parcels: ParcelSender, snapshots: SnapshotQueue | None
+    ) -> None:
+        self._snapshots = snapshots
         self._schedule = experiment.task.schedule
         self._origins = experiment.task.model.setup.origins
         self._channel = channel
@@ -157,7 +160,12 @@ class CheckpointSender:
             self._is_large = fingerprint.is_on_host() and total_nbytes(leaves) > LARGE_NBYTES
             if personal:
                 snapshot["personal"] = personal
-            self._sending = self._parcels.offer("rank", snapshot)
+            self._sending = self._offer_after_evaluations(snapshot)
+
+    def _offer_after_evaluations(self, saved: dict[str, Any]) -> Awaitable[None]:
+        """Offer a state in the background; its checkpoint must have the evaluations that are still running."""
+        evaluation = None if self._snapshots is None else self._snapshots.latest_evaluation
+        return self._parcels.offer("rank", saved, after=evaluation)
 
     async def send_last_state(self, log: RankLog, end: messages.EndInPause) -> None:
         """Send the state of an elastic worker's last step, which did not seem to be the last when it ended."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from concurrent.futures import Executor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PeerLost, SiteError
@@ -17,11 +17,11 @@ from psgdsim.real.control.parcels import ParcelSender
 from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.net.mesh import PeerMesh
 from psgdsim.real.net.tasks import gather
-from psgdsim.real.worker.barriers import EvalRows
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.personal import PersonalCopies
 from psgdsim.real.worker.site import WorkerSite
 from psgdsim.real.worker.site_scores import SiteScoring
+from psgdsim.real.worker.snapshots import EvalRows, Snapshot, may_evaluate_while_training
 from psgdsim.scenario.experiment import Experiment
 
 _REQUEST_TAG: Final = "models?"
@@ -44,7 +44,7 @@ class RankEvaluations:
         node: the program's node.
         side_node: another node of this rank, whose messages are neither counted nor traced as the program's.
         parcels: sends the best model to the coordinator.
-        executor: the thread that computes the evaluations.
+        executor: the thread that computes the program's kernels.
         site: the site of this process, in a run whose data has sites.
     """
 
@@ -62,10 +62,13 @@ class RankEvaluations:
         self._node = node
         self._side_node = side_node
         self._parcels = parcels
-        self._executor = executor
+        keeps_snapshots = node.role == "server" or not experiment.strategy.is_lock_step
+        self._own_thread = ThreadPoolExecutor(1, "evaluation")  # it starts only when it is used
+        has_own_thread = keeps_snapshots and may_evaluate_while_training(experiment, node.rank)
+        self._executor = self._own_thread if has_own_thread else executor
         self._measures = self._task.measures
         self._observations: dict[int, asyncio.Task[_Observation]] = {}  # by step
-        self._latest_observation: asyncio.Task[_Observation] | None = None
+        self._latest_mean: asyncio.Task[_Observation] | None = None
         self._serving_tasks: list[asyncio.Task[None]] = []
         if self._measures.reads_workers or experiment.keeps_local:
             self._serving_tasks.append(asyncio.create_task(self._serve_model_requests()))
@@ -96,34 +99,42 @@ class RankEvaluations:
     async def evaluate_start(self) -> EvalRows:
         """Evaluate the initial models."""
         models = await asyncio.get_running_loop().run_in_executor(self._executor, self._experiment.initial_models)
-        return await self._evaluate(0, _Observation(models, self._experiment.initial_replicas(models)))
+        return await self._evaluate(
+            Snapshot(0, 0.0, models), _Observation(models, self._experiment.initial_replicas(models))
+        )
 
-    async def begin_observation(self, step: int) -> None:
-        """Collect the workers' latest models in the background, if their mean is the result."""
-        if not self._measures.scores_mean:
-            return
-        if self._latest_observation is not None:  # or requests would pile up behind slow links
-            await self._latest_observation
-        self._latest_observation = self._observations[step] = asyncio.create_task(self._observe_mean())
+    async def begin_observation(self, step: int, models: Sequence[Params]) -> None:
+        """Collect the workers' latest models if an evaluation needs them; for their mean, in the background."""
+        if self._measures.scores_mean:
+            if self._latest_mean is not None:  # or requests would pile up behind slow links
+                await self._latest_mean
+            self._latest_mean = self._observations[step] = asyncio.create_task(self._observe_mean())
+        elif self._measures.needs_replicas:
+            self._observations[step] = asyncio.create_task(self._observe_replicas(models))
+            await self._observations[step]
 
     async def evaluate(self, step: int, models: Sequence[Params]) -> EvalRows:
-        """Evaluate the result of a step: this rank's models, or the mean of the workers' models."""
-        if self._measures.scores_mean:
-            if step not in self._observations:
-                await self.begin_observation(step)
-            return await self._evaluate(step, await self._observations.pop(step))
-        replicas: Replicas = {}
-        if self._measures.needs_replicas and self._node.personal_copies is not None:
-            replicas = self._experiment.personal_models(models, await self._node.personal_copies.collect())
-        elif self._measures.needs_replicas:
-            replicas = await self._collect_replicas()
-        return await self._evaluate(step, _Observation(models, replicas))
+        """Evaluate the step that has just ended: this rank's models, or the mean of the workers' models."""
+        await self.begin_observation(step, models)
+        return await self.evaluate_snapshot(Snapshot(step, self._node.step_time, models))
+
+    async def evaluate_snapshot(self, snapshot: Snapshot) -> EvalRows:
+        """Evaluate a step for which `begin_observation` has been called."""
+        observing = self._observations.pop(snapshot.step, None)
+        observation = _Observation(snapshot.models, {}) if observing is None else await observing
+        return await self._evaluate(snapshot, observation)
 
     async def final_models(self) -> Sequence[Params]:
         """Return the result of a run that has completed, if this rank has evaluated it."""
-        if self._latest_observation is None:
+        if self._latest_mean is None:
             return self._node.models
-        return (await self._latest_observation).models
+        return (await self._latest_mean).models
+
+    async def _observe_replicas(self, models: Sequence[Params]) -> _Observation:
+        copies = self._node.personal_copies
+        if copies is None:
+            return _Observation(models, await self._collect_replicas())
+        return _Observation(models, self._experiment.personal_models(models, await copies.collect()))
 
     async def _observe_mean(self) -> _Observation:
         replicas = await self._collect_replicas()
@@ -138,14 +149,18 @@ class RankEvaluations:
         answers = await gather([self._request_models(rank) for rank in others])
         return {rank: models for rank, models in (own | dict(zip(others, answers, strict=True))).items() if models}
 
-    async def _evaluate(self, step: int, observation: _Observation) -> EvalRows:
+    def _score(self, snapshot: Snapshot, models: Sequence[Params], replicas: Replicas) -> EvalRows:
+        if snapshot.is_last:
+            return self._task.evaluator.evaluate_all(models, replicas)
+        return evaluate_step(self._task, snapshot.step, snapshot.time, models, replicas)
+
+    async def _evaluate(self, snapshot: Snapshot, observation: _Observation) -> EvalRows:
+        step = snapshot.step
         models, replicas, distances = observation
         loop = asyncio.get_running_loop()
         criterion = self._task.schedule.keep_best
         if self._site_scoring is None:
-            is_latest = step + 1 >= self._node.log.step  # a deferred one has not ended the run
-            time = self._node.step_time if is_latest else 0.0
-            rows = await loop.run_in_executor(self._executor, evaluate_step, self._task, step, time, models, replicas)
+            rows = await loop.run_in_executor(self._executor, self._score, snapshot, models, replicas)
         else:  # a site that is returning listens only once it is a member
             rows = await self._site_scoring.evaluate(models, replicas, self._node.view.members)
         rows = self._task.measures.after(step, rows, distances)
@@ -179,5 +194,6 @@ class RankEvaluations:
                 await asyncio.sleep(_RETRY_SECONDS)  # while all others are lost, a receive fails at once
 
     async def close(self) -> None:
-        """Stop answering requests for models."""
+        """Stop answering requests for models, and stop evaluating."""
         await cancel_tasks(*self._serving_tasks, *self._observations.values())
+        self._own_thread.shutdown(wait=False, cancel_futures=True)

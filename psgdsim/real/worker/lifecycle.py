@@ -31,14 +31,7 @@ from psgdsim.real.net.mesh import OUT_OF_BAND, TRAINING, WARM_UP, PeerMesh
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import TcpListener, format_address
 from psgdsim.real.worker import reports
-from psgdsim.real.worker.barriers import (
-    AsyncStop,
-    DeferredEvaluations,
-    EvalRows,
-    ServerBarrier,
-    StopDecider,
-    SyncBarrier,
-)
+from psgdsim.real.worker.barriers import AsyncStop, ServerBarrier, StopDecider, SyncBarrier
 from psgdsim.real.worker.checkpoints import CheckpointSender
 from psgdsim.real.worker.deadline import RankDeadline
 from psgdsim.real.worker.engine_node import EngineNode
@@ -53,6 +46,7 @@ from psgdsim.real.worker.resync import ReplicaSync
 from psgdsim.real.worker.rows import MAX_ROWS, send_rows
 from psgdsim.real.worker.shaped_node import ShapedNode
 from psgdsim.real.worker.site import WorkerSite, keep_rank
+from psgdsim.real.worker.snapshots import EvalRows, Snapshot, SnapshotQueue, evaluation_time
 from psgdsim.real.worker.views import ViewRequests, warm_up_coordinator
 from psgdsim.scenario.experiment import Experiment
 
@@ -119,7 +113,7 @@ class RankSession:
         self._node: RealNode | None = None
         self._active_node: RealNode | None = None  # the node that heartbeats describe: the warm-up's, and then `_node`
         self._stop_decider: StopDecider | None = None
-        self._deferred: DeferredEvaluations | None = None
+        self._snapshots: SnapshotQueue | None = None
         self._evaluations: RankEvaluations | None = None
         self._is_running = False
         self._incarnation = 1
@@ -161,7 +155,7 @@ class RankSession:
             raise CoordinatorLost(f"lost the coordinator: {error}") from None
         finally:
             await cancel_tasks(main, listening)
-            parts = self._deferred, self._parcels, self._group_pool, self._evaluations, self._connector, self._mesh
+            parts = self._snapshots, self._parcels, self._group_pool, self._evaluations, self._connector, self._mesh
             for closing in parts:
                 if closing is not None:
                     await closing.close()
@@ -239,7 +233,9 @@ class RankSession:
     def _enqueue(self, message: messages.ControlMessage) -> None:
         if isinstance(message, messages.Welcome):
             self._on_welcome(message)
-        if isinstance(message, messages.Spare):
+        if isinstance(message, messages.HoldClock | messages.ReleaseClock):
+            self._clock.follow(message)
+        elif isinstance(message, messages.Spare):
             self._stage = "spare"
             logger.info("all ranks of the run are taken; waiting as a spare")
         elif isinstance(message, messages.DataPart) and message.kind == "site":
@@ -318,8 +314,8 @@ class RankSession:
             await self._run_in_thread(cores.pin_threads)
         if experiment.scenario.real.collectives != "tcp":
             self._group_pool = await self._start_group_pool(welcome, experiment)
-        self._checkpoints = CheckpointSender(experiment, self._channel, self._parcels)
         self._stop_decider = self._make_stop_decider(experiment, welcome.rank)
+        self._checkpoints = CheckpointSender(experiment, self._channel, self._parcels, self._snapshots)
         node = self._training_node(experiment)
         self._node = node
         if experiment.has_ranks_outside_checkpoints:  # a kill would take the rows that wait for a heartbeat
@@ -470,33 +466,33 @@ class RankSession:
             barrier = SyncBarrier(schedule, self._wait_at_barrier, deadline)
             if rank < experiment.world_size or not experiment.may_server_lead:
                 return barrier
-            self._deferred = self._deferred_evaluations(experiment)
-            return ServerBarrier(schedule, barrier, self._deferred, self._channel.send)
+            self._snapshots = self._snapshot_queue(experiment, rank)
+            return ServerBarrier(schedule, barrier, self._snapshots, self._clock, self._channel.send)
         if rank == counting_ranks[0]:
-            self._deferred = self._deferred_evaluations(experiment)
+            self._snapshots = self._snapshot_queue(experiment, rank)
         scores_mean = experiment.task.measures.scores_mean
         meet = self._wait_at_barrier if len(counting_ranks) > 1 or scores_mean else None
-        return AsyncStop(schedule, self._deferred, meet, ends_at_barrier=scores_mean)
+        return AsyncStop(schedule, self._snapshots, meet, ends_at_barrier=scores_mean)
 
     def _evaluates_while_timed(self, experiment: Experiment) -> bool:
-        """Whether this rank's clock would count the compilation of the first evaluation."""
+        """Whether the first evaluation would be compiled while the clock runs."""
         if experiment.strategy.is_lock_step:
-            return (
-                experiment.may_server_lead
-                and self._active_node is not None
-                and self._active_node.log.has_skipped_workers
-            )
+            return False
         schedule = experiment.task.schedule
         is_urgent = schedule.has_target or (schedule.is_saved and schedule.next_evaluation(0) < schedule.last_step)
-        return self._deferred is not None and is_urgent and not experiment.task.measures.needs_replicas
+        return self._snapshots is not None and is_urgent and not experiment.task.measures.needs_replicas
 
-    def _deferred_evaluations(self, experiment: Experiment) -> DeferredEvaluations:
-        schedule = experiment.task.schedule
-        is_urgent = schedule.has_target or schedule.is_saved or experiment.task.measures.needs_replicas
-        has_sites = bool(experiment.task.dataset.sites)  # they may be gone by the end of the run
-        return DeferredEvaluations(
-            self._evaluate, self._observe, self._send_evaluation, is_urgent=is_urgent, is_eager=has_sites
-        )
+    def _snapshot_queue(self, experiment: Experiment, rank: int) -> SnapshotQueue:
+        async def evaluate(snapshot: Snapshot) -> EvalRows:
+            assert self._evaluations is not None
+            return await self._evaluations.evaluate_snapshot(snapshot)
+
+        async def observe(snapshot: Snapshot) -> None:
+            assert self._evaluations is not None
+            await self._evaluations.begin_observation(snapshot.step, snapshot.models)
+
+        copies = 1 + experiment.world_size * experiment.task.measures.needs_replicas
+        return SnapshotQueue(evaluate, observe, self._send_evaluation, evaluation_time(experiment, rank), copies)
 
     def _node_type(self) -> Callable[..., RealNode]:
         return RealNode if self._group_pool is None else partial(EngineNode, self._group_pool)
@@ -590,21 +586,14 @@ class RankSession:
         message = await self._inbox.get()
         while isinstance(message, messages.EvalRequest):
             assert self._node is not None
-            rows = await self._evaluate(step, self._node.models)
+            assert self._evaluations is not None
+            rows = await self._evaluations.evaluate(step, self._node.models)
             await self._send_evaluation(step, None, rows)
             message = await self._inbox.get()
         if not isinstance(message, messages.ResumeAfterBarrier) or message.step != step:
             raise ProtocolError(f"expected ResumeAfterBarrier({step}) of the coordinator; got {message}")
         self._clock.release(message.pause)
         return message.go_on
-
-    async def _observe(self, step: int) -> None:
-        assert self._evaluations is not None
-        await self._evaluations.begin_observation(step)
-
-    async def _evaluate(self, step: int, models: Sequence[Params]) -> EvalRows:
-        assert self._evaluations is not None
-        return await self._evaluations.evaluate(step, models)
 
     async def _send_evaluation(self, step: int, time: float | None, rows: EvalRows) -> None:
         if self._checkpoints is not None:
@@ -614,10 +603,10 @@ class RankSession:
 
     async def _evaluate_deferred(self, timeout: float | None = None) -> None:
         """Run the deferred evaluations."""
-        if self._deferred is not None:
+        if self._snapshots is not None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(timeout):
-                    await self._deferred.evaluate_all()
+                    await self._snapshots.evaluate_all()
 
     # --- reporting --------------------------------------------------------------------------------------------
 

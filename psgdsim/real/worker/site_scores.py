@@ -17,9 +17,9 @@ from psgdsim.base.types import Params
 from psgdsim.core.evaluation import replicas_of_model
 from psgdsim.core.site_evaluation import SiteEvaluator, SiteScores
 from psgdsim.real.net.tasks import gather
-from psgdsim.real.worker.barriers import EvalRows
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.site import WorkerSite
+from psgdsim.real.worker.snapshots import EvalRows
 
 _REQUEST_TAG: Final = "scores?"
 _REPLY_TAG: Final = "scores"

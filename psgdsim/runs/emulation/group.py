@@ -111,9 +111,11 @@ class EmulatedGroup(ProcessGroup):
         if isinstance(message, messages.StartTraining) and not self._has_started:
             self._has_started = True
             self._pacer.start(message.time)
-        elif isinstance(message, messages.EvalRequest | messages.CollectResults | messages.AbortRun):
+        elif isinstance(
+            message, messages.EvalRequest | messages.HoldClock | messages.CollectResults | messages.AbortRun
+        ):
             self._pacer.hold()
-        elif isinstance(message, messages.ResumeAfterBarrier) and self._has_started:
+        elif isinstance(message, messages.ResumeAfterBarrier | messages.ReleaseClock) and self._has_started:
             self._pacer.release(message.pause)
 
     def _attach(self, member: Member) -> None:

@@ -48,8 +48,9 @@ class RealTimePacer:
         self._wake_after(0.0)
 
     def hold(self) -> None:
-        """Pause the clock."""
-        self._clock.hold()
+        """Pause the clock if it runs."""
+        if not self._is_held:
+            self._clock.hold()
         self._is_held = True
         self._wake_after(math.inf)
 

@@ -46,3 +46,19 @@ def test_clock_is_monotonic_when_the_pause_exceeds_the_hold(hands):
     hands[0] += 2
     clock.release(pause=2.5)
     assert clock() == pytest.approx(1.0)
+
+
+def test_a_servers_pause_within_a_wait_at_the_barrier_does_not_count(hands):
+    clock = TrainingClock()
+    clock.start()
+    hands[0] += 1
+    clock.hold()
+    hands[0] += 2
+    clock.hold()
+    hands[0] += 5
+    clock.release(pause=5.0)
+    assert clock() == 1.0
+    clock.release(pause=0.0)
+    assert clock() == pytest.approx(3.0)
+    clock.release(pause=9.0)  # of a pause that began before this rank joined
+    assert clock() == pytest.approx(3.0)
