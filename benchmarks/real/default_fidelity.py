@@ -57,10 +57,11 @@ class Cluster(NamedTuple):
 CLUSTERS = {
     "trial_near": Cluster(4, Links(2048, 0, "cubic"), 350, 0.002),
     "trial_far": Cluster(20, Links(400, 40, "bbr"), 500, 0.003),
+    "trial_incast": Cluster(30, Links(500, 50, "bbr"), 800, 0.005),
     "near_cubic": Cluster(10, Links(150, 0, "cubic"), 600, 0.004),
     "near_bbr": Cluster(6, Links(1000, 0, "bbr"), 280, 0.0025),
     "far_cubic": Cluster(12, Links(600, 25, "cubic"), 450, 0.0035),
-    "far_bbr": Cluster(30, Links(500, 50, "bbr"), 800, 0.005),
+    "far_bbr": Cluster(24, Links(350, 45, "bbr"), 700, 0.0045),
 }
 
 StepTimes = dict[tuple[str, int], float]

@@ -33,9 +33,6 @@ BURST_TIME: Final = 2e-3
 
 MIN_BURST_SEGMENTS: Final = 3
 
-MAX_RENO_WINDOW: Final = 2**20
-"""A route that holds more keeps the system's congestion control, because Reno would take long to recover [byte]."""
-
 _LINUX_BURST_NBYTES: Final = 2**16
 _SEGMENT_NBYTES: Final = int(ETHERNET_MTU) - TCP_HEADER_NBYTES
 _FIRST_WINDOW_NBYTES: Final = TcpModel().first_window
@@ -175,18 +172,19 @@ class Connection:
             return 0.0
         return state.round_trip * bandwidth / 8
 
-    def fit_to_route(self, bandwidth: float, *, chooses_congestion_control: bool) -> None:
+    def fit_to_route(self, bandwidth: float, max_reno_window: float) -> None:
         """Make a connection to another machine predictable, given its route's expected bandwidth [bit/s].
 
         Linux would hand a slow link 64 kB at once, behind which other connections and all acknowledgements wait. And
-        BBR leaves a link idle whose share changes from message to message.
+        BBR leaves a link idle whose share changes from message to message, so only a route that holds more than
+        `max_reno_window` [byte] keeps the system's congestion control.
         """
         if self.is_local:
             return
         burst_nbytes = BURST_TIME * bandwidth / 8
         if burst_nbytes < _LINUX_BURST_NBYTES:
             self._pipe.piece_nbytes = _SEGMENT_NBYTES * max(MIN_BURST_SEGMENTS, int(burst_nbytes / _SEGMENT_NBYTES))
-        if chooses_congestion_control and self.route_nbytes(bandwidth) <= MAX_RENO_WINDOW:
+        if self.route_nbytes(bandwidth) <= max_reno_window:
             choose_congestion_control(self._sock, "cubic", "reno")  # Linux allows Reno to all users
 
     @property

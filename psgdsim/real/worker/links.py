@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from functools import partial
+from typing import Final
 
 from psgdsim.core.network_model import LINUX_WINDOW
 from psgdsim.real.net.connection import Connection
@@ -11,18 +13,20 @@ from psgdsim.scenario.building.network import reply_links
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.topologies.base import route_between_ranks
 
+MAX_RENO_WINDOW: Final = 2**20
+"""A route that holds more keeps the system's congestion control, because Reno would take long to recover [byte]."""
+
 
 def follow_topology(mesh: PeerMesh, experiment: Experiment) -> None:
     """Fit each connection to its route, and let a server reply in turn."""
     topology = experiment.topology.build(experiment.num_ranks)
-    chooses_congestion_control = experiment.scenario.real.congestion_control == "auto"
 
     def bandwidth_to(peer: int) -> float:
         is_relay = peer == experiment.num_ranks
         return topology.bandwidth(route_between_ranks(topology, mesh.rank, -1 if is_relay else peer))
 
     def tune(peer: int, connection: Connection) -> None:
-        connection.fit_to_route(bandwidth_to(peer), chooses_congestion_control=chooses_congestion_control)
+        connection.fit_to_route(bandwidth_to(peer), _max_reno_window(experiment))
 
     def padding_nbytes(peer: int, connection: Connection) -> float:
         in_flight = connection.route_nbytes(bandwidth_to(peer))
@@ -35,6 +39,14 @@ def follow_topology(mesh: PeerMesh, experiment: Experiment) -> None:
         tcp = experiment.network.tcp_model
         goodput = 1.0 if tcp is None else tcp.goodput
         mesh.take_turns(goodput * topology.bandwidth(reply_links(topology, mesh.rank, experiment.world_size)) / 8)
+
+
+def _max_reno_window(experiment: Experiment) -> float:
+    """Return the most that a route may hold [byte], if its connection is to use CUBIC or Reno."""
+    if experiment.scenario.real.congestion_control == "system":
+        return -math.inf
+    # The first pushes of asynchronous workers overflow the server's queue, and the unlucky ones would lag for seconds.
+    return 0.0 if experiment.is_server_driven else MAX_RENO_WINDOW
 
 
 def _peers_beyond_warm_up(experiment: Experiment, rank: int) -> range:
