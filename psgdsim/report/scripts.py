@@ -65,6 +65,7 @@ def script_rows(summary: Mapping[str, Any]) -> dict[str, str]:
     if script is None:
         return {}
     rows = {"script": script["name"] + ("" if script["has_values"] else ", without values")}
+    rows["script's clock"] = _format_clock(script, is_real=summary.get("mode") == "real")
     if "seen" in script:
         rows["seen"] = script["seen"]
     if script["peak_nbytes"] is not None:
@@ -74,6 +75,13 @@ def script_rows(summary: Mapping[str, Any]) -> dict[str, str]:
         if is_completed and wait.part >= MIN_WAIT_SHARE:
             rows["waited most for"] = f"{wait}, {100 * wait.part:.0f} % of the time"
     return rows
+
+
+def _format_clock(script: Mapping[str, Any], *, is_real: bool) -> str:
+    if is_real:
+        return "measured while it is watched; bytes follow from the back end's algorithms"
+    text = "its own timers show this machine's time"
+    return f"{text}; the CPU computes in place of the {script['gpu']}" if script.get("uses_gpu") else text
 
 
 def _format_memory(script: Mapping[str, Any]) -> str:

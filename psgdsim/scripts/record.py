@@ -120,8 +120,8 @@ class BatchLoad(_Entry, frozen=True, tag="load"):
 
     Attributes:
         line: an index into the rank's `lines`.
-        workers: the number of processes that were still loading ahead; 0 if the script has loaded the batch itself,
-            or has found it ready.
+        workers: the number of processes that load ahead; 0 if the script has loaded the batch itself, or has found
+            it ready after an unknown time.
     """
 
     line: NonNegativeInt

@@ -152,7 +152,7 @@ def test_a_made_up_value_that_decides_a_shape_is_refused(use, name, tmp_path):
         run(tmp_path, tmp_path / "experts.py", values=False, world_size=1)
 
 
-def test_a_slow_loader_counts_where_times_are_measured_and_is_named_elsewhere(tmp_path):
+def test_a_slow_loader_counts_unless_a_time_is_stated(tmp_path):
     result = run(tmp_path, "slow_loader.py", tmp_path / "model.pt", world_size=1, compute={"kind": "measured"})
     assert result.summary["samples"] == 24
     assert result.summary["time_s"] > 5 * 0.2
@@ -161,9 +161,40 @@ def test_a_slow_loader_counts_where_times_are_measured_and_is_named_elsewhere(tm
     assert "num_workers" in text
     assert any("slow_loader.py:31 saves 4.00 MB per rank, which takes no" in line for line in result.summary["remarks"])
     scenario = script_scenario("", world_size=1, script={"record": str(result.folder)})
-    on_gpu = psgdsim.run(scenario, out=tmp_path / "on_gpu", quiet=True).summary
-    assert on_gpu["time_s"] < 0.1
-    assert any("the loader at" in line and "slow_loader.py:28" in line for line in on_gpu["remarks"])
+    on_gpu = psgdsim.run(scenario | {"compute": "a100"}, out=tmp_path / "on_gpu", quiet=True).summary
+    assert on_gpu["time_s"] > 5 * 0.2
+    assert "loader" in on_gpu["assumed"]
+    stated = psgdsim.run(scenario | {"compute": {"kind": "constant", "time": "1 ms"}}, out=tmp_path / "1", quiet=True)
+    assert stated.summary["time_s"] < 0.1
+    assert any("the loader at" in line and "slow_loader.py:28" in line for line in stated.summary["remarks"])
+
+
+HIDDEN_LOADER = """
+import time
+import torch
+
+class Slow(torch.utils.data.Dataset):
+    def __len__(self):
+        return 12
+
+    def __getitem__(self, index):
+        time.sleep(0.05)
+        return torch.ones(4)
+
+layer = torch.nn.Linear(4, 4).cuda()
+optimizer = torch.optim.SGD(layer.parameters(), lr=0.1)
+for batch in torch.utils.data.DataLoader(Slow(), num_workers=2):
+    layer(batch.cuda()).sum().backward()
+    time.sleep(0.1)  # as a CPU that computes for longer than the loader needs
+    optimizer.step()
+"""
+
+
+def test_a_loader_that_keeps_up_with_the_cpu_binds_a_gpu_at_its_time_per_worker(tmp_path):
+    (tmp_path / "hidden.py").write_text(HIDDEN_LOADER, encoding="utf-8")
+    result = run(tmp_path, tmp_path / "hidden.py", world_size=1, compute="a100")
+    ends = result.steps["time"]
+    assert 0.9 * 0.05 / 2 < (ends[-1] - ends[3]) / 8 < 0.05
 
 
 def test_an_optimizer_that_is_called_for_each_group_makes_one_step(tmp_path):

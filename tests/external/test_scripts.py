@@ -77,7 +77,8 @@ def test_a_gan_for_gpus_runs_on_the_cpu_and_stops_at_its_target(tmp_path):
     assert [*zip(run.steps["loss_1"][::2], run.steps["loss_2"][::2], strict=True)] == [*map(tuple, expected[:3])]
     assert [(call.nbytes, call.stream) for call in calls_of(run)] == [(68, 0), (68, 0), (576, 0), (4000, 1)]
     remarks = "\n".join(run.summary["remarks"])
-    assert all(words in remarks for words in ("the CPU computes", "torch.compile runs eagerly", "own clocks"))
+    assert "torch.compile runs eagerly" in remarks
+    assert "its own timers show this machine's time; the CPU computes" in " ".join(str(run).split())
 
 
 @pytest.mark.parametrize(

@@ -93,7 +93,8 @@ def _simulate_record(
     is_gloo = script_backend(scenario) == "gloo"
     if is_gloo and scenario.world_size <= gloo.MAX_EXACT_MEMBERS:
         scenario = _without_tcp_pauses(scenario)
-    work = ScriptComputeTimes(record, device_speeds(scenario, record))
+    is_stated = scenario.compute.build().resolve is None
+    work = ScriptComputeTimes(record, device_speeds(scenario, record), is_stated=is_stated)
     experiment = _build_experiment(_with_known_compute(_timing_scenario(scenario, num_steps), work.usual_step_time))
     is_fluid = not experiment.scenario.network.has_queues
     backend = gloo.gloo_library() if is_gloo else nccl.nccl_library(_nccl_chunk(experiment), is_fluid=is_fluid)

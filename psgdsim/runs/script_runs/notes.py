@@ -16,8 +16,6 @@ from psgdsim.scenario.script import device_capacity
 from psgdsim.scripts import tables
 from psgdsim.scripts.record import Call, ScriptRecord, flatten_entries
 
-MEASURED_NOTE: Final = "script: times are measured while it is watched; bytes are counted by the back end's algorithms"
-
 NOTABLE_BYTE_SHARE: Final = 0.01
 """The share of omitted bytes that warrants a note."""
 
@@ -28,7 +26,8 @@ def run_notes(scenario: Scenario, record: ScriptRecord, timed: TimedRecord, mode
         "script-recording",
         (f"script: {note}" for note in dict.fromkeys(note for recorded in record.ranks for note in recorded.notes)),
     )
-    yield from with_code("script-timing", [MEASURED_NOTE] if mode == "real" else timing_notes(scenario, record, timed))
+    if mode == "sim":
+        yield from with_code("script-timing", timing_notes(scenario, record, timed))
     yield from with_code("script-mistake", (f"script: {mistake}" for mistake in record.mistakes))
     yield from with_code("script-ranks", _rank_notes(record))
     yield from with_code("script-recording", _trailing_call_notes(record))

@@ -96,6 +96,7 @@ def _script_entry(scenario: Scenario, record: ScriptRecord, timed: TimedRecord) 
         "has_values": record.has_values,
         "torch": record.torch,
         "gpu": record.gpu or None,
+        "uses_gpu": any(rank.uses_gpu for rank in record.ranks),
         "seen": describe(record),
         "backend": script_backend(timed.experiment.scenario),
         "distinct_ranks": len(record.ranks),

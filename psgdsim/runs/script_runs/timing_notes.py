@@ -1,44 +1,47 @@
-"""Notes on how a simulated script is timed: the device, the error to expect, and what is left out."""
+"""Notes on how a simulated script is timed: the device, and what is left out."""
 
 from __future__ import annotations
 
-import statistics
 from collections.abc import Iterator
 from typing import Final
 
+from psgdsim.base.units import time_text
 from psgdsim.core.compute_times.speeds import DeviceSpeeds
 from psgdsim.runs.script_runs.clock import TimedRecord, device_speeds
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.script import named_gpu, script_backend, visible_gpu
 from psgdsim.scripts.record import BatchLoad, Compute, RankRecord, ScriptRecord, entries_of_type
-from psgdsim.scripts.timing.work import host_time
-
-REAL_CLOCKS_NOTE: Final = "the script's own clocks and timers show this machine's time, not the simulated one"
-
-EXPECTED_ERROR: Final = "published steps differ from that by 15 % in the median, and by up to a factor of 1.8"
-"""From `benchmarks/script_steps.py`."""
+from psgdsim.scripts.timing.work import host_time, slow_loader_seconds
 
 NOTABLE_TIME_SHARE: Final = 0.05
 """The share of a step's time that warrants a note."""
 
-MIN_LOADER_SECONDS: Final = 0.01
-"""A loader that takes less per step gets no note [s]."""
-
 
 def timing_notes(scenario: Scenario, record: ScriptRecord, timed: TimedRecord) -> Iterator[str]:
-    """Yield one line for each assumption about a simulated script's time."""
-    library = {"nccl": "NCCL on GPUs", "gloo": "gloo on CPUs"}[script_backend(scenario)]
-    yield f"script: its calls are timed as with {library} (script.backend); {REAL_CLOCKS_NOTE}"
+    """Yield a line for each unusual assumption about a simulated script's time; the summary has the usual ones."""
     yield from _gpu_notes(scenario, record)
     speeds, seconds = device_speeds(scenario, record), timed.experiment.compute.mean
     if speeds is None:
-        yield f"compute: a step takes {seconds:.3g} s of this machine's CPU, the watcher included"
         return
     worker = record.ranks[record.copies[record.workers[0]]]
-    if scenario.compute.build().flop_rate is not None:
-        yield f"compute: a step takes {seconds:.3g} s{_rates_text(scenario, record, speeds)}"
-        yield from _host_notes(worker, speeds, seconds)
-    yield from _loader_notes(worker, seconds)
+    if scenario.compute.build().flop_rate is None:
+        yield from _loader_notes(worker, seconds)
+        return
+    if not speeds.peaks:
+        yield f"compute: a step takes {seconds:.3g} s: {_rates_text(scenario, record, speeds)}"
+    yield from _host_notes(worker, speeds, seconds)
+
+
+def assumed_times(scenario: Scenario, record: ScriptRecord, timed: TimedRecord) -> dict[str, str]:
+    """Return what a simulated script adds to the summary's `assumed`."""
+    compute = scenario.compute.build()
+    assumed: dict[str, str] = {"backend": script_backend(scenario)}
+    if compute.is_measured:
+        assumed["compute"] = f"{time_text(timed.experiment.compute.mean)} on this machine, the watcher included"
+    loader_seconds = max(map(slow_loader_seconds, record.ranks))
+    if loader_seconds and compute.flop_rate is not None:
+        assumed["loader"] = f"{time_text(loader_seconds)} of this machine's time per step, divided among its workers"
+    return assumed
 
 
 def other_gpu_warning(scenario: Scenario, record: ScriptRecord) -> str | None:
@@ -52,17 +55,13 @@ def other_gpu_warning(scenario: Scenario, record: ScriptRecord) -> str | None:
 def _gpu_notes(scenario: Scenario, record: ScriptRecord) -> Iterator[str]:
     if warning := other_gpu_warning(scenario, record):
         yield warning
-    elif any(rank.uses_gpu for rank in record.ranks):
-        yield f"script: it sees the {record.gpu} (script.device), but the CPU computes; its losses differ by rounding"
-    elif record.gpu and named_gpu(scenario):
+    elif record.gpu and named_gpu(scenario) and not any(rank.uses_gpu for rank in record.ranks):
         yield f"script: it keeps its tensors on the CPU, and is timed as if they were on the {record.gpu}"
 
 
 def _rates_text(scenario: Scenario, record: ScriptRecord, speeds: DeviceSpeeds) -> str:
-    if speeds.peaks:
-        return f" by its FLOPs of each type, memory traffic and launches; {EXPECTED_ERROR}"
     text = (
-        f": products at {speeds.rate / 1e12:.3g} TFLOP/s whatever their type, "
+        f"products at {speeds.rate / 1e12:.3g} TFLOP/s whatever their type, "
         f"memory at {speeds.memory_bandwidth / 1e9:.4g} GB/s, {speeds.launch_time * 1e6:g} us per kernel"
     )
     lacks_types = not record.has_number_types and named_gpu(scenario)
@@ -85,10 +84,10 @@ def _host_notes(worker: RankRecord, speeds: DeviceSpeeds, step_seconds: float) -
 
 
 def _loader_notes(worker: RankRecord, step_seconds: float) -> Iterator[str]:
-    loads = entries_of_type(worker.usual_pattern, BatchLoad)
-    seconds = statistics.fmean(sum(step.loads) for step in worker.busy_steps)
-    if loads and seconds > max(MIN_LOADER_SECONDS, NOTABLE_TIME_SHARE * step_seconds):
+    seconds = slow_loader_seconds(worker)
+    if seconds > NOTABLE_TIME_SHARE * step_seconds:
+        [load, *_] = entries_of_type(worker.usual_pattern, BatchLoad)
         yield (
-            f"script: the loader at {worker.lines[loads[0].line].place} needs {seconds:.2g} s per step on this "
-            "machine, which counts only with compute: measured"
+            f"script: the loader at {worker.lines[load.line].place} needs {seconds:.2g} s per step on this "
+            "machine; the stated compute time must include any wait for it"
         )

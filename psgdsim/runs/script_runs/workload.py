@@ -25,7 +25,7 @@ from psgdsim.runs.script_runs.notes import run_notes
 from psgdsim.runs.script_runs.outcome import summary_entries, timed_outcome
 from psgdsim.runs.script_runs.placement import place_ranks
 from psgdsim.runs.script_runs.stop_rules import StopCondition
-from psgdsim.runs.script_runs.timing_notes import other_gpu_warning
+from psgdsim.runs.script_runs.timing_notes import assumed_times, other_gpu_warning
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
@@ -73,6 +73,7 @@ class ScriptWorkload(Workload):
         super().__init__(scenario, mode)
         self._script = script_section(scenario)
         self._summary_entries: dict[str, Any] = {}
+        self._assumed: dict[str, str] = {}
 
     def check(self, *, has_hosts: bool = False, is_for_slurm: bool = False) -> None:
         """Refuse a script that cannot be started, and a record that does not fit."""
@@ -129,6 +130,7 @@ class ScriptWorkload(Workload):
         if outcome.error is None:
             outcome.warnings[:0] = [*result.notes, *run_notes(self.scenario, record, timed, self.mode)]
         self._summary_entries = summary_entries(self.scenario, record, timed, end)
+        self._assumed = assumed_times(self.scenario, record, timed) if self.mode == "sim" else {}
         run.experiment = timed.experiment
         return outcome
 
@@ -136,6 +138,8 @@ class ScriptWorkload(Workload):
         """Summarize the run, with the record's values instead of the placeholder model's."""
         summary = summarize(run.experiment, self.mode, replace(outcome, evals=[]), wall)
         del summary["data"]
+        if self._assumed:
+            summary = summary | {"assumed": summary.get("assumed", {}) | self._assumed}
         return summary | self._summary_entries
 
     def retime(self, folder: Path, /) -> tuple[Experiment, Outcome]:

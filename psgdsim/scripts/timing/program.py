@@ -82,7 +82,7 @@ class ScriptReplay:
         planner = InstructionPlanner(rank_record, self.backend, self._timed)
         for step in rank_record.steps[: self._num_steps]:
             pattern = rank_record.patterns[step.pattern]
-            yield step.pattern, planner.plan(pattern, self.work.shares(index, step), self.work.loads(step))
+            yield step.pattern, planner.plan(pattern, self.work.shares(index, step), self.work.loads(index, step))
 
     async def _run(self, node: Node, _task: Task) -> None:
         index = self.record.copies[node.rank]

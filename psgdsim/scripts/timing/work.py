@@ -6,21 +6,37 @@ import statistics
 from collections import Counter
 from collections.abc import Sequence
 from functools import cache
+from typing import Final
 
 from psgdsim.core.compute_times.speeds import DeviceSpeeds
-from psgdsim.scripts.record import Compute, RecordedStep, ScriptRecord, entries_of_type
+from psgdsim.scripts.record import BatchLoad, Compute, RankRecord, RecordedStep, ScriptRecord, entries_of_type
+
+MIN_LOADER_SECONDS: Final = 0.003
+"""A loader that takes less per step is free, so that a run on data in memory has the same times everywhere [s]."""
+
+
+def slow_loader_seconds(rank: RankRecord) -> float:
+    """Return the time in which one process loads a usual step's batches [s]; 0 for a fast loader."""
+    seconds = statistics.median(sum(step.loads) for step in rank.busy_steps)
+    return seconds if seconds >= MIN_LOADER_SECONDS and entries_of_type(rank.usual_pattern, BatchLoad) else 0.0
 
 
 class ScriptComputeTimes:
     """The times of all computations of a record: on the given device, or else as measured.
 
+    Args:
+        is_stated: whether the scenario states a step's time, which includes the loader; `device` then only divides it.
+
     Attributes:
         usual_step_time: the time of a usual step [s]: the mean of the workers' median step times.
     """
 
-    def __init__(self, record: ScriptRecord, device: DeviceSpeeds | None) -> None:
+    def __init__(self, record: ScriptRecord, device: DeviceSpeeds | None, *, is_stated: bool) -> None:
         self._record = record
         self._device = device
+        self._counts_loader = [
+            device is None or (not is_stated and slow_loader_seconds(rank) > 0) for rank in record.ranks
+        ]
         self._pattern_seconds = cache(self._roofline_seconds)
         medians = [
             statistics.median(sum(self.seconds(index, step)) for step in rank_record.busy_steps)
@@ -37,9 +53,9 @@ class ScriptComputeTimes:
         """Return the time of each `Compute` in a step, as a multiple of `usual_step_time`."""
         return [seconds / (self.usual_step_time or 1.0) for seconds in self.seconds(index, step)]
 
-    def loads(self, step: RecordedStep) -> Sequence[float]:
-        """Return the time of each `BatchLoad` in a step [s]; only measured times include the loader."""
-        return step.loads if self._device is None else [0.0] * len(step.loads)
+    def loads(self, index: int, step: RecordedStep) -> Sequence[float]:
+        """Return the time of each `BatchLoad` in a step of an executed rank [s]."""
+        return step.loads if self._counts_loader[index] else [0.0] * len(step.loads)
 
     def _roofline_seconds(self, index: int, pattern: int) -> list[float]:
         assert self._device is not None

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import threading
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import Any, Final
 
 import torch
 from torch.utils._python_dispatch import _disable_current_modes
 from torch.utils._pytree import tree_leaves
 from torch.utils.data import DataLoader, dataloader
+from torch.utils.data._utils import fetch
 
 from psgdsim.scripts.batch_times import BatchTimes
 from psgdsim.scripts.record import BatchLoad
@@ -42,6 +45,16 @@ class LoaderWatcher:
         self._batches = BatchTimes(time.perf_counter())
         wrap_function(DataLoader, "__iter__")(self._start)
         wrap_function(dataloader._BaseDataLoaderIter, "__next__")(self._take)
+        self._fetch_seconds = multiprocessing.RawValue("d", 0.0)  # of the latest batch; forked workers share it
+        for fetcher in (fetch._MapDatasetFetcher, fetch._IterableDatasetFetcher):
+            wrap_function(fetcher, "fetch")(self._fetch)
+
+    def _fetch(self, original: Wrapper, *arguments: Any) -> Any:
+        """Time a batch where it is made, because one that is ready in time for a CPU may be late for a GPU."""
+        began = _uncontended_time()
+        batch = original(*arguments)
+        self._fetch_seconds.value = _uncontended_time() - began
+        return batch
 
     @property
     def _is_unwatched(self) -> bool:
@@ -50,6 +63,7 @@ class LoaderWatcher:
     def _start(self, original: Wrapper, loader: Any) -> Any:
         if self._is_unwatched:
             return original(loader)
+        self._fetch_seconds.value = 0.0
         with self._loading():
             iterator = original(loader)
         self._batches = BatchTimes(time.perf_counter())
@@ -70,9 +84,13 @@ class LoaderWatcher:
 
     def _record(self, began: float, num_workers: int) -> None:
         now = time.perf_counter()
-        was_ready = now - began < MIN_WAIT_SHARE * (now - self._batches.loading_since(1, began))
-        load = BatchLoad(self._reporter.index_of(current_line("loader")), 0 if was_ready else num_workers)
-        self._lanes.main.add(LoadItem(load, now - self._batches.loading_since(load.workers, began), now - began))
+        workers, seconds = num_workers, self._fetch_seconds.value
+        if not seconds:  # the workers were not forked, so only the wait for them is known
+            was_ready = now - began < MIN_WAIT_SHARE * (now - self._batches.loading_since(1, began))
+            workers = 0 if was_ready else num_workers
+            seconds = now - self._batches.loading_since(workers, began)
+        load = BatchLoad(self._reporter.index_of(current_line("loader")), workers)
+        self._lanes.main.add(LoadItem(load, seconds, now - began))
         self._batches.add(now)
 
     @contextmanager
@@ -86,6 +104,15 @@ class LoaderWatcher:
                 yield
         finally:
             self.is_loading = False
+
+
+def _uncontended_time() -> float:
+    """Return a clock that stands still while this thread waits for a core, which all ranks share here [s]."""
+    try:
+        waited_ns = int(Path("/proc/thread-self/schedstat").read_bytes().split()[1])
+    except OSError:  # the kernel keeps no such statistics
+        waited_ns = 0
+    return time.perf_counter() - waited_ns / 1e9
 
 
 def _mark_as_on_host(batch: Any) -> None:

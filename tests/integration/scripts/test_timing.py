@@ -209,7 +209,15 @@ def test_a_gpu_takes_the_time_of_what_limits_it(run, device, compute, expected):
 def test_a_loaders_workers_load_while_the_script_computes_and_communicates(run, workers, expected):
     record = alike(2, [BatchLoad(0, workers), work(1), SUM, Wait(1)], steps=3, loads=[3.0])
     assert run(record, compute={"kind": "measured"}, backend="nccl").summary["time_s"] == seconds(expected)
-    assert run(record).summary["time_s"] == seconds(3 * 2)
+    assert run(record, compute={"kind": "constant", "time": "1 s"}).summary["time_s"] == seconds(3 * 2)
+
+
+@pytest.mark.parametrize(
+    ("workers", "load", "expected"), [(0, 3.0, 3 * (3 + 2)), (1, 3.0, 3 * 3 + 2), (0, 0.002, 3 * 2)]
+)
+def test_counted_operations_wait_for_a_slow_loader(run, workers, load, expected):
+    record = alike(2, [BatchLoad(0, workers), work(1), SUM, Wait(1)], steps=3, loads=[load])
+    assert run(record).summary["time_s"] == seconds(expected)
 
 
 def test_the_summary_says_what_was_seen_and_that_compiled_memory_is_a_bound(run):
@@ -271,7 +279,7 @@ def test_a_script_gets_the_common_warnings_but_no_advice_about_its_stand_ins(run
         for index, step in enumerate(rank.steps):
             step.losses[:] = [loss if index else 1.0]
     summary = run(record, global_batch_size=64, compute={"kind": "constant", "time": "1 s"}).summary
-    assert summary["remark_codes"] == ["script-timing", "diverged"]
+    assert summary["remark_codes"] == ["diverged"]
     assert expected in summary["remarks"][-1]
     assert "optimizer" not in summary["remarks"][-1]
 
