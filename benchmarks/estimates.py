@@ -56,11 +56,6 @@ def batch(row: dict[str, Any]) -> dict[str, int]:
     return sizes | {"batch_size": int(row["micro_batch"]) * accumulation, "accumulation": accumulation}
 
 
-def cautious_seconds(row: EstimateRow) -> float:
-    """Return a row's cautious step."""
-    return row.cautious_seconds_per_step or row.seconds_per_step
-
-
 def playbook_row(row: dict[str, Any]) -> EstimateRow:
     """Return the estimate of a run of the playbook, which does not recompute."""
     method, changes = ("FSDP", ZERO_1) if int(row["zero"]) else ("DDP", {})
@@ -76,7 +71,6 @@ def playbook() -> Errors:
         seconds = batch(row)["batch_size"] * int(row["context"]) / float(row["tokens_per_s_per_gpu"])
         groups = ["all", *["from 128 GPUs on"] * (int(row["gpus"]) >= 128)]
         yield groups, estimated.seconds_per_step / seconds - 1
-        yield [f"{group}, cautious" for group in groups], cautious_seconds(estimated) / seconds - 1
 
 
 def llm_foundry() -> Errors:
@@ -96,8 +90,6 @@ def llm_foundry() -> Errors:
         ]
         yield groups, estimated.seconds_per_step / seconds - 1
         yield ["said to fit"], bool(estimated.fits)
-        if options["gpus"] > 8:
-            yield ["several machines, cautious"], cautious_seconds(estimated) / seconds - 1
 
 
 def adaptdl() -> Errors:

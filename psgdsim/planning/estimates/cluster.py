@@ -93,11 +93,6 @@ class GpuCluster:
         return "bandwidth" if len(self.sites) == 1 else "local_bandwidth"
 
     @property
-    def has_fast_machines(self) -> bool:
-        """Whether machines exchange data over links that are faster than `MACHINE_BANDWIDTH`."""
-        return self.machine_bandwidth > MACHINE_BANDWIDTH and self.world_size > self.per_machine
-
-    @property
     def _has_long_links(self) -> bool:
         return (self.site_latency if len(self.sites) > 1 else self.machine_latency) >= MIN_WAN_LATENCY
 

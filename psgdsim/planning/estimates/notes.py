@@ -29,15 +29,9 @@ DATA_SHEET_ERROR: Final = (
 CLOUD_ERROR: Final = "On ordinary cloud networks, real steps took twice as long in the median, and up to 5 times."
 """Both from `benchmarks/estimates.py`."""
 
-CAUTIOUS_NOTE: Final = (
-    "The cautious step has 400 Gbit/s per machine. Of two measured clusters with faster links, one got no more."
-)
-
 
 def notes(job: EstimateJob, experiment: Experiment, rows: Sequence[EstimateRow], axis: PlanAxis) -> Iterator[str]:
     """Yield the paragraphs below the table."""
-    if any(row.cautious_seconds_per_step for row in rows):
-        yield Diagnostic("uncertain-time", CAUTIOUS_NOTE)
     if job.cluster is not None and (warning := job.cluster.warning()):
         yield Diagnostic("uncertain-time", warning)
     caution = "This predicts time, not quality: methods that send less may need more steps."

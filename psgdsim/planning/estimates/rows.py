@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
-from psgdsim.base.units import BANDWIDTH
 from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import failures
 from psgdsim.planning.estimates.arguments import MAX_PERIOD
@@ -20,7 +19,6 @@ from psgdsim.planning.estimates.bandwidth import (
     slowest_links,
 )
 from psgdsim.planning.estimates.bottleneck import find_bottleneck
-from psgdsim.planning.estimates.cluster import MACHINE_BANDWIDTH
 from psgdsim.planning.estimates.job import EstimateJob
 from psgdsim.planning.estimates.memory import gpu_memory
 from psgdsim.planning.estimates.methods import EXACT_METHODS, EstimateMethod
@@ -33,9 +31,6 @@ from psgdsim.scenario.building.device_memory import shard_group_size
 from psgdsim.scenario.experiment import Experiment
 
 DAY: Final = 86_400
-
-MIN_CAUTIOUS_RATIO: Final = 1.02
-"""A cautious step is reported if it takes at least this many times as long."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +60,6 @@ class EstimateRow:
         bound_by: `compute` from a utilisation of 0.9 on; otherwise the limit that costs the most time.
         period: the local steps per round, if the method has any.
         period_for_90: the shortest period for a utilisation of 0.9; None if none is enough.
-        cautious_seconds_per_step: the step if a machine's link delivers only 400 Gbit/s, where that is longer.
         efficiency: with `mtbf`, the share of `tokens_per_second` that remains if each failure restarts the job.
         checkpoint_steps: the best number of steps between its checkpoints.
         elastic_efficiency: the share that remains if the other islands continue instead.
@@ -94,7 +88,6 @@ class EstimateRow:
     bound_by: str | None = None
     period: int | None = None
     period_for_90: int | None = None
-    cautious_seconds_per_step: float | None = None
     efficiency: float | None = None
     checkpoint_steps: int | None = None
     elastic_efficiency: float | None = None
@@ -148,7 +141,6 @@ def compute_row(
         bound_by=find_bottleneck(chosen),
         period=chosen.period if has_period(chosen) else None,
         period_for_90=required_period(timer.at_target(period=MAX_PERIOD)) if has_period(chosen) else None,
-        cautious_seconds_per_step=_cautious_seconds(job, chosen),
         **chooser.fit(settings[0 if chosen is timer.default else 1])._asdict(),
     )
     keys = dict(chosen.keys)
@@ -191,13 +183,6 @@ def _find_bandwidth(timer: RecomputationChooser) -> RequiredBandwidth:
     return required_bandwidth(
         lambda rate: searched.step(*at_bandwidth(links, rate)).utilisation, 1 / links.start, searched.step().utilisation
     )
-
-
-def _cautious_seconds(job: EstimateJob, timer: MethodTimer) -> float | None:
-    if job.cluster is None or not job.cluster.has_fast_machines or "fit" in job.assumptions:
-        return None
-    seconds = timer.step(f"topology.{job.cluster.machine_key}={BANDWIDTH.format(MACHINE_BANDWIDTH)}").seconds
-    return seconds if seconds >= MIN_CAUTIOUS_RATIO * timer.step().seconds else None
 
 
 def _with_failures(row: EstimateRow, keys: dict[str, Any], timer: MethodTimer) -> TimedMethod:

@@ -14,7 +14,7 @@ from psgdsim.report.units import bytes_text, number_text
 
 MAX_WIDTH: Final = 80
 
-_STEP_COLUMNS: Final = ("step", "cautious", "utilisation", "tokens/s", "days", "memory", "fits")
+_STEP_COLUMNS: Final = ("step", "utilisation", "tokens/s", "days", "memory", "fits")
 _LIMIT_COLUMNS: Final = ("bound by", "90 % utilisation at", "or period")
 _SETTING_COLUMNS: Final = ("micro-batch", "largest", "recompute", "break-even", "library")
 _FAILURE_COLUMNS: Final = ("checkpoint every", "with restarts", "elastic", "elastic days")
@@ -52,7 +52,6 @@ def _row_cells(row: EstimateRow) -> dict[str, str]:
     return {
         "method": row.method,
         "step": time_text(row.seconds_per_step),
-        "cautious": time_text(row.cautious_seconds_per_step) if row.cautious_seconds_per_step else "",
         "utilisation": _percent_cell(row.utilisation),
         "tokens/s": "" if row.tokens_per_second is None else count_text(row.tokens_per_second),
         "days": _number_cell(row.days),

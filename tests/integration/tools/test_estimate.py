@@ -146,13 +146,12 @@ def test_a_method_without_two_islands_is_left_out_with_its_reason() -> None:
     assert found.notes[0] == "Left out: DiLoCo: all GPUs form one island (island=)."
 
 
-def test_a_stated_bandwidth_counts_and_has_the_cautious_step_beside_it() -> None:
+def test_a_stated_bandwidth_counts() -> None:
     job = {"gpus": 32, "batch_size": 2, "context": 2048, "methods": "FSDP", "recompute": False, "tokens": "1T"}
     found = psgdsim.estimate(12_853_954_560, bandwidth="1600 Gbit/s", **job)
     [default] = psgdsim.estimate(12_853_954_560, **job)
     assert found[0].tokens_per_second == pytest.approx(153_960, rel=0.05)  # llm-foundry
-    assert (found[0].cautious_seconds_per_step, default.cautious_seconds_per_step) == (default.seconds_per_step, None)
-    assert "step    cautious" in str(found)
+    assert found[0].seconds_per_step < default.seconds_per_step
 
 
 def test_the_first_table_fits_80_columns_with_all_its_columns() -> None:
@@ -161,7 +160,7 @@ def test_the_first_table_fits_80_columns_with_all_its_columns() -> None:
     assert len(found) == len(found.to_pandas()) == 2
     text = found.text(TextLayout(width=200))
     first = text.partition("\n\n")[0]
-    assert all(word in first for word in ("cautious", "days", "recomputing"))
+    assert all(word in first for word in ("days", "recomputing"))
     assert max(map(len, first.splitlines())) <= 80
     assert "tokens/s" in text
 
