@@ -123,6 +123,7 @@ class Comparison(table.RankedTable, DisplayableResult):
         scenarios: each row's scenario name.
         tuned: the keys of `best_of`.
         untuned: like `unresolved`, for a row that makes another number of updates at the same learning rate.
+        untimed: for each row, whether it is ranked by the times of an emulation that fell behind.
         at: the budget at which the rows are scored, such as `1 s`; empty for the final models.
         budget: the `at` argument, which plots and reports reuse.
     """

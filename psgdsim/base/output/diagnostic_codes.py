@@ -16,7 +16,7 @@ WARNING_CODES: Final = {
     "diverged": ("optimizer", "The loss has risen far, or is not finite."),
     "dropped-samples": ("data", "Samples are cut or left out."),
     "emulation-differs": ("real.emulate", "The emulation does not follow a setting exactly."),
-    "emulation-too-slow": ("real.emulate", "The machine fell behind, so times are too long."),
+    "emulation-too-slow": ("real.emulate", "The machine fell behind, so the run has no valid time."),
     "estimated-time": ("", "The group clock has estimated a time."),
     "export-differs": ("", "An exported model needs other preprocessing or lacks a part."),
     "late-events": ("", "A fault, change or trace begins after the run's end, or a trace ends before it."),

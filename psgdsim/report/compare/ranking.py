@@ -26,6 +26,7 @@ from psgdsim.report.compare.steps import STEADY_RATE, STEP_MEASURES, is_untraine
 from psgdsim.report.metrics import Quantity, best_value, is_evaluated, is_minimised, metric_value
 from psgdsim.report.units import parse_magnitude
 from psgdsim.runs.results import StoredRun
+from psgdsim.runs.results.provenance import has_fallen_behind
 from psgdsim.scenario.reading.keys import schema_at_path
 from psgdsim.scenario.reading.spelling import standard_key
 from psgdsim.scenario.stored import scenario_data
@@ -94,7 +95,7 @@ class GroupRanking:
         if all(map(is_untrained, results)):
             return ranking_measure(results)
         summaries = [result.summary for result in results]
-        is_timed = all(summary.get("ended_by") == "max_time" for summary in summaries)
+        is_timed = all(summary.get("ended_by") in ("max_time", "availability") for summary in summaries)
         return "rows/s" if is_timed or len(set(map(_steps_and_samples, summaries))) > 1 else "time [s]"
 
     @cached_property
@@ -126,6 +127,17 @@ class GroupRanking:
         if self.metric is None or self.target is not None or not is_evaluated([run], self.metric):
             return None
         return self.reading.budget or own_budget(run)
+
+    def is_untimed(self, group: SeedGroup) -> bool:
+        """Whether a setting is ranked by times that its emulation, which fell behind, has not found."""
+
+        def depends_on_time(run: StoredRun) -> bool:
+            budget = self.budget(run)
+            if budget is not None:
+                return budget.quantity == "time"
+            return self.metric is None or (self.target is not None and not self.by_bytes)
+
+        return any(has_fallen_behind(run.summary) and depends_on_time(run) for run in group.runs)
 
     def last_value(self, run: StoredRun, metric: str) -> float:
         """Return a metric of the model that ranks a run."""

@@ -124,6 +124,7 @@ class RankedTable:
     scenarios: tuple[str, ...] = field(default=(), compare=False)
     tuned: tuple[str, ...] = field(default=(), compare=False)
     untuned: tuple[bool, ...] = ()
+    untimed: tuple[bool, ...] = ()
     at: str = ""
     budget: ComparisonBudget | None = field(default=None, compare=False)
 
@@ -146,7 +147,7 @@ class RankedTable:
         """Whether the place of a row says anything; for the first of a ranking, whether that is the winner."""
         part = next(part for part in self.parts if row in part)
         rivals = part if row == part[0] else [row]
-        return not any(flags[i] for flags in (self.unresolved, self.untuned) if flags for i in rivals)
+        return not any(flags[i] for flags in (self.unresolved, self.untuned, self.untimed) if flags for i in rivals)
 
     def to_pandas(self) -> pd.DataFrame:
         """Return the rows as a data frame: the settings, then each measure's mean, margin and number of runs.
@@ -160,7 +161,7 @@ class RankedTable:
     def records(self, chance: str = "chance") -> list[dict[str, object]]:
         """Return the rows of `to_pandas` as dicts, with the p-value under the key `chance`."""
         records: list[dict[str, object]] = []
-        has_unranked = any((*self.unresolved, *self.untuned))
+        has_unranked = any((*self.unresolved, *self.untuned, *self.untimed))
         for i, row in enumerate(self.rows):
             ranked = {"ranked": self.is_ranked(i)} if has_unranked else {}
             measures = {
@@ -283,6 +284,7 @@ def compare_runs(
         scenarios=tuple(str(group.runs[0].summary["scenario"]) for group, _ in pairs),
         tuned=tuned,
         untuned=tuple(itertools.starmap(step_sizes.is_untuned, pairs)),
+        untimed=tuple(ranking.is_untimed(group) for group, _ in pairs),
         at=_budget_text(ranking),
         budget=reading.budget,
     )

@@ -64,11 +64,21 @@ def verdict_text(table: RankedTable, part: Sequence[int], names: Sequence[str]) 
         return f"No setting reached the target; {name} came closest." if has_closest else "No setting has a result."
     if len(part) == 1:
         return f"There is one setting{'' if name == 'all' else f': {name}'}."
+    if reason := _unranked_verdict(table, part, names):
+        return reason
+    return _single_seed_verdict(table, part, names) if first.num == 1 else _multi_seed_verdict(table, part, names)
+
+
+def _unranked_verdict(table: RankedTable, part: Sequence[int], names: Sequence[str]) -> str | None:
+    """Return why a ranking has no winner, if some of its rows cannot be ranked."""
+    name = names[part[0]]
+    if untimed := [names[i] for i in part if table.untimed[i]]:
+        return f"No winner, because the emulation fell behind: {format_setting_names(untimed)}."
     if unresolved := [names[i] for i in part if table.unresolved[i]]:
         return f"Evaluations are too rare to rank: {format_setting_names([name, *unresolved])}."
     if untuned := [names[i] for i in part if table.untuned[i]]:
         return f"No winner at one learning rate; tune it for each: {format_setting_names([name, *untuned])}."
-    return _single_seed_verdict(table, part, names) if first.num == 1 else _multi_seed_verdict(table, part, names)
+    return None
 
 
 def _epsilon_verdict(table: RankedTable, part: Sequence[int], names: Sequence[str]) -> str:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
 
 from psgdsim._version import LAST_CORRECTION, is_older_version
 from psgdsim.base.errors import format_count, format_list
@@ -19,9 +20,14 @@ def provenance_warnings(runs: Collection[StoredRun]) -> list[Diagnostic]:
     return with_code("outdated-run", [mixed_versions_warning(runs), slow_emulation_warning(runs)])
 
 
+def has_fallen_behind(summary: Mapping[str, Any]) -> bool:
+    """Whether a run was emulated on a machine that did not keep up, so that the scenario's times are unknown."""
+    return bool(read_remarks(summary, "emulation-too-slow"))
+
+
 def slow_emulation_warning(runs: Iterable[StoredRun]) -> Diagnostic | None:
     """Return a warning if any run was emulated on a machine that fell behind, otherwise None."""
-    names = [run.folder.name for run in runs if read_remarks(run.summary, "emulation-too-slow")]
+    names = [run.folder.name for run in runs if has_fallen_behind(run.summary)]
     if not names:
         return None
     return Diagnostic(

@@ -33,3 +33,16 @@ def test_the_late_run_is_named_once(command, warning, tiny, tmp_path, monkeypatc
     accept_edits(late.folder)
     said = CliRunner().invoke(app, command, catch_exceptions=False).stderr
     assert said.count("note: the times of late are too long") == 1
+
+
+def test_a_late_run_prints_no_time_and_is_ranked_only_by_its_scores(tiny, tmp_path):
+    punctual = psgdsim.run(tiny, out=tmp_path / "punctual")
+    late = psgdsim.run(tiny, out=tmp_path / "late", overrides="topology.latency=2 ms")
+    (late.folder / "summary.json").write_text(json.dumps({**late.summary, "remarks": [OF_RANKS]}), encoding="utf-8")
+    accept_edits(late.folder)
+    assert "none, because this machine was too slow" in str(psgdsim.load_run(late.folder))
+    folders = punctual.folder, late.folder
+    assert not any(psgdsim.compare(*folders).untimed)
+    by_time = psgdsim.compare(*folders, target=0.01)
+    assert by_time.untimed == (False, True)
+    assert not by_time.is_ranked(0)
