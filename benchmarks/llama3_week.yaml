@@ -16,5 +16,5 @@ topology: {kind: star, bandwidth: 3200 Gbit/s, latency: 5 us}
 faults:
   - {kind: crash, mtbf: 2112 d, restart_after: 5 min}
 checkpoint: {every: 15 min, write_rate: 250 MB/s, read_rate: 250 MB/s}
-real: {startup_time: 5 min}
+real: {startup_time: 5 min, join_timeout: 1 d}
 max_time: 7 d

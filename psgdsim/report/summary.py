@@ -22,6 +22,7 @@ from psgdsim.report.run_setup import method_name, network_name
 from psgdsim.report.scripts import script_rows
 from psgdsim.report.sites import sites_table
 from psgdsim.report.units import bytes_text, number_text
+from psgdsim.runs.results.provenance import has_fallen_behind
 from psgdsim.runs.results.traffic import checkpoint_note
 from psgdsim.scenario.stored import scenario_data
 
@@ -79,7 +80,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         "assumed": ", ".join(f"{key} {text}" for key, text in summary.get("assumed", {}).items()) or None,
         "devices": _format_devices(summary.get("devices") or [], is_by_rank=is_real),
         "steps": _format_steps(summary),
-        "measured time" if is_real else "simulated time": _format_seconds(summary.get("time_s")),
+        "measured time" if is_real else "simulated time": _format_time(summary),
         "wall time": _format_wall_time(summary.get("wall_s"), is_real=is_real),
         "per step": _format_step_time(summary),
         "models": _format_models(summary.get("num_models")),
@@ -171,7 +172,14 @@ def _format_network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, 
 def _format_steps(summary: Mapping[str, Any]) -> str | None:
     if summary.get("steps") is None:
         return None
-    return f"{summary['steps']}, ended by {summary['ended_by']}" if "ended_by" in summary else str(summary["steps"])
+    if "ended_by" not in summary:
+        return str(summary["steps"])
+    if summary["ended_by"] == "availability":
+        return f"{summary['steps']}, not all: the availability trace has ended"
+    text = f"{summary['steps']}, ended by {summary['ended_by']}"
+    if reached := summary.get("target_reached"):
+        text += f", which step {reached['step']} reached after {reached['time_s']:.6g} s"
+    return text
 
 
 def _format_wall_time(seconds: float | None, *, is_real: bool) -> str | None:
@@ -181,8 +189,14 @@ def _format_wall_time(seconds: float | None, *, is_real: bool) -> str | None:
     return f"{number_text(seconds)} s, measured {how}"
 
 
+def _format_time(summary: Mapping[str, Any]) -> str | None:
+    if has_fallen_behind(summary):
+        return "none, because this machine was too slow for the emulation"
+    return _format_seconds(summary.get("time_s"))
+
+
 def _format_step_time(summary: Mapping[str, Any]) -> str | None:
-    if "step_s" not in summary:
+    if "step_s" not in summary or has_fallen_behind(summary):
         return None
     basis = "in a long run" if summary["step_basis"] == "steady" else "on average"
     return f"{_format_seconds(summary['step_s'])} {basis}; utilisation {number_text(100 * summary['utilisation'])} %"

@@ -40,6 +40,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.privacy import has_noise
 from psgdsim.scenario.building.privacy_checks import check_privacy
+from psgdsim.scenario.building.ring_chunks import has_simulated_chunks
 from psgdsim.scenario.building.schedule import check_length
 from psgdsim.scenario.building.sites import SiteAccess, absent_sites, access_for_timing
 from psgdsim.scenario.cluster.hosts import HostsFile
@@ -53,7 +54,7 @@ from psgdsim.scenario.warnings.rules import warnings_before
 DISK_RATE_WARNING: Final = "checkpoint.write_rate and read_rate have no effect in emulation, which uses the real disk"
 CHUNK_WARNING: Final = (
     "strategy.chunk: real rings forward whole parts, so they wait for more latencies than the simulation; "
-    "to compare the two, leave out chunk and channels"
+    "to compare the two, leave out chunk and channels, and shard or the preset of a library, which imply them"
 )
 ENGINE_WARNING: Final = (
     "real.collectives: {engine} chooses its own algorithms, so the last digits differ from a simulation's, "
@@ -158,7 +159,7 @@ class StrategyWorkload(Workload):
             yield no_effect(key, f"in real mode: {NULL_IN_REAL_MODE[key]}")
         if self.scenario.strategy.build().models.shard is not None:
             yield Diagnostic("no-effect", SHARD_WARNING, "strategy.shard")
-        if real.emulate != "none" and self.scenario.strategy.parameters.get("chunk") is not None:
+        if real.emulate != "none" and has_simulated_chunks(self.scenario):
             yield Diagnostic("emulation-differs", CHUNK_WARNING, "strategy.chunk")
         if real.collectives != "tcp":
             yield Diagnostic("modelled-bytes", ENGINE_WARNING.format(engine=real.collectives))

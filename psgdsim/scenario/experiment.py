@@ -58,7 +58,7 @@ from psgdsim.scenario.building.privacy import (
 from psgdsim.scenario.building.private_log import PrivateRankLog
 from psgdsim.scenario.building.purity import check_parts, seeded_compute
 from psgdsim.scenario.building.ring_chunks import with_library_chunks
-from psgdsim.scenario.building.schedule import build_schedule, find_intervals
+from psgdsim.scenario.building.schedule import build_schedule, find_intervals, within_recordings
 from psgdsim.scenario.building.schedule_lengths import with_schedule_lengths
 from psgdsim.scenario.building.site_rules import check_site_task, site_notes
 from psgdsim.scenario.building.sites import SiteAccess
@@ -112,7 +112,6 @@ class Experiment:
         batch_time_reason: how the compute time was counted from the model's size; None if it was not.
         timeline_events: the budget of a simulation's default timeline.
         fills_timeline: whether a model without values also uses all of that budget, and not only its first steps.
-        counted_on: the device for which the compute time was counted; empty if it was not.
     """
 
     scenario: Scenario
@@ -129,7 +128,6 @@ class Experiment:
     batch_time_reason: BatchTimeReason | None = None
     timeline_events: int = TIMELINE_EVENTS
     fills_timeline: bool = False
-    counted_on: str = ""
 
     @cached_property
     def network(self) -> NetworkModel:
@@ -594,29 +592,28 @@ def _assemble_experiment(
 ) -> Experiment:
     large = large_model(scenario, task)
     large_lines = () if large is None else describe_large(scenario, task, large)
-    counted_on = scenario.compute.parameters.get("device") if scenario.compute.kind == "flops" else None
     counted, reason = resolve_flops_by_size(scenario, task, large)
     compute_lines = () if reason is None else [reason.note()]
     scenario = resolve_compute(counted, task, clock) if is_timed else scenario
     compute = seeded_compute(scenario)
     if is_timed:
         compute.load()
+    faults = _load_faults(scenario)
     return Experiment(
         scenario=scenario,
         world_size=scenario.world_size,
-        task=task,
+        task=within_recordings(task, scenario, faults),
         strategy=with_faults(strategy, (spec.build(scenario.seed) for spec in scenario.faults)),
         topology=placed_topology(scenario),
         compute=compute,
         changes=_load_changes(scenario, strategy),
-        faults=_load_faults(scenario),
+        faults=faults,
         large=large,
         assumptions=(
             *with_code("assumed-large-model", large_lines),
             *with_code("assumed-compute", compute_lines),
         ),
         batch_time_reason=reason,
-        counted_on=counted_on or "",
     )
 
 

@@ -321,8 +321,8 @@ class RealMode(Section):
     )
     congestion_control: Literal["auto", "system"] = Field(
         default="auto",
-        description="auto: CUBIC or Reno, whose times a simulation predicts, except on long and fast routes; system: "
-        "the machine's own, such as BBR, which is faster on links that lose packets",
+        description="auto: CUBIC or Reno, whose times a simulation predicts, except on long routes that are fast or "
+        "lead to an asynchronous server; system: the machine's own, such as BBR, which is faster on lossy links",
     )
     replicas: Literal["exact", "close"] = Field(
         default="close",
@@ -349,7 +349,7 @@ class RealMode(Section):
     )
     join_timeout: Annotated[Duration, Field(gt=0)] = Field(
         default="30 min",
-        description="how long the coordinator waits for the next worker; also the longest pause of an elastic run",
+        description="the longest wait for the next worker, for a restart, or in an elastic pause; also in a simulation",
     )
     restarts: Annotated[int, Field(ge=0)] = Field(
         default=0,

@@ -177,8 +177,6 @@ class Simulation:
     def _run_events(self) -> None:
         self.begin()
         self._process_events()
-        if self.failure.error is None and self.members.limit_pause():
-            self._process_events()
 
     def _finish(self, *, keeps_series: bool) -> Outcome:
         self._stop()

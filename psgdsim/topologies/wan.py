@@ -61,9 +61,9 @@ def wan(
     local_latency: Duration = 0.0,
     multicast: Multicast = "unicast",
     *,
-    per_site: bool = False,
+    per_site: bool | None = None,
 ) -> TopologyPart:
-    """Connect sites by a link between every two of them; each site is a star of hosts around a router.
+    """Connect sites by a link each, or by one between every two; each site is a star of hosts around a router.
 
     Hosts are numbered site by site. Messages go directly from the sender's router to the receiver's. The multicast
     relay is in the first site's router.
@@ -79,13 +79,17 @@ def wan(
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
         per_site: whether each site has a single link, which its traffic with all other sites shares, as with access to
-            the internet. It takes no matrices.
+            the internet. It takes no matrices. Null for true, unless there is a matrix or at most two sites share a
+            bandwidth.
     """
     names = _validate_site_names([f"site{i}" for i in range(sites)] if isinstance(sites, int) else sites)
     counts = (hosts_per_site,) * len(names) if isinstance(hosts_per_site, int) else tuple(hosts_per_site)
     if len(counts) != len(names):
         raise ValueError(f"hosts_per_site: expected one number for each of {len(names)} sites; got {len(counts)}")
     num_hosts = check_count(sum(counts), "hosts_per_site")
+    if per_site is None:
+        has_matrix = "matrix" in (_bandwidth_form(bandwidth), _bandwidth_form(latency))
+        per_site = not has_matrix and (len(names) > 2 or _bandwidth_form(bandwidth) == "list")
     links = (_backbone_links if per_site else _pairwise_links)(names, bandwidth, latency)
     local = (link_capacity(local_bandwidth, "local_bandwidth"), local_latency)
     transit = (BACKBONE,) if per_site else ()

@@ -207,7 +207,8 @@ BEYOND: dict[str, Callable[[int], TooMuch]] = {
         "room for {}", world_size=n + 1, topology=LINK | {"kind": "full_mesh"}
     ),
     "topologies.wan.MAX_SITES": lambda n: run_with(
-        "sites: expected at most {}", topology=LINK | {"kind": "wan", "sites": n + 1, "hosts_per_site": 1}
+        "sites: expected at most {}",
+        topology=LINK | {"kind": "wan", "sites": n + 1, "hosts_per_site": 1, "per_site": False},
     ),
     "scenario.disturbances.changes.MAX_LOSSY_HOSTS": lambda n: run_with(
         "at most {} hosts", world_size=n + 1, topology=LINK, changes=[{"kind": "loss", "probability": 0.01}]

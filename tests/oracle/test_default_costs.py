@@ -50,6 +50,12 @@ def test_a_long_link_carries_one_window_per_round_trip():
     assert found == pytest.approx(0.3 + 1.5 * NBYTES / (3 * 2**20) * 0.04 + 6 * 0.02, rel=0.05)
 
 
+@pytest.mark.parametrize(("latency", "window"), [("20 ms", "3 MiB, or 629 Mbit/s per connection"), ("50 us", None)])
+def test_the_summary_says_if_the_window_and_not_the_link_sets_the_rate(latency, window, tmp_path):
+    summary = psgdsim.run(JOB | {"topology": star("10 Gbit/s", latency)}, out=tmp_path).summary
+    assert summary["assumed"].get("window") == window
+
+
 def test_asynchronous_workers_take_turns_whatever_the_ties():
     job = {"strategy": "asgd", "model": {"kind": "sized", "parameters": 26_226}, "max_steps": 100}
     job["topology"] = star("3 Mbit/s", "100 us")
@@ -89,14 +95,23 @@ def test_a_restart_takes_the_time_of_starting():
     assert 4 * (step_time(**job) - step_time("real.startup_time=0 s", **job)) == pytest.approx(10)
 
 
+def test_sites_share_their_one_link_as_in_an_estimate():
+    wan = {"kind": "wan", "sites": 4, "hosts_per_site": 1, "bandwidth": "1 Gbit/s", "latency": "0 s"}
+    job = {"strategy": {"kind": "all_reduce", "algorithm": "direct"}, "topology": wan}
+    sending = 1.5 * 8 * NBYTES / 1e9 / GOODPUT
+    assert step_time(**job) == pytest.approx(0.3 + sending, rel=1e-3)
+    assert step_time("topology.per_site=false", **job) == pytest.approx(0.3 + sending / 3, rel=1e-3)
+
+
 def test_a_codec_takes_time_beside_a_stated_compute_time():
     top_k = {"kind": "top_k", "ratio": 0.01}
     assert step_time(codec=top_k) > 0.3 + NBYTES / 2039e9  # it must at least read the gradient
     assert step_time(codec=top_k, codec_rate=None) == pytest.approx(0.3)
 
 
-def test_a_time_of_zero_makes_the_whole_machine_free():
-    free = {"compute": {"kind": "constant", "time": "0 s"}, "hosts": {"ranks_per_host": 2}}
+def test_a_time_of_zero_makes_the_machine_free_but_not_its_links():
+    free = {"compute": {"kind": "constant", "time": "0 s"}}
+    assert step_time(**free, hosts={"ranks_per_host": 4}) == pytest.approx(1.5 * NBYTES / 300e9, rel=0.05)
     assert step_time(**free, strategy="ssgd", codec="qsgd", checkpoint={"every": "1 step"}) == pytest.approx(0)
 
 
@@ -115,7 +130,8 @@ def test_runs_without_compute_can_be_resumed_compared_and_changed(tmp_path):
     job |= {"checkpoint": {"every": "2 steps"}}
     whole = psgdsim.run(job, out=tmp_path / "whole")
     psgdsim.run(job, out=tmp_path / "resumed", overrides="max_steps=2")
-    assert psgdsim.resume(tmp_path / "resumed", overrides="max_steps=4").summary["time_s"] == whole.summary["time_s"]
+    resumed = psgdsim.resume(tmp_path / "resumed", overrides="max_steps=4").summary
+    assert (resumed["time_s"], resumed["assumed"]) == (whole.summary["time_s"], whole.summary["assumed"])
     larger = psgdsim.run(job, out=tmp_path / "larger", overrides="batch_size=64")
     assert [[*row.settings] for row in psgdsim.compare(whole, larger).rows] == [["batch_size"]] * 2
     assert psgdsim.what_if(whole, "batch_size=64").seconds == pytest.approx(larger.summary["time_s"])

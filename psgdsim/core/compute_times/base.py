@@ -92,7 +92,7 @@ class ComputeTime:
 
     @property
     def is_free(self) -> bool:
-        """Whether the scenario says that computing takes no time; then nothing else on the machine does by default."""
+        """Whether the scenario says that computing takes no time; then neither do codecs, servers and storage."""
         return self.mean == 0 and self.device is None
 
     @property

@@ -94,6 +94,7 @@ class Accelerator(Section):
     link: Annotated[Throughput, Field(gt=0)] | None = Field(
         default=None, description="bandwidth to the other devices of its host, per direction; null for an a100's"
     )
+    name: DeviceName | None = Field(default=None, description="the data sheet on which the time was counted, if any")
 
     @staticmethod
     def of_speeds(rate: float, memory_bandwidth: float) -> Accelerator:
@@ -110,6 +111,7 @@ class Accelerator(Section):
             memory=sheet.memory,
             launch_time=0.0 if name.startswith("tpu") else LAUNCH_TIME,
             link=sheet.link,
+            name=name,
         )
 
 

@@ -134,11 +134,6 @@ class Quorum:
         quorum.history = self.history
         return quorum
 
-    def set_timeout(self, timeout: float) -> None:
-        """Change the longest pause [s], also for the current one."""
-        self.state.timeout = timeout
-        self._num_lacking = 0
-
     def end(self) -> None:
         """Record that the last step has ended."""
         self.is_over, self.paused_until = True, None

@@ -61,7 +61,8 @@ def failure_keys(mtbf: object, overrides: Sequence[str]) -> dict[str, Any]:
     crash = {"kind": "crash", "mtbf": TIME.format(read_positive_quantity("mtbf", mtbf, TIME)), "restart_after": "0 s"}
     rate = THROUGHPUT.format(STORAGE_RATE)
     checkpoint = {"every": "1 h", "write_rate": rate, "read_rate": rate}
-    return {"faults": [crash], "checkpoint": checkpoint, "real": {"startup_time": RESTART_TIME}}
+    real = {"startup_time": RESTART_TIME, "join_timeout": "7 d"}  # a scheduler keeps such a job in its queue
+    return {"faults": [crash], "checkpoint": checkpoint, "real": real}
 
 
 def _refuse_ignored_overrides(overrides: Sequence[str]) -> None:

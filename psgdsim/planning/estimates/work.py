@@ -81,7 +81,8 @@ def _measured_work(batch: dict[str, Any], flops: dict[str, Any], cluster: GpuClu
     if len(split_by_site("step_time", options.step_time)) == 1 < len({site.gpu.rate(None) for site in cluster.sites}):
         raise argument_error("step_time", "expected one for each site, because their GPUs differ; got one")
     times = [read_positive_quantity("step_time", _without_per_step(value), TIME) for value in stated]
-    device = read_spec(FAMILIES["compute"], flops).build().device.model_dump(mode="json", exclude_none=True)
+    gpu = read_spec(FAMILIES["compute"], flops).build().device
+    device = gpu.model_dump(mode="json", exclude_none=True, exclude={"name"})  # the time is not counted on it
     compute = {"kind": "constant", "time": TIME.format(times[0]), "device": device}
     has_batch = options.batch_size is not None or options.global_batch_size is not None
     batch["strategy"]["accumulation"] = options.accumulation or 1

@@ -82,7 +82,7 @@ class TrainingController:
         self.views: ViewManager | None = None
         if (elasticity := experiment.strategy.recovery.elasticity) is not None:
             faults = () if experiment.scenario.real.emulate == "none" else experiment.faults
-            quorum = start_quorum(experiment.scenario, elasticity, faults, experiment.resumed)
+            quorum = start_quorum(experiment, elasticity, faults, experiment.resumed)
             self.views = ViewManager(quorum, supervisor, self._clock)
 
     @property
@@ -334,17 +334,23 @@ class TrainingController:
         elif isinstance(message, messages.TimeUp | messages.StepPassed):
             self._deadline.on_message(event.member, message)
         elif isinstance(message, messages.BarrierReached):
-            self._arrivals[rank] = message
-            if message.is_reached:
-                counting = (member for member in self._membership.present if member.rank in self._all_counting_ranks)
-                others = [member for member in counting if member is not event.member]
-                self._membership.send_all(others, messages.StopTraining())
+            self._handle_barrier(event.member, message)
         elif isinstance(message, messages.ServerStepEnded):
             self._verdict = ServerVerdict(message.step, message.continues)
+        elif isinstance(message, messages.HoldClock | messages.ReleaseClock):
+            self._clock.follow(message)
+            workers = [member for member in self._membership.present if member is not event.member]
+            self._membership.send_all(workers, message)
         elif isinstance(message, messages.EvalResult) and message.time is not None:  # no barrier has asked for it
             self.record_evaluation(message)
         else:
             raise event.to_error()
+
+    def _handle_barrier(self, member: Member, barrier: messages.BarrierReached) -> None:
+        self._arrivals[member.rank] = barrier
+        if barrier.is_reached:
+            counting = (other for other in self._membership.present if other.rank in self._all_counting_ranks)
+            self._membership.send_all([other for other in counting if other is not member], messages.StopTraining())
 
     def _start_newcomer(self, member: Member, ready: messages.ProcessReady) -> None:
         if member.failure:  # it is being refused for its plugin
@@ -359,7 +365,7 @@ class TrainingController:
         self._membership.send_all([member], start)
 
     def _warn_of_timed_evaluations(self, member: Member, finished: messages.ProgramFinished) -> None:
-        """Warn of evaluations for which the clock could not pause, because other ranks were training."""
+        """Warn if a rank has waited for evaluations, as they could not keep up or not run beside its training."""
         seconds, total = finished.evaluation_seconds, finished.time - self._begin_time
         if seconds > max(MAX_EVALUATION_SECONDS, MAX_EVALUATION_SHARE * total):
             text = (

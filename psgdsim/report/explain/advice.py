@@ -127,7 +127,9 @@ def _detect_rising_accuracy(run: StoredRun) -> _RunSymptom | None:
         return None
     text = f"Test accuracy still rose by {100 * gain:.1f} points after step {steps[num_early - 1]:,}"
     return _RunSymptom(
-        gain, text, f"Train longer: raise {ended_by}." if ended_by not in (None, "script") else "Train longer."
+        gain,
+        text,
+        f"Train longer: raise {ended_by}." if ended_by not in (None, "script", "availability") else "Train longer.",
     )
 
 

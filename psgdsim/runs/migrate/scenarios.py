@@ -62,6 +62,12 @@ def _with_former_clock(scenario: Mapping[str, Any], network: Mapping[str, Any]) 
     has_device = isinstance(compute, dict) and (compute.get("kind") == "flops" or compute.get("device"))
     if has_device and scenario.get("codec_rate") is None:
         keys["codec_rate"] = "auto"
+    real = scenario.get("real")
+    if scenario.get("faults") and isinstance(real, dict) and real.get("join_timeout") == "30 min":
+        keys["real"] = {**real, "join_timeout": "365 d"}  # simulations waited beyond the default
+    topology = scenario.get("topology")
+    if isinstance(topology, dict) and topology.get("kind") == "wan":
+        keys["topology"] = {"per_site": False, **topology}
     return keys
 
 

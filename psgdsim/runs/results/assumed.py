@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from psgdsim.base.units import THROUGHPUT, time_text
+from psgdsim.base.units import BANDWIDTH, THROUGHPUT, time_text
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.trace import Outcome
+from psgdsim.scenario.building.network import window_limit
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.schema import Scenario
 
 
 def assumed_costs(experiment: Experiment, outcome: Outcome) -> dict[str, str]:
@@ -13,14 +15,14 @@ def assumed_costs(experiment: Experiment, outcome: Outcome) -> dict[str, str]:
     scenario, costs = experiment.scenario, experiment.costs
     checkpoint = scenario.checkpoint
     assumed = {}
-    if experiment.counted_on:
-        assumed["compute"] = f"{time_text(experiment.compute.mean)} on {experiment.counted_on}"
+    if (device := experiment.compute.device) is not None and device.name is not None:
+        assumed["compute"] = f"{time_text(experiment.compute.mean)} on {device.name}"
     has_coded = any(report.seconds["encode"] for report in outcome.reports)
     if has_coded and experiment.codec_device is not None:
         assumed["codec"] = _device_text(experiment.codec_device)
     if scenario.server_rate == "auto" and costs.server_rate and experiment.strategy.num_servers:
         assumed["server_rate"] = THROUGHPUT.format(costs.server_rate)
-    if scenario.hosts.loopback is None and _shares_hosts(experiment) and not experiment.compute.is_free:
+    if scenario.hosts.loopback is None and _shares_hosts(experiment):
         assumed["loopback"] = THROUGHPUT.format(experiment.compute.device_link)
     if checkpoint is not None and checkpoint.write_rate == "auto" and costs.write_rate:
         assumed["write_rate"] = THROUGHPUT.format(costs.write_rate)
@@ -30,7 +32,27 @@ def assumed_costs(experiment: Experiment, outcome: Outcome) -> dict[str, str]:
         assumed["startup_time"] = time_text(costs.startup_time)
     if isinstance(experiment.network.tcp, str) and experiment.network.tcp != scenario.network.tcp:
         assumed["tcp"] = experiment.network.tcp
-    return assumed
+        assumed |= _binding_window(experiment)
+    return assumed | _free_sites(scenario)
+
+
+def _binding_window(experiment: Experiment) -> dict[str, str]:
+    """Return TCP's window, if the model is larger, and some route could carry more."""
+    tcp = experiment.network.tcp_model
+    window = None if tcp is None else tcp.largest_window
+    if window is None or sum(experiment.clock_task.backward.leaf_nbytes) < window:
+        return {}
+    rate = window_limit(experiment.topology.build(experiment.num_ranks), experiment.num_ranks, window)
+    if rate is None:
+        return {}
+    return {"window": f"{window / 2**20:g} MiB, or {BANDWIDTH.format(float(f'{rate:.3g}'))} per connection"}
+
+
+def _free_sites(scenario: Scenario) -> dict[str, str]:
+    keys = scenario.topology.parameters
+    if scenario.topology.kind != "wan" or keys["local_bandwidth"] is not None or keys["hosts_per_site"] == 1:
+        return {}
+    return {"local_bandwidth": "unlimited"}
 
 
 def _device_text(device: Accelerator) -> str:

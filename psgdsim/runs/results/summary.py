@@ -134,6 +134,7 @@ def summarize(
         "samples": samples,
         **({"ended_by": _ended_by(experiment, outcome, steps)} if outcome.error is None else {}),
         "time_s": outcome.time,
+        **(_late_target_entry(experiment, outcome, steps) if mode == "real" else {}),
         **_assumed_entry(experiment, mode, outcome),
         **mean_step(experiment, outcome, steps),
         "wall_s": wall,
@@ -169,6 +170,17 @@ def summarize(
     summary |= experiment.strategy.summarize(scenario.world_size, rows)
     plain: dict[str, Any] = replace_nonfinite(summary)
     return plain
+
+
+def _late_target_entry(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str, Any]:
+    """Return when a run reached its target, if it trained on while that step was being evaluated."""
+    schedule = experiment.task.schedule
+    if experiment.strategy.is_lock_step or not schedule.has_target:
+        return {}
+    first = next((row for row in outcome.evals if schedule.is_target_met([row])), None)
+    if first is None or first["step"] >= steps:
+        return {}
+    return {"target_reached": {"step": first["step"], "time_s": first["time"]}}
 
 
 def _site_entries(experiment: Experiment, finals: Sequence[dict[str, Any]]) -> dict[str, Any]:
@@ -251,14 +263,14 @@ def _status_from_error(error: RunError | None) -> RunStatus:
 
 
 def _ended_by(experiment: Experiment, outcome: Outcome, steps: int) -> str:
-    """Return the scenario key of the stop rule that ended a completed run."""
+    """Return the scenario key of the stop rule that ended a completed run, or the kind of the fault that did."""
     schedule = experiment.task.schedule
     if schedule.is_target_met(outcome.evals):
         return "target_accuracy" if schedule.target is None else "target"
     if schedule.is_stalled(outcome.evals):
         return "patience"
     if steps < schedule.last_step:
-        return "max_time"
+        return "max_time" if schedule.max_time == experiment.scenario.max_time else "availability"
     return limit_key(experiment.scenario, schedule)
 
 

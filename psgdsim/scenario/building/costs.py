@@ -63,10 +63,9 @@ def stated_or(stated: Stated, assumed: float | None) -> float | None:
 
 def simulated_hosts(scenario: Scenario) -> Hosts:
     """Return the scenario's hosts; without a `loopback`, their ranks have the links of the device."""
-    compute = scenario.compute.build()
-    if scenario.hosts.loopback is not None or compute.is_free:
+    if scenario.hosts.loopback is not None:
         return scenario.hosts
-    return with_device_links(scenario.hosts, compute.device_link)
+    return with_device_links(scenario.hosts, scenario.compute.build().device_link)
 
 
 def with_device_links(hosts: Hosts, bandwidth: float) -> Hosts:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import permutations
 from typing import Final
 
 from psgdsim.core.network_model import NetworkModel
@@ -61,6 +62,13 @@ def leaves_site(topology: Topology, num_ranks: int) -> bool:
     """Return whether some ranks are further apart than within a data centre."""
     hosts = _sampled_hosts(topology, num_ranks)
     return any(topology.latency(topology.route(src, dst)) >= MIN_WAN_LATENCY for src in hosts for dst in hosts)
+
+
+def window_limit(topology: Topology, num_ranks: int, window: float) -> float | None:
+    """Return the lowest rate at which a window [byte] holds a route below its bandwidth [bit/s]; None if none."""
+    routes = [topology.route(*pair) for pair in permutations(_sampled_hosts(topology, num_ranks), 2)]
+    rates = [(8 * window / (2 * topology.latency(route)), route) for route in routes if topology.latency(route)]
+    return min((rate for rate, route in rates if rate < topology.bandwidth(route)), default=None)
 
 
 def reply_links(topology: Topology, server: int, world_size: int) -> tuple[int, ...]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
 
@@ -14,6 +15,8 @@ from psgdsim.scenario.building.evaluation_cost import affordable_grids
 from psgdsim.scenario.building.privacy import private_epoch
 from psgdsim.scenario.building.schedule_lengths import check_schedule_lengths
 from psgdsim.scenario.checks import build_metric_set, metric_goals
+from psgdsim.scenario.disturbances.fault_kinds import AvailabilityFault
+from psgdsim.scenario.disturbances.faults import Fault
 from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.schema import Scenario
 from psgdsim.strategies.base import Strategy
@@ -56,6 +59,14 @@ def build_schedule(scenario: Scenario, strategy: Strategy, task: Task, intervals
         evaluates_start=scenario.evaluate.at_start or scenario.max_steps == 0,
         keep_best=None if best is None else MetricCriterion(best, goals[best]),
     )
+
+
+def within_recordings(task: Task, scenario: Scenario, faults: Iterable[Fault]) -> Task:
+    """Return a task that ends with the first recorded availability trace, as nothing is known of later times."""
+    ends = [fault.end for fault in faults if isinstance(fault, AvailabilityFault) and fault.ends_run]
+    if not ends:
+        return task
+    return replace(task, schedule=replace(task.schedule, max_time=min(*ends, scenario.max_time or math.inf)))
 
 
 def cuts_round(strategy: Strategy, task: Task, world_size: int, step: int) -> bool:

@@ -11,23 +11,24 @@ from psgdsim.core.views.protocol import View
 from psgdsim.core.views.quorum import Quorum
 from psgdsim.core.views.rules import Elasticity, QuorumState
 from psgdsim.scenario.disturbances.faults import Fault, KillEffect
-from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.experiment import Experiment
 
 
 def start_quorum(
-    scenario: Scenario, elasticity: Elasticity, faults: Iterable[Fault], saved: RunState | None = None
+    experiment: Experiment, elasticity: Elasticity, faults: Iterable[Fault], saved: RunState | None = None
 ) -> Quorum:
     """Return the membership before the first view.
 
     Args:
-        scenario: the scenario.
+        experiment: the experiment.
         elasticity: the strategy's conditions.
         faults: the faults that take effect.
         saved: the checkpoint from which the workers start, if any. Workers without a saved state join at once.
     """
+    scenario = experiment.scenario
     everyone, step = set(range(scenario.world_size)), 0 if saved is None else saved.step
     state = QuorumState(len(everyone), elasticity, scenario.real.join_timeout, View(0, (), step), set(), committed=step)
-    state.max_time = scenario.max_time or math.inf
+    state.max_time = experiment.task.schedule.max_time or math.inf
     if saved is not None:
         state.from_step = dict.fromkeys(everyone.difference(saved.ranks), step + 1)
     for fault in faults:

@@ -302,6 +302,7 @@ class AvailabilityFault(Fault):
     rows: Outages | None = None
     report: tuple[str, ...] = ()
     end: float = math.inf
+    ends_run: bool = False
 
     @property
     @override
@@ -316,7 +317,7 @@ class AvailabilityFault(Fault):
     @override
     def load(self, world_size: int) -> Fault:
         trace = read_outages(self.reading, world_size)
-        return replace(self, rows=trace.outages, report=tuple(trace.notes), end=trace.end)
+        return replace(self, rows=trace.outages, report=tuple(trace.notes), end=trace.end, ends_run=trace.ends_run)
 
     @override
     def lines(self) -> list[str]:
@@ -342,7 +343,8 @@ def availability(
     """Take workers down and up again as a file says, such as a log of spot machines or of federated clients.
 
     The file has counts of machines over time, or the events or outages of single machines. With counts, the highest
-    ranks leave first. The last state holds after the file's end, and a run that lasts much longer warns.
+    ranks leave first. A recording in a published format ends the run with its own end, like `max_time`. After a
+    table of your own, the last state holds, and a run that lasts much longer warns.
     The run prints how the file was read. With `columns`, a table or a JSON list of objects has one of three sets of
     columns: `node`, `start` and `end`; `time`, `node` and `state`; or `time` and `count`.
 

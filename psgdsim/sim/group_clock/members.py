@@ -266,10 +266,8 @@ class ElasticGroupMembership(GroupMembership):
             change = outages.pop()
             now = max(now, change.time)
             self._apply_change(change)
-        elif quorum.paused_until < math.inf:
-            now = quorum.paused_until
         else:
-            quorum.set_timeout(self._cluster.experiment.scenario.real.join_timeout)
+            now = quorum.paused_until
         self._advance_quorum(now)
         return now
 

@@ -19,7 +19,6 @@ from psgdsim.core.views.rules import EvictMember, QuorumState
 from psgdsim.scenario.cluster.coordinator import vote_latencies
 from psgdsim.scenario.cluster.quorum import start_quorum
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.fields import RealMode
 from psgdsim.sim.disturbances.cluster import SimCluster
 from psgdsim.sim.disturbances.faults import SimFaultInjector
 from psgdsim.sim.ranks.coroutines import wait
@@ -31,12 +30,7 @@ def initial_quorum(experiment: Experiment) -> Quorum:
     """Return the quorum with which a simulation begins."""
     elasticity = experiment.strategy.recovery.elasticity
     assert elasticity is not None
-    quorum = start_quorum(experiment.scenario, elasticity, experiment.faults)
-    has_default_timeout = experiment.scenario.real.join_timeout == RealMode().join_timeout
-    waits_for_machines = experiment.may_restart or any(fault.lacks_workers_at_start for fault in experiment.faults)
-    if waits_for_machines and has_default_timeout:
-        quorum.state.timeout = math.inf  # as in the wait for a restart
-    return quorum
+    return start_quorum(experiment, elasticity, experiment.faults)
 
 
 class ElasticMembership(SimMembership):
@@ -62,7 +56,6 @@ class ElasticMembership(SimMembership):
         self._fail = fail
         self._quorum = initial_quorum(cluster.experiment)
         self._latencies = vote_latencies(cluster.experiment.scenario, cluster.physical)
-        self._join_timeout = cluster.experiment.scenario.real.join_timeout
         self._steps = cluster.experiment.strategy.steps
         self.on_leave: Callable[[RankProcess], None] = lambda _node: None
         self._leader_rank = 0
@@ -188,14 +181,6 @@ class ElasticMembership(SimMembership):
         """Dismiss the workers that wait to be admitted."""
         self._quorum.end()
         self._apply_decisions()
-
-    def limit_pause(self) -> bool:
-        """Limit an unlimited pause to `real.join_timeout`; return whether there was such a pause."""
-        if self._quorum.paused_until != math.inf:
-            return False
-        self._quorum.set_timeout(self._join_timeout)
-        self._apply_decisions()
-        return True
 
     def _apply_decisions(self) -> None:
         """Apply every decision that the quorum can make now."""

@@ -92,10 +92,6 @@ class SimMembership(ABC):
     def dismiss_waiting(self) -> None:  # noqa: B027
         """Dismiss the workers that wait to be admitted."""
 
-    def limit_pause(self) -> bool:
-        """Give an unlimited pause a timeout, since no event is left; return whether there was such a pause."""
-        return False
-
     # --- skipped steps ----------------------------------------------------------------------------------------
 
     def next_change(self) -> tuple[float, float]:

@@ -158,16 +158,28 @@ class RestartPolicy:
             return WaitOutcome.RESUME
         if is_late:
             return f"max_time has passed before the first checkpoint, in a wait for {self._describe_others(ready)}"
-        if possible.are_enough or self._may_run_out:
-            return WaitOutcome.WAIT
-        return f"the run cannot restart, because too few workers come back: not {self._describe_others(possible)}"
+        return self._reason_to_give_up(now, ready, possible) or WaitOutcome.WAIT
+
+    def _reason_to_give_up(self, now: float, ready: RankSet, possible: RankSet) -> str | None:
+        if not (possible.are_enough or self._may_run_out):
+            return f"the run cannot restart, because too few workers come back: not {self._describe_others(possible)}"
+        if now < self._deadline:
+            return None
+        waited = time_text(self._experiment.scenario.real.join_timeout)
+        return f"the restart has waited for {self._describe_others(ready)} for {waited}; raise real.join_timeout"
+
+    @property
+    def _deadline(self) -> float:
+        """The time at which a real run would give up the present wait for workers [s]."""
+        timeout: float = self._experiment.scenario.real.join_timeout
+        return self.records[-1].time + timeout
 
     def _describe_others(self, present: RankSet) -> str:
         return describe_ranks(set(range(self._experiment.num_ranks)).difference(present.ranks))
 
     def decision_times(self, now: float, join_times: Iterable[float]) -> list[float]:
         """Return the later times at which the wait may end although no rank comes or goes [s]."""
-        return [time for time in (self._max_time, *join_times) if time is not None and time > now]
+        return [time for time in (self._max_time, self._deadline, *join_times) if time is not None and time > now]
 
     def resume(self, now: float, nbytes: int) -> float:
         """End the wait at a time [s], and return how long the ranks then read their states of up to `nbytes` [s]."""

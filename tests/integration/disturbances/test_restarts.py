@@ -158,9 +158,9 @@ def test_a_run_that_ended_in_a_wait_can_be_extended(every, tmp_path):
     assert all(longer[key] == whole[key] for key in ("steps", "params_sha256", "restarts", "efficiency"))
 
 
-def test_a_pause_loses_nothing_and_ends_only_by_a_timeout_that_was_set(tmp_path):
+def test_a_pause_loses_nothing_and_ends_by_the_timeout(tmp_path):
     strategy, faults = spec("all_reduce", min_workers=4), [crash(1, 6.5, 7200)]
-    assert run(tmp_path, strategy, faults=faults).summary["restarts"] == []
+    assert run(tmp_path, strategy, faults=faults, real={"join_timeout": "3 h"}).summary["restarts"] == []
     with pytest.raises(RankFailed, match="paused for 3600 s"):
         run(tmp_path, strategy, "limited", faults=faults, real={"join_timeout": "1 h"})
 

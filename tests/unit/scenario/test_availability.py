@@ -94,7 +94,7 @@ def test_the_report_has_the_rule_and_the_figures(read):
         "availability: trace: SkyPilot's counts, one every 10 s; 60 s long",
         "availability: up to 5 machines, for 6 in the run; the highest ranks leave first",
         "availability: until the trace's end, 1.833 of 6 workers are up on average; periods with none up: 1, 20 s in "
-        "all; up for good after the trace's end: 3",
+        "all; the run ends with the trace at the latest",
         "availability: 1 of 6 workers are never up; see world_size and workers_per_machine",
     ]
 

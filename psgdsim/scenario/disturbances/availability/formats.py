@@ -71,6 +71,7 @@ def _add_or_remove(text: str) -> str:
 
 
 _CHANGE: Final = ColumnSpec("event", _add_or_remove, has_numbers=False)
+_BAMBOO: Final = "Bamboo's events"
 _OTHER_HEADERS: Final = "; outages have 'node,start,end', and `columns` can name other titles"
 _FIELDS: Final = {"worker": "machine", "up": "event", "count": "number"}
 """The fields of `AvailabilityRow` whose names differ from the column names."""
@@ -96,14 +97,15 @@ def _read_plain_table(text: str, path: str, unit: str | None) -> AvailabilityTra
     time = replace(TIME_COLUMN, unit=unit or "s")
     forms = {
         "a table of machines' events": (time, WORKER_COLUMN, UP_COLUMN),
-        "Bamboo's events": (replace(time, unit=unit or "ms"), _CHANGE, WORKER_COLUMN),
+        _BAMBOO: (replace(time, unit=unit or "ms"), _CHANGE, WORKER_COLUMN),
         "a table of counts": (time, COUNT_COLUMN),
     }
     form, units, parsed = parse_one_of(text, forms, MAX_ROWS, path)
     fields = [_FIELDS.get(column.name, column.name) for column in forms[form]]
     cells = [{"place": f"{path}:{line}", **dict(zip(fields, values, strict=True))} for line, values in parsed]
     is_assumed = unit is None and units[0] == forms[form][0].unit
-    return build_trace(cells, form, unit_text(units[0], is_assumed=is_assumed))
+    trace = build_trace(cells, form, unit_text(units[0], is_assumed=is_assumed))
+    return trace._replace(is_recording=form == _BAMBOO)
 
 
 # --- JSON -----------------------------------------------------------------------------------------------------
@@ -141,7 +143,7 @@ def _read_skypilot(document: Any, path: str) -> AvailabilityTrace:
         AvailabilityRow(path, i * gap, number=_parse_with_location(count, parse_count, f"{path}: data.{i}"))
         for i, count in enumerate(data)
     ]
-    return AvailabilityTrace(rows, f"SkyPilot's counts, one every {gap:g} s", last_for=gap)
+    return AvailabilityTrace(rows, f"SkyPilot's counts, one every {gap:g} s", last_for=gap, is_recording=True)
 
 
 def _read_spotserve(text: str, path: str, unit: str | None) -> AvailabilityTrace:
@@ -152,7 +154,8 @@ def _read_spotserve(text: str, path: str, unit: str | None) -> AvailabilityTrace
             if line.strip()
             else ()
         )
-    return AvailabilityTrace(rows, f"SpotServe's events, {unit_text(unit or 'ms', is_assumed=unit is None)}")
+    form = f"SpotServe's events, {unit_text(unit or 'ms', is_assumed=unit is None)}"
+    return AvailabilityTrace(rows, form, is_recording=True)
 
 
 def _parse_event_line(place: str, unit: str, line: str) -> list[AvailabilityRow]:
@@ -178,4 +181,5 @@ def _read_fault_log(entries: Sequence[object], path: str, unit: str | None) -> A
         AvailabilityRow(place, *(_parse_field(record, key, parse, place) for key, parse in fields.items()))
         for place, record in zip(places, entries, strict=True)
     ]
-    return AvailabilityTrace(rows, f"InfiniteHBD's faults, {unit_text(unit or 'd', is_assumed=unit is None)}")
+    form = f"InfiniteHBD's faults, {unit_text(unit or 'd', is_assumed=unit is None)}"
+    return AvailabilityTrace(rows, form, is_recording=True)

@@ -230,7 +230,8 @@ def _read_counts(records: TraceRecords, choices: Sequence[ChosenColumn], unit: s
         return build_trace(cells, "a table of counts", unit)
     start = "; the trace begins at its first row" if has_pools else ""
     notes = [f"each GPU counts as one machine{start}"]
-    return build_trace(cells, "Sailor's counts of GPUs", unit)._replace(has_epoch=has_pools, notes=notes)
+    trace = build_trace(cells, "Sailor's counts of GPUs", unit)
+    return trace._replace(has_epoch=has_pools, notes=notes, is_recording=True)
 
 
 def _read_outages(records: TraceRecords, choices: Sequence[ChosenColumn], unit: str) -> AvailabilityTrace:
@@ -240,7 +241,7 @@ def _read_outages(records: TraceRecords, choices: Sequence[ChosenColumn], unit: 
         edges = {"fault_start": start} if end is None else {"fault_start": start, "fault_end": end}
         cells += [{"place": place, "time": time, "machine": node, "event": event} for event, time in edges.items()]
     if _is_lanl_trace(records):
-        trace = build_trace(cells, "LANL's outages", unit, "month first")
+        trace = build_trace(cells, "LANL's outages", unit, "month first")._replace(is_recording=True)
     else:
         trace = build_trace(cells, "a table of outages", unit)
     _check_order(trace.rows, records, choices)

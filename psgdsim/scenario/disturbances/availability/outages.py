@@ -44,11 +44,12 @@ class AvailabilityOptions(NamedTuple):
 
 
 class LoadedTrace(NamedTuple):
-    """The outages in a trace, notes on how the file was read, and the run's time at which the trace ends [s]."""
+    """The outages in a trace, notes on how it was read, the run's time at its end [s], and whether the run ends too."""
 
     outages: Outages
     notes: list[str]
     end: float
+    ends_run: bool
 
 
 def read_outages(options: AvailabilityOptions, world_size: int) -> LoadedTrace:
@@ -76,19 +77,20 @@ def read_outages(options: AvailabilityOptions, world_size: int) -> LoadedTrace:
         for periods in down
     ]
     spans = [shifted[rank // options.workers_per_machine] for rank in range(world_size)]
+    ends_run = trace.is_recording and end > 0
     lines = [
         f"{trace.form}; {time_text(end)} long"
         + (f"; the first row is at {time_text(first)} (see from_first_row)" if first else "")
         + (f"; the run starts at {time_text(offset)}" if offset else ""),
         *trace.notes,
         rule + (f"; {options.workers_per_machine} workers on each machine" if options.workers_per_machine > 1 else ""),
-        *_statistics_lines(spans, since(offset, end)),
+        *_statistics_lines(spans, since(offset, end), ends_run=ends_run),
     ]
     outages = {
         rank: [Outage(a, _seconds_since(a, b)) for a, b in periods] for rank, periods in enumerate(spans) if periods
     }
     notes = [f"availability: {options.path}: {lines[0]}", *(f"availability: {line}" for line in lines[1:])]
-    return LoadedTrace(outages, notes, since(offset, end))
+    return LoadedTrace(outages, notes, since(offset, end), ends_run)
 
 
 def _map_to_slots(
@@ -126,7 +128,7 @@ def _map_by_number(
     return slots.machine_switches([row for row in rows if numbers[row.machine] < size], numbers, size), rule
 
 
-def _statistics_lines(spans: Sequence[Sequence[tuple[float, float]]], length: float) -> list[str]:
+def _statistics_lines(spans: Sequence[Sequence[tuple[float, float]]], length: float, *, ends_run: bool) -> list[str]:
     """Describe the workers' outages up to the end of the trace, which is at `length` [s]."""
     steps: Counter[float] = Counter({0.0: 0})
     for start, end in (span for periods in spans for span in periods):
@@ -144,7 +146,8 @@ def _statistics_lines(spans: Sequence[Sequence[tuple[float, float]]], length: fl
     empty = f"periods with none up: {len(gaps)}" + (f", {time_text(sum(gaps))} in all" if gaps else "")
     mean = work / length if length else up
     average = f"until the trace's end, {mean:.4g} of {len(spans)} workers are up on average"
-    lines = [f"{average}; {empty}; up for good after the trace's end: {up}"]
+    afterwards = "the run ends with the trace at the latest" if ends_run else f"up for good after the trace's end: {up}"
+    lines = [f"{average}; {empty}; {afterwards}"]
     if absent := sum(periods[:1] == [(0.0, math.inf)] for periods in spans):
         lines.append(f"{absent} of {len(spans)} workers are never up; see world_size and workers_per_machine")
     return lines

@@ -41,6 +41,7 @@ class AvailabilityTrace(NamedTuple):
         has_epoch: whether the format has seconds since 1970.
         has_intervals: whether the file lists outages, and so lacks the machines that never fail.
         notes: further choices that the user should know of.
+        is_recording: whether the format is that of a published recording, which says nothing about later times.
     """
 
     rows: Sequence[AvailabilityRow]
@@ -50,6 +51,7 @@ class AvailabilityTrace(NamedTuple):
     has_epoch: bool = False
     has_intervals: bool = False
     notes: Sequence[str] = ()
+    is_recording: bool = False
 
 
 _PLAIN_NUMBER: Final = re.compile(r"\d+(\.\d+)?( [a-z]+)?")
