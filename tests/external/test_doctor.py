@@ -72,6 +72,7 @@ def test_one_open_port_is_enough_for_a_run(cluster: machines.Machines, tiny: dic
     cluster.close(1, "drop", 5600)
     for i in (2, 3):
         cluster.close(i, "drop")
+    tiny["topology"]["multicast"] = "unicast"
     (cluster.folder / "case.json").write_text(json.dumps({**tiny, "real": {"port": 5600}}))
     (cluster.folder / "hosts").write_text("node1\nnode2\nnode3\n")
     flags = ["--mode", "real", "--hosts", "hosts", "--out", "run"]

@@ -117,8 +117,19 @@ def test_power_sgd_reads_a_gradient_twice_and_writes_it_once() -> None:
 
 def test_small_passes_take_the_time_of_their_launch() -> None:
     small = "model={kind: sized, parameters: 100}"
-    assert coding_per_step(SIZED, small) == pytest.approx(2 * 10e-6)
+    assert coding_per_step(SIZED, small) == pytest.approx(2 * 2e-6)
     assert coding_per_step(SIZED, small, "compute.device=tpu_v4") < 1e-8
+
+
+@pytest.mark.parametrize(("rank", "step_ms"), [(1, 81.1), (2, 83.3), (4, 87.8)])
+def test_power_sgd_adds_the_time_that_was_measured_on_four_a100(rank: int, step_ms: float) -> None:
+    """nanoGPT with PyTorch's hook; `results/RESULTS.md` at commit 3b197a1 in the fork network of epfml/powersgd."""
+    block = [[384], [384, 1152], [384, 384], [384], [384, 1536], [1536, 384]]
+    blocks = [{"shapes": [[65, 384], [256, 384]]}, {"shapes": block, "repeat": 6}, {"shapes": [[384]]}]
+    job = SIZED | {"world_size": 4, "compute": {"kind": "flops", "device": "a100"}}
+    job |= {"model": {"kind": "sized", "parameters": 10_745_088, "blocks": blocks}}
+    job |= {"codec": {"kind": "power_sgd", "rank": rank}}
+    assert 1e3 * coding_per_step(job) == pytest.approx(step_ms - 78.0, rel=0.2)
 
 
 def test_timed_as_codes_the_large_model(tiny: dict[str, Any]) -> None:

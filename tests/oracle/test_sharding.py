@@ -202,7 +202,7 @@ def test_a_fit_takes_rows_with_fewer_workers_than_a_group():
     scenario = SIZED | {"strategy": all_reduce(3, 2), "compute": {"kind": "flops", "device": "t4"}}
     fit = fit_steps(scenario, {1: 1.0, 4: 2.0}, leave_out=False)
     assert [row.fitted for row in fit.rows] == pytest.approx([1.0, 2.0], rel=0.01)
-    assert fit.settings["compute"]["device"]["launch_time"] == "10 us"
+    assert fit.settings["compute"]["device"]["launch_time"] == "2 us"
 
 
 def test_runs_of_unequal_length_are_ranked_by_throughput(run):

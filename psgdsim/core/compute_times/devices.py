@@ -80,8 +80,12 @@ DEFAULT_DEVICE: Final = "a100"
 FLOPS_PER_BYTE: Final = 100
 """The assumed ratio of a bare `rate` to the memory bandwidth; about the median of the data sheets at 40 % of peak."""
 
-LAUNCH_TIME: Final = 10e-6
-"""The assumed time in which PyTorch launches one kernel on a GPU [s]; on a TPU, XLA launches whole programs."""
+LAUNCH_TIME: Final = 2e-6
+"""The least time of a codec's pass on a GPU [s], fitted to PowerSGD on A100; a TPU runs whole programs.
+
+It is far below the host's time for a launch, because real mode compiles a codec, and PyTorch launches a hook's kernels
+while the GPU still computes the gradient.
+"""
 
 
 class Accelerator(Section):
@@ -90,7 +94,7 @@ class Accelerator(Section):
     rate: Annotated[FlopRate, Field(gt=0)] = Field(description="speed of a codec's operations")
     memory_bandwidth: Annotated[Throughput, Field(gt=0)] = Field(description="speed of its passes over the memory")
     memory: Annotated[Size, Field(gt=0)] | None = Field(default=None, description="capacity; null if unknown")
-    launch_time: Duration = Field(default="0 s", description="the time in which the host launches a pass")
+    launch_time: Duration = Field(default="0 s", description="the least time of a pass")
     link: Annotated[Throughput, Field(gt=0)] | None = Field(
         default=None, description="bandwidth to the other devices of its host, per direction; null for an a100's"
     )

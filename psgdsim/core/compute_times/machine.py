@@ -65,7 +65,7 @@ def flops(
         memory_bandwidth: that of the device's memory; if null, its data sheet's, or a byte per 100 operations of
             `rate`.
         memory: the device's capacity, for the warning that a model does not fit; if null, its data sheet's.
-        launch_time: the host's time for each kernel. If null, a GPU has 40 us for a model's and 10 us for a codec's; a
+        launch_time: the least time of a kernel. If null, a GPU has 40 us for a model's and 2 us for a codec's; a
             TPU or a `rate` has none.
         recompute: whether activations are recomputed (gradient checkpointing), which adds a quarter.
     """
