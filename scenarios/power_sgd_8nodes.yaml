@@ -1,5 +1,5 @@
 # Question: what do low-rank gradients (PowerSGD) save in a ring all-reduce?
-# See: 20 epochs send 22 MB and take 9.6 s. Without compression (--set codec='{kind: identity}'), they send 324 MB and
+# See: 20 epochs send 22 MB and take 9.1 s. Without compression (--set codec='{kind: identity}'), they send 324 MB and
 # take 11.5 s. The test accuracy is 0.96 both times. PowerSGD needs two all-reduces per step, so it pays the ring's
 # latency twice. Without error feedback (--set codec.error_feedback=false), the accuracy is lower.
 name: power-sgd-8-nodes

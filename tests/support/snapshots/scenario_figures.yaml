@@ -164,7 +164,7 @@ plain_8nodes:
   "max_steps=2": gradients=56
   "max_steps=2; topology.multicast=native": gradients=8
 power_sgd_8nodes:
-  "": MB=22 s=9.6 accuracy=0.96
+  "": MB=22 s=9.1 accuracy=0.96
   "codec={kind: identity}": MB=324 s=11.5 accuracy=0.96
 private_700clients_sweep:
   "": steps=52 accuracy=0.90 s=64 MB=18.6
