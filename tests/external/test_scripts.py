@@ -274,7 +274,8 @@ def test_a_step_takes_the_time_and_the_bytes_of_the_built_in_strategy(kind, stra
         "strategy": {"kind": "all_reduce", **strategy},
     }
     common = {"name": kind, "world_size": 8, "batch_size": 1, "max_steps": 4}
-    common["network"] = {"tcp": "warm"}  # by default, the script has NCCL's TCP and the strategy psgdsim's
+    if kind == "ddp":  # the script would have NCCL's TCP, and a strategy without shards psgdsim's
+        common["network"] = {"tcp": "warm"}
     for i, (bandwidth, latency) in enumerate([("100 Gbit/s", "5 us"), ("20 Gbit/s", "100 us"), ("5 Gbit/s", "5 ms")]):
         topology = star(bandwidth, latency)
         given = common | {"topology": topology, "compute": {"kind": "constant", "time": "1 s"}}

@@ -301,4 +301,4 @@ def test_a_slow_rank_must_exist(tiny):
 
 def test_a_recorded_time_stays_the_same_bit_for_bit(tmp_path):
     result = psgdsim.run(SCENARIOS / "ccdc_8nodes.yaml", seed=1, out=tmp_path / "run")
-    assert result.summary["time_s"] == 14.3794409224362
+    assert result.summary["time_s"] == 14.37750376525129

@@ -143,7 +143,7 @@ class MachineCalibration:
         if self.codec_rate is not None:
             yield f"# Encoding and decoding: {_format_quartiles(THROUGHPUT, self.codec_rate)}."
         yield (
-            f"codec_rate: {'null' if self.codec_rate is None else format_quantity(THROUGHPUT, self.codec_rate.median)}"
+            f"codec_rate: {'auto' if self.codec_rate is None else format_quantity(THROUGHPUT, self.codec_rate.median)}"
         )
         if self.server_rate is not None:
             yield f"# Sums and updates of a server: {_format_quartiles(THROUGHPUT, self.server_rate)}."

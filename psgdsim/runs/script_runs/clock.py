@@ -133,7 +133,8 @@ def device_speeds(scenario: Scenario, record: ScriptRecord) -> DeviceSpeeds | No
         return compute.speeds
     ratio = FLOPS_PER_BYTE_OF_CPU if script_backend(scenario) == "gloo" else FLOPS_PER_BYTE
     unnamed = Accelerator.of_speeds(ratio, 1)
-    return DeviceSpeeds.of_any_type(compute.device or unnamed)
+    speeds = DeviceSpeeds.of_any_type(compute.device or unnamed)
+    return speeds if compute.speeds is None else replace(speeds, launch_time=compute.speeds.launch_time)
 
 
 def _with_known_compute(scenario: Scenario, seconds: float) -> Scenario:

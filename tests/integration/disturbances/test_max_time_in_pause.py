@@ -41,7 +41,8 @@ def test_the_result_is_the_last_step_and_can_be_extended(tmp_path):
     calm = psgdsim.run(WAITING | {"faults": [], "max_steps": 5}, out=tmp_path / "calm")
     for key in ("final", "params_sha256"):
         assert run.summary[key] == calm.summary[key]
-    assert psgdsim.resume(run.folder, overrides=["max_time=2000 h", "max_steps=8"]).summary["steps"] == 8
+    longer = ["max_time=2000 h", "max_steps=8", "real.join_timeout=2000 h"]
+    assert psgdsim.resume(run.folder, overrides=longer).summary["steps"] == 8
 
 
 @pytest.mark.real

@@ -24,6 +24,7 @@ CLOCK = {
     "compute": {"kind": "constant", "time": "1 s"},
 }
 SAVED = {"checkpoint": {"every": "4 steps"}}
+LONG_WAITS = {"real": {"join_timeout": "1 d"}}
 FREQUENT_CRASHES = {"kind": "crash", "mtbf": "1 s", "restart_after": "0 s"}
 STATE_NBYTES = 4 * (6 + 6 + 2)  # parameters, momentum, the step and the learning rate
 
@@ -129,7 +130,7 @@ def test_any_worker_can_continue_from_the_checkpoint_of_others(tmp_path):
 def test_a_run_may_begin_without_workers_and_wait_for_hours(tmp_path):
     (tmp_path / "counts.csv").write_text("time,count\n0,0\n7200,1\n9000,2\n")
     faults = [{"kind": "availability", "path": str(tmp_path / "counts.csv")}]
-    summary = run(tmp_path, spec("diloco", min_workers=2), faults=faults).summary
+    summary = run(tmp_path, spec("diloco", min_workers=2), faults=faults, **LONG_WAITS).summary
     assert (summary["time_s"], summary["lost_steps"], summary["efficiency"]) == (9016, 0, pytest.approx(8 / 9016))
 
 
@@ -138,7 +139,7 @@ def test_a_run_may_begin_without_workers_and_wait_for_hours(tmp_path):
 def test_a_trace_that_begins_with_some_workers_needs_no_checkpoint(strategy, down, tmp_path):
     (tmp_path / "counts.csv").write_text("time,count\n0,1\n7200,4\n")
     faults = [{"kind": "availability", "path": str(tmp_path / "counts.csv"), "down": down}]
-    summary = run(tmp_path, strategy, faults=faults, checkpoint=None).summary
+    summary = run(tmp_path, strategy, faults=faults, checkpoint=None, **LONG_WAITS).summary
     assert (summary["time_s"], summary["steps"]) == (7216, 16)
 
 

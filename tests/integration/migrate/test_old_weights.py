@@ -20,3 +20,11 @@ def test_adams_one_count_becomes_that_of_each_array():
     like = (optax.ScaleByAdamState({"used": 0, "spare": 0}, moments, moments),)
     [(count, *_)] = program_state({"state": ((7, moments, moments),), "release": "0.27.0"}, like, {})
     assert count == {"used": 7, "spare": 7}
+
+
+def test_a_stored_run_keeps_its_links_between_sites_and_its_long_waits(tmp_path):
+    stored = {"network": {}, "topology": {"kind": "wan"}, "faults": ["crash"], "real": {"join_timeout": "30 min"}}
+    assert upgrade_scenario(stored, tmp_path / "scenario.yaml") == stored
+    (tmp_path / "fingerprint.json").write_text("{}")
+    upgraded = upgrade_scenario(stored, tmp_path / "scenario.yaml")
+    assert (upgraded["topology"]["per_site"], upgraded["real"]["join_timeout"]) == (False, "365 d")

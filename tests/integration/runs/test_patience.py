@@ -54,8 +54,12 @@ def test_real_runs_continue_the_count(tiny, tmp_path, strategy):
     tiny |= EARLY | {"strategy": strategy, "world_size": 2, "optimizer": {"kind": "sgd", "learning_rate": 1e-20}}
     assert psgdsim.run(tiny | {"max_steps": 4}, mode="real", out=tmp_path / "run").summary["ended_by"] == "max_steps"
     run = psgdsim.resume(tmp_path / "run", overrides="max_steps=400")
-    assert_stops_as_keras(run)
-    assert run.summary["steps"] == 8
+    assert run.summary["ended_by"] == "patience"
+    if strategy is ASYNC:  # it trains on while step 8 is evaluated
+        assert 8 <= run.summary["steps"] < 400
+    else:
+        assert_stops_as_keras(run)
+        assert run.summary["steps"] == 8
 
 
 def test_ties_and_undefined_values_are_no_improvement():

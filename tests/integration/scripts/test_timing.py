@@ -163,11 +163,11 @@ A100 = {"kind": "flops", "device": "a100", "utilisation": 0.5}
         (Compute(156 * 10**12, 10**9, 0, 1), 1),
         (Compute(10**9, 2039 * 10**9, 0, 1), 1),
         (Compute(156 * 10**12, 0, 2 * 2039 * 10**9, 1), 3),
-        (Compute(10**9, 10**6, 10**6, 1000), 0.01),
+        (Compute(10**9, 10**6, 10**6, 1000), 0.04),
     ],
     ids=["operations", "a thin product", "with other traffic", "launches"],
 )
-def test_a_record_without_number_types_keeps_its_times_and_says_so(run, compute, expected):
+def test_a_record_without_number_types_is_timed_by_one_rate_and_says_so(run, compute, expected):
     summary = run(structs.replace(alike(1, [compute]), format=1), compute=A100).summary
     assert summary["time_s"] == pytest.approx(expected)
     assert any("no number types" in text for text in summary["remarks"])

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.metrics.base import MetricCriterion
+from psgdsim.core.stop_rules import Schedule, StopTarget
 from psgdsim.real.clock import TrainingClock
 from psgdsim.real.worker import snapshots
 from psgdsim.real.worker.barriers import AsyncStop, ServerBarrier, SyncBarrier
@@ -117,6 +118,13 @@ def test_a_rank_trains_on_while_it_evaluates_and_ends_with_a_model_that_meets_th
         assert ends.evaluation_seconds == 0
 
     asyncio.run(main())
+
+
+def test_a_resumed_rank_continues_to_count_its_patience():
+    target = StopTarget(MetricCriterion("test_accuracy", "max"), None, patience=2)
+    ends = AsyncStop(schedule(last_step=20, evaluate_every=2, target=target), deferred(0.5, "at once")[0], None)
+    ends.begin(0.0, [{"step": 2, "test_accuracy": 0.9}, {"step": 4, "test_accuracy": 0.8}])
+    assert not decide(ends, 6)[0]
 
 
 def test_a_rank_waits_for_evaluations_that_lag_beyond_the_limit(monkeypatch):

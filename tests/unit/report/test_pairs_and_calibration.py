@@ -93,6 +93,7 @@ def test_the_file_has_the_network_that_explains_the_timings(tiny, tmp_path):
     assert "one alone: 1 Gbit/s" in text
     assert f"hold only for world_size: {found.world_size};" in text
     assert found.topology.document() == star("500 Mbit/s", "2 ms", multicast="relay", uplink=None)
+    assert found.codec_rate == "auto"  # it was not measured, so a codec that is added later takes time
     assert found.compute.document() == {
         "kind": "lognormal",
         "median": "30 ms",
