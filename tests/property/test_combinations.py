@@ -363,7 +363,7 @@ def _check_causes(case: Case) -> None:
     kinds = {change["kind"] for change in case.scenario.get("changes", ())}
     names = " ".join(bound.what for bound in psgdsim.explain(case.plain).bounds)
     assert RANDOM_DELAYS not in names or kinds & {"jitter", "loss"}
-    assert TCP_WINDOW not in names or "tcp" in case.scenario.get("network", {})
+    assert TCP_WINDOW not in names or build(from_dict(case.scenario)).network.tcp_model is not None
     jitter = {"kind": "jitter", "mean": "2 ms"}
     run = case.run("jitter", changes=[*case.scenario.get("changes", ()), jitter], network={"tcp": "linux"})
     if run.error is None:

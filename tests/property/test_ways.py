@@ -232,11 +232,11 @@ def test_each_outage_restarts_once_and_the_run_completes_with_all_its_figures(st
 @pytest.mark.parametrize("down", ["crash", "freeze"])
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_training_begins_when_the_first_machines_come(strategy, down):
-    Path("late.csv").write_text("time,count\n0,0\n3600,4\n", encoding="utf-8")
+    Path("late.csv").write_text("time,count\n0,0\n1200,4\n", encoding="utf-8")
     scenario = cell(strategy, "calm", execution="exact")
     calm = simulated(scenario | {"faults": [NEVER]})
     late = simulated(scenario | {"faults": [{"kind": "availability", "path": "late.csv", "down": down}]})
-    assert late["time_s"] == pytest.approx(3600 + calm["time_s"], abs=1e-6)
+    assert late["time_s"] == pytest.approx(1200 + calm["time_s"], abs=1e-6)
     assert late["final"] == pytest.approx(calm["final"], rel=1e-4)
 
 

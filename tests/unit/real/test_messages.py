@@ -44,6 +44,8 @@ MESSAGES = [
     messages.SaveRequest(12),
     messages.ResumeAfterBarrier(3, True, 0.125),
     messages.ServerStepEnded(3, True),
+    messages.HoldClock(),
+    messages.ReleaseClock(0.25),
     messages.ProgramFinished(1.5),
     messages.ProgramFinished(1.5, {2: "it sent no heartbeat"}),
     messages.CollectResults(),
