@@ -88,15 +88,21 @@ class CodecKernels:
         if not self.postprocessors:
             return kernel
 
-        def encode(update: PyTree, state: Any, rank: int, step: int) -> Any:
+        def postprocess_and(encode: Callable[..., Any], update: PyTree, state: Any, rank: int, step: int) -> Any:
             def key(purpose: str, *numbers: int) -> Any:
                 base = rng.key(self.seed, purpose + self.purpose.removeprefix(UPLINK), *numbers)
                 return jax.random.fold_in(jax.random.fold_in(base, rank), step)
 
             for postprocessor in self.postprocessors:
                 update = postprocessor(update, UpdateContext(key, step, self.is_whole))
-            return kernel.function(update, state, rank, step)
+            return encode(update, state, rank, step)
 
+        def postprocessed(function: Callable[..., Any]) -> Callable[..., Any]:
+            return lambda update, state, rank, step: postprocess_and(function, update, state, rank, step)
+
+        encode = postprocessed(kernel.function)
+        if isinstance(kernel.function, TimedFunction):  # packing cannot be traced, so a proxy is timed
+            encode = TimedFunction(encode, postprocessed(kernel.function.timing_proxy))
         name = " and ".join([*dict.fromkeys(hook.name for hook in self.postprocessors), "encode"])
         return replace(kernel, name=name, function=encode, forwards=None, on_host=None, is_postprocessing=True)
 

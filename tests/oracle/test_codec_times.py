@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +15,11 @@ from instruments.run_folders import retimed
 
 import psgdsim
 from psgdsim.base.xla.passes import count_passes
+from psgdsim.core.codec_kernels import UPLINK, CodecKernels
 from psgdsim.core.codec_times import codec_seconds
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.node import Kernel
+from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.scenario import read
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim import fast_paths
@@ -130,6 +133,16 @@ def test_power_sgd_adds_the_time_that_was_measured_on_four_a100(rank: int, step_
     job |= {"model": {"kind": "sized", "parameters": 10_745_088, "blocks": blocks}}
     job |= {"codec": {"kind": "power_sgd", "rank": rank}}
     assert 1e3 * coding_per_step(job) == pytest.approx(step_ms - 78.0, rel=0.2)
+
+
+def test_a_postprocessor_keeps_the_time_of_a_codec_that_packs(tiny: dict[str, Any]) -> None:
+    kernels = CodecKernels(built(tiny, "strategy.algorithm=broadcast", "codec=threshold").task.codec, 0, UPLINK)
+    hooked = replace(kernels, postprocessors=(Postprocessor("same", lambda update, _: update),))
+    arguments = VECTOR, kernels.init.function(VECTOR), 0, 1
+    plain_seconds, hooked_seconds = (
+        codec_seconds(each.encode, arguments, BYTE_PER_SECOND) for each in (kernels, hooked)
+    )
+    assert hooked_seconds == plain_seconds > VECTOR.nbytes
 
 
 def test_timed_as_codes_the_large_model(tiny: dict[str, Any]) -> None:
