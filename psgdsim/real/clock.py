@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import time
 
-from psgdsim.real.control.messages import HoldClock, ReleaseClock
-
 
 class TrainingClock:
     """A monotonic clock that runs only after `start`, and stands still until each `hold` has had its `release`."""
@@ -43,10 +41,3 @@ class TrainingClock:
         if self._offset is not None:
             held = time.perf_counter() - self._offset - self._held_at
             self._offset += min(pause, held)
-
-    def follow(self, message: HoldClock | ReleaseClock) -> None:
-        """Hold or release the clock, as a leading server has done with its own."""
-        if isinstance(message, HoldClock):
-            self.hold()
-        else:
-            self.release(message.pause)

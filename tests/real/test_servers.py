@@ -14,7 +14,6 @@ from rank_plugins import slow_score
 
 import psgdsim
 from psgdsim.base.errors import RankFailed
-from psgdsim.core import run_checkpoints
 from psgdsim.real.worker import snapshots
 
 pytestmark = pytest.mark.real
@@ -115,15 +114,11 @@ def test_a_target_ends_an_asynchronous_run(tmp_path):
     assert result.summary["ended_by"] == "target_accuracy"
 
 
-@pytest.mark.parametrize("need", [{"target_accuracy": 1.0}, {"checkpoint": {"every": "15 steps"}}], ids=str)
-def test_slow_evaluations_do_not_hold_up_an_asynchronous_server(need, tmp_path):
+def test_slow_evaluations_do_not_hold_up_an_asynchronous_server(tmp_path):
     evaluate = {"every": "2 steps", "metrics": ["slow_score"]}
-    result = run(tmp_path, "async", plugins=["rank_plugins.slow_score"], evaluate=evaluate, **need)
+    result = run(tmp_path, "async", plugins=["rank_plugins.slow_score"], evaluate=evaluate, target_accuracy=1.0)
     assert list(result.evals["step"]) == list(range(2, 21, 2))
     assert result.summary["time_s"] < 5 * slow_score.SECONDS  # nine evaluations come before the end
-    if "checkpoint" in need:
-        saved = run_checkpoints.load_lazily(result.folder, 15)
-        assert [row["step"] for row in saved.evals] == list(range(2, 15, 2))
 
 
 def test_time_ends_an_asynchronous_run(tmp_path):

@@ -338,13 +338,19 @@ class TrainingController:
         elif isinstance(message, messages.ServerStepEnded):
             self._verdict = ServerVerdict(message.step, message.continues)
         elif isinstance(message, messages.HoldClock | messages.ReleaseClock):
-            self._clock.follow(message)
-            workers = [member for member in self._membership.present if member is not event.member]
-            self._membership.send_all(workers, message)
+            self._pass_on_pause(event.member, message)
         elif isinstance(message, messages.EvalResult) and message.time is not None:  # no barrier has asked for it
             self.record_evaluation(message)
         else:
             raise event.to_error()
+
+    def _pass_on_pause(self, server: Member, message: messages.HoldClock | messages.ReleaseClock) -> None:
+        """Hold or release all clocks for a leading server's evaluation."""
+        if isinstance(message, messages.HoldClock):
+            self._clock.hold()
+        else:
+            self._clock.release(message.pause)
+        self._membership.send_all([member for member in self._membership.present if member is not server], message)
 
     def _handle_barrier(self, member: Member, barrier: messages.BarrierReached) -> None:
         self._arrivals[member.rank] = barrier

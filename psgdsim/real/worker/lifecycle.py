@@ -233,8 +233,10 @@ class RankSession:
     def _enqueue(self, message: messages.ControlMessage) -> None:
         if isinstance(message, messages.Welcome):
             self._on_welcome(message)
-        if isinstance(message, messages.HoldClock | messages.ReleaseClock):
-            self._clock.follow(message)
+        if isinstance(message, messages.HoldClock):
+            self._clock.hold()
+        elif isinstance(message, messages.ReleaseClock):
+            self._clock.release(message.pause)
         elif isinstance(message, messages.Spare):
             self._stage = "spare"
             logger.info("all ranks of the run are taken; waiting as a spare")

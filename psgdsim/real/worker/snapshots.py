@@ -28,10 +28,13 @@ EvaluationTime = Literal["afterwards", "beside training", "at once"]
 def evaluation_time(experiment: Experiment, rank: int) -> EvaluationTime:
     """Return when a rank evaluates its snapshots."""
     task = experiment.task
-    is_needed_soon = task.schedule.has_target or task.schedule.is_saved
-    if is_needed_soon and experiment.strategy.is_lock_step:  # the run must end with the same step as its simulation
+    if task.schedule.is_saved:  # a state that is saved at an interruption must have all evaluations up to its step
         return "at once"
-    if not (is_needed_soon or task.measures.needs_replicas or task.dataset.sites):  # sites may be gone afterwards
+    if task.schedule.has_target and experiment.strategy.is_lock_step:  # it must end with its simulation's step
+        return "at once"
+    if not (
+        task.schedule.has_target or task.measures.needs_replicas or task.dataset.sites
+    ):  # sites may be gone afterwards
         return "afterwards"
     return "beside training" if may_evaluate_while_training(experiment, rank) else "at once"
 
