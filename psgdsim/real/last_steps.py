@@ -7,11 +7,12 @@ from the latest step that all ranks have. An elastic run can resume from any sin
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CheckpointError
@@ -32,12 +33,34 @@ MAX_NBYTES: Final = 2**24
 """The size limit for holding more than two steps: ranks that seldom talk may be further apart [byte]."""
 
 LARGE_NBYTES: Final = 2**27
-"""Above this size an elastic worker keeps only its last state; the run can resume from any one worker [byte]."""
+"""Above this size a rank keeps no state that it can do without [byte]."""
 
 
 def total_nbytes(arrays: Iterable[Any]) -> int:
     """Return the total size of the arrays [byte]."""
     return sum(array.size * array.dtype.itemsize for array in arrays if hasattr(array, "dtype"))
+
+
+class _HeldStep(NamedTuple):
+    """A rank's state after a step, as its structure and leaves, with the log's counters and row of that step."""
+
+    step: int
+    structure: Any
+    leaves: list[Any]
+    counts: dict[str, Any]
+    row: Row
+    personal: PersonalParams | None
+
+    @property
+    def nbytes(self) -> int:
+        """The size of the state, and at least 1 [byte]."""
+        return max(1, total_nbytes(self.leaves))
+
+    def content(self) -> dict[str, Any]:
+        """Return the step's entry in the rank's file."""
+        log = {**self.counts, "rows": plain_rows([self.row], trees.to_host)}
+        personal = {"personal": self.personal} if self.personal else {}
+        return {"state": from_outline(self.structure, self.leaves), "log": log, **personal}
 
 
 class RecentStates:
@@ -63,24 +86,40 @@ class RecentStates:
         self._num_ranks = num_ranks
         self._log = log
         self._keeps_only_last = is_only_last or num_ranks == 1
-        self._states: deque[tuple[int, Any]] = deque()
+        self._states: deque[_HeldStep] = deque()
+        self._awaiting_evaluation: _HeldStep | None = None
         self._rows: tuple[RowLink, list[Row]] = RowLink(), []  # one attribute, because another thread reads both
         self.evals: list[dict[str, Any]] = []
 
-    def hold(self, step: int, state: Any, personal: PersonalParams | None = None) -> None:
-        """Keep the rank's state and copies of local parameters after a step, and drop the oldest state."""
+    def hold(
+        self, step: int, state: Any, personal: PersonalParams | None = None, first_unevaluated_step: float = math.inf
+    ) -> None:
+        """Keep the rank's state and copies of local parameters after a step, and drop the oldest state.
+
+        A run that resumed from `first_unevaluated_step` or later would lack an evaluation, so such a step is not saved.
+        One of them is set aside until its evaluations are done, because they may never catch up with the training.
+        """
         structure, leaves = to_outline(state)  # the program may change its containers
-        if not self._states:
-            self._states = deque(maxlen=self._num_steps(max(1, total_nbytes(leaves))))
         log = self._log.as_saved()
         self._rows = log.stored, log.rows
-        extra = {"personal": personal} if personal else {}
-        counts = {**log.counters(), "num_rows": log.num_rows}
-        self._states.append((step, (structure, leaves, counts, log.rows[-1], extra)))
+        held = _HeldStep(step, structure, leaves, {**log.counters(), "num_rows": log.num_rows}, log.rows[-1], personal)
+        if not self._states:
+            self._states = deque(maxlen=self._num_steps(held.nbytes))
+
+        earlier = self._awaiting_evaluation
+        if earlier is not None and earlier.step < first_unevaluated_step:
+            self._states.append(earlier)
+            self._awaiting_evaluation = None
+
+        if step < first_unevaluated_step:
+            self._states.append(held)
+        elif self._awaiting_evaluation is None and held.nbytes <= LARGE_NBYTES:
+            self._awaiting_evaluation = held
 
     def _num_steps(self, nbytes: int) -> int:
         """Return how many states of this size to hold."""
-        if self._keeps_only_last or (self._num_ranks is None and nbytes > LARGE_NBYTES):
+        resumes_from_any_rank = self._num_ranks is None
+        if self._keeps_only_last or (resumes_from_any_rank and nbytes > LARGE_NBYTES):
             return 1
         return min(max(2, MAX_NBYTES // nbytes), MAX_STEPS)
 
@@ -94,11 +133,7 @@ class RecentStates:
         """Return the content of the rank's file, with the last `num` steps; empty before the first step."""
         if not self._states:
             return {}
-        steps = {
-            step: {"state": from_outline(plain, leaves), "log": {**counts, "rows": plain_rows([row], trees.to_host)}}
-            | extra
-            for step, (plain, leaves, counts, row, extra) in list(self._states)[-num:]
-        }
+        steps = {held.step: held.content() for held in list(self._states)[-num:]}
         identity = {"run_id": self._run_id, "rank": self._log.rank, "num_ranks": self._num_ranks}
         link, rows = self._rows
         return {**identity, "steps": steps, **series_state(link, plain_rows(rows, trees.to_host)), "evals": self.evals}
@@ -172,11 +207,16 @@ def merge_into_checkpoint(
     for path, rank in saved.items():
         if rank["rank"] in merged or _last_step(rank) <= max(step, since):
             path.unlink()
-    return state, max(map(_last_step, attempts[-1])) if attempts else 0
+    return state, max(map(_last_ended_step, attempts[-1])) if attempts else 0
 
 
 def _last_step(rank: Any) -> int:
     return int(max(rank["steps"], default=0))
+
+
+def _last_ended_step(rank: Any) -> int:
+    """Return the last step that a rank has ended, even if it could not save that step."""
+    return int(max([_last_step(rank), *(row["step"] for row in rank["rows"])]))
 
 
 def _resumable_step(ranks: Sequence[Any]) -> tuple[int, Sequence[Any]]:

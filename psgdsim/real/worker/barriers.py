@@ -16,7 +16,7 @@ from psgdsim.core.trace import RankLog
 from psgdsim.real.clock import TrainingClock
 from psgdsim.real.control import messages
 from psgdsim.real.worker.deadline import RankDeadline, WaitingNode
-from psgdsim.real.worker.snapshots import Snapshot, SnapshotQueue
+from psgdsim.real.worker.snapshots import ModelSnapshot, SnapshotQueue
 
 
 class SteppingNode(WaitingNode, Protocol):
@@ -124,7 +124,7 @@ class AsyncStop:
         else:
             is_due = self._timer.is_due(step, now) or self._must_confirm
         if is_due:
-            seconds = await self._submit(node, Snapshot(step, now, node.models, is_last=is_end))
+            seconds = await self._submit(node, ModelSnapshot(step, now, node.models, is_last=is_end))
             is_reached |= self._take_results(step)
             self._must_confirm = False
             if not (is_end or is_reached):
@@ -136,7 +136,7 @@ class AsyncStop:
                 await self._wait_at_barrier(step, is_reached)
         return False
 
-    async def _submit(self, node: SteppingNode, snapshot: Snapshot) -> float:
+    async def _submit(self, node: SteppingNode, snapshot: ModelSnapshot) -> float:
         """Hand over a snapshot, and return the training time that this takes [s]."""
         if self._snapshots is None:
             return 0.0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -141,7 +142,8 @@ class CheckpointSender:
         """Send this rank's state in the background if the step is to be checkpointed."""
         self._saved = None  # the program has moved on, and its memory is needed
         if self._last_steps is not None and state is not None and not is_end:
-            self._last_steps.hold(step, state, personal)
+            unevaluated = math.inf if self._snapshots is None else self._snapshots.first_unevaluated_step
+            self._last_steps.hold(step, state, personal, first_unevaluated_step=unevaluated)
         if not self._schedule.is_saved:
             return
         if state is None:

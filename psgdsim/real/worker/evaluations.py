@@ -21,7 +21,7 @@ from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.personal import PersonalCopies
 from psgdsim.real.worker.site import WorkerSite
 from psgdsim.real.worker.site_scores import SiteScoring
-from psgdsim.real.worker.snapshots import EvalRows, Snapshot, may_evaluate_while_training
+from psgdsim.real.worker.snapshots import EvalRows, ModelSnapshot, may_evaluate_while_training
 from psgdsim.scenario.experiment import Experiment
 
 _REQUEST_TAG: Final = "models?"
@@ -100,7 +100,7 @@ class RankEvaluations:
         """Evaluate the initial models."""
         models = await asyncio.get_running_loop().run_in_executor(self._executor, self._experiment.initial_models)
         return await self._evaluate(
-            Snapshot(0, 0.0, models), _Observation(models, self._experiment.initial_replicas(models))
+            ModelSnapshot(0, 0.0, models), _Observation(models, self._experiment.initial_replicas(models))
         )
 
     async def begin_observation(self, step: int, models: Sequence[Params]) -> None:
@@ -116,9 +116,9 @@ class RankEvaluations:
     async def evaluate(self, step: int, models: Sequence[Params]) -> EvalRows:
         """Evaluate the step that has just ended: this rank's models, or the mean of the workers' models."""
         await self.begin_observation(step, models)
-        return await self.evaluate_snapshot(Snapshot(step, self._node.step_time, models))
+        return await self.evaluate_snapshot(ModelSnapshot(step, self._node.step_time, models))
 
-    async def evaluate_snapshot(self, snapshot: Snapshot) -> EvalRows:
+    async def evaluate_snapshot(self, snapshot: ModelSnapshot) -> EvalRows:
         """Evaluate a step for which `begin_observation` has been called."""
         observing = self._observations.pop(snapshot.step, None)
         observation = _Observation(snapshot.models, {}) if observing is None else await observing
@@ -149,12 +149,12 @@ class RankEvaluations:
         answers = await gather([self._request_models(rank) for rank in others])
         return {rank: models for rank, models in (own | dict(zip(others, answers, strict=True))).items() if models}
 
-    def _score(self, snapshot: Snapshot, models: Sequence[Params], replicas: Replicas) -> EvalRows:
+    def _score(self, snapshot: ModelSnapshot, models: Sequence[Params], replicas: Replicas) -> EvalRows:
         if snapshot.is_last:
             return self._task.evaluator.evaluate_all(models, replicas)
         return evaluate_step(self._task, snapshot.step, snapshot.time, models, replicas)
 
-    async def _evaluate(self, snapshot: Snapshot, observation: _Observation) -> EvalRows:
+    async def _evaluate(self, snapshot: ModelSnapshot, observation: _Observation) -> EvalRows:
         step = snapshot.step
         models, replicas, distances = observation
         loop = asyncio.get_running_loop()

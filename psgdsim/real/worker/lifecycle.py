@@ -46,7 +46,7 @@ from psgdsim.real.worker.resync import ReplicaSync
 from psgdsim.real.worker.rows import MAX_ROWS, send_rows
 from psgdsim.real.worker.shaped_node import ShapedNode
 from psgdsim.real.worker.site import WorkerSite, keep_rank
-from psgdsim.real.worker.snapshots import EvalRows, Snapshot, SnapshotQueue, evaluation_time
+from psgdsim.real.worker.snapshots import EvalRows, ModelSnapshot, SnapshotQueue, evaluation_time
 from psgdsim.real.worker.views import ViewRequests, warm_up_coordinator
 from psgdsim.scenario.experiment import Experiment
 
@@ -485,11 +485,11 @@ class RankSession:
         return self._snapshots is not None and is_urgent and not experiment.task.measures.needs_replicas
 
     def _snapshot_queue(self, experiment: Experiment, rank: int) -> SnapshotQueue:
-        async def evaluate(snapshot: Snapshot) -> EvalRows:
+        async def evaluate(snapshot: ModelSnapshot) -> EvalRows:
             assert self._evaluations is not None
             return await self._evaluations.evaluate_snapshot(snapshot)
 
-        async def observe(snapshot: Snapshot) -> None:
+        async def observe(snapshot: ModelSnapshot) -> None:
             assert self._evaluations is not None
             await self._evaluations.begin_observation(snapshot.step, snapshot.models)
 

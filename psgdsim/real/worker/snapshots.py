@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -28,13 +29,11 @@ EvaluationTime = Literal["afterwards", "beside training", "at once"]
 def evaluation_time(experiment: Experiment, rank: int) -> EvaluationTime:
     """Return when a rank evaluates its snapshots."""
     task = experiment.task
-    if task.schedule.is_saved:  # a state that is saved at an interruption must have all evaluations up to its step
+    is_needed_soon = task.schedule.has_target or task.schedule.is_saved
+    if is_needed_soon and experiment.strategy.is_lock_step:  # the clocks pause, so waiting costs no time
         return "at once"
-    if task.schedule.has_target and experiment.strategy.is_lock_step:  # it must end with its simulation's step
-        return "at once"
-    if not (
-        task.schedule.has_target or task.measures.needs_replicas or task.dataset.sites
-    ):  # sites may be gone afterwards
+    needs_workers = task.measures.needs_replicas or bool(task.dataset.sites)  # sites may be gone afterwards
+    if not (is_needed_soon or needs_workers):
         return "afterwards"
     return "beside training" if may_evaluate_while_training(experiment, rank) else "at once"
 
@@ -45,7 +44,7 @@ def may_evaluate_while_training(experiment: Experiment, rank: int) -> bool:
 
 
 @dataclass(frozen=True)
-class Snapshot:
+class ModelSnapshot:
     """The models after a step that has ended at `time` [s]; arrays are immutable, so no copy is needed."""
 
     step: int
@@ -67,8 +66,8 @@ class SnapshotQueue:
 
     def __init__(
         self,
-        evaluate: Callable[[Snapshot], Awaitable[EvalRows]],
-        observe: Callable[[Snapshot], Awaitable[None]],
+        evaluate: Callable[[ModelSnapshot], Awaitable[EvalRows]],
+        observe: Callable[[ModelSnapshot], Awaitable[None]],
         on_result: Callable[[int, float, EvalRows], Awaitable[None]],
         when: EvaluationTime,
         copies: int = 1,
@@ -78,15 +77,17 @@ class SnapshotQueue:
         self._observe = observe
         self._on_result = on_result
         self._copies = copies
-        self._kept: deque[Snapshot] = deque()
+        self._kept: deque[ModelSnapshot] = deque()
+        self._unevaluated_steps: deque[int] = deque()
         self._evaluations: deque[asyncio.Task[EvalRows]] = deque()  # those that have begun, until they are taken
 
-    async def submit(self, snapshot: Snapshot) -> None:
+    async def submit(self, snapshot: ModelSnapshot) -> None:
         """Take a snapshot; wait only if it is evaluated at once, or evaluations lag further than memory allows."""
         await self._observe(snapshot)
         nbytes = self._copies * total_nbytes(jax.tree.leaves(snapshot.models))
         capacity = max(1, min(MAX_SNAPSHOTS, MAX_SNAPSHOT_NBYTES // max(1, nbytes)))
         self._kept.append(snapshot)
+        self._unevaluated_steps.append(snapshot.step)
         if self.when != "afterwards" or len(self._kept) > capacity:
             self._begin_oldest()
         max_lag = {"afterwards": 1, "beside training": capacity, "at once": 0}[self.when]
@@ -102,9 +103,15 @@ class SnapshotQueue:
                 await earlier
             rows = await self._evaluate(snapshot)
             await self._on_result(snapshot.step, snapshot.time, rows)
+            self._unevaluated_steps.popleft()
             return [{"step": snapshot.step, **row} for row in rows]
 
         self._evaluations.append(asyncio.create_task(in_turn()))
+
+    @property
+    def first_unevaluated_step(self) -> float:
+        """The step of the oldest snapshot that has no result yet; infinite if there is none."""
+        return self._unevaluated_steps[0] if self._unevaluated_steps else math.inf
 
     @property
     def latest_evaluation(self) -> asyncio.Task[EvalRows] | None:

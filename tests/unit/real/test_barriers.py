@@ -14,7 +14,7 @@ from psgdsim.core.stop_rules import Schedule, StopTarget
 from psgdsim.real.clock import TrainingClock
 from psgdsim.real.worker import snapshots
 from psgdsim.real.worker.barriers import AsyncStop, ServerBarrier, SyncBarrier
-from psgdsim.real.worker.snapshots import Snapshot, SnapshotQueue
+from psgdsim.real.worker.snapshots import ModelSnapshot, SnapshotQueue
 
 
 class Node:
@@ -94,7 +94,7 @@ def test_models_are_kept_up_to_a_limit_and_evaluated_in_order(monkeypatch, limit
     async def main():
         pictures, told = deferred()
         for step in (1, 2, 3):
-            await pictures.submit(Snapshot(step, float(step), models))
+            await pictures.submit(ModelSnapshot(step, float(step), models))
         await settle()
         assert told == [(1, 1.0, 2)]
         await pictures.evaluate_all()
@@ -133,8 +133,8 @@ def test_a_rank_waits_for_evaluations_that_lag_beyond_the_limit(monkeypatch):
     async def main():
         evaluations = Evaluations("beside training")
         for step in (1, 2):
-            await evaluations.queue.submit(Snapshot(step, 0.0, []))
-        third = asyncio.create_task(evaluations.queue.submit(Snapshot(3, 0.0, [])))
+            await evaluations.queue.submit(ModelSnapshot(step, 0.0, []))
+        third = asyncio.create_task(evaluations.queue.submit(ModelSnapshot(3, 0.0, [])))
         await settle()
         assert not third.done()
         evaluations.may_finish.set()

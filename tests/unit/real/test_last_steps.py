@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 
 import numpy as np
 import pytest
@@ -97,3 +98,27 @@ def test_the_rows_on_disk_and_those_of_a_rank_join_without_gap_or_overlap(tmp_pa
     leave(tmp_path, 1, 5)
     state, _ = merge_into_checkpoint(tmp_path, BEFORE)
     assert [row["step"] for row in RowSeries.from_state(file, state.ranks[0]["log"])] == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize(
+    ("evaluated", "lag", "expected"),
+    [([4], 2, 20), ([19], 5, 18), ([10, 12], 9, 10), (range(1, 21), 3, 16), ([1], 30, None)],
+    ids=["done", "running", "one of two", "never catching up", "none"],
+)
+def test_a_run_resumes_only_from_a_step_whose_evaluations_are_done(tmp_path, evaluated, lag, expected):
+    """The evaluation of a step is done `lag` steps later."""
+    log = RankLog(0, lambda: 0.0)
+    steps = RecentStates(tmp_path, "run", 1, log)
+    for step in range(1, 21):
+        log.close_step(step)
+        steps.evals = [{"step": earlier} for earlier in evaluated if earlier + lag <= step]
+        running = [earlier for earlier in evaluated if earlier <= step < earlier + lag]
+        steps.hold(step, {"w": np.float32(step)}, first_unevaluated_step=min(running, default=math.inf))
+    steps.save()
+    state, reached = merge_into_checkpoint(tmp_path, None)
+    if expected is None:
+        assert state is None
+        return
+    assert (state.step, reached) == (expected, 20)
+    assert run_checkpoints.load(tmp_path, expected).ranks[0]["state"]["w"] == expected
+    assert [row["step"] for row in state.evals] == [step for step in evaluated if step <= expected]
