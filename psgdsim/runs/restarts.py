@@ -20,7 +20,6 @@ from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system import shell
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import Outcome, RestartRecord
 from psgdsim.core.views.downtimes import DowntimeLog
 from psgdsim.core.views.history import ViewHistory
@@ -178,7 +177,7 @@ class RestartLoop:
         """Prepare the next attempt."""
         experiment, (state, reached) = self._experiment, self._gather_last_steps(outcome)
         state = state or last_checkpoint(self._folder)
-        while state is not None and is_final_checkpoint(state, experiment.task.schedule, is_real=True):
+        while state is not None and is_final_checkpoint(state, experiment, is_real=True):
             state = last_checkpoint(self._folder, before=state.step)
         loss = describe_interruption(
             "failed", state, max(reached, experiment.num_steps(outcome.rows)), experiment.num_ranks
@@ -256,10 +255,17 @@ def upgrade_checkpoint(folder: Path, state: RunState) -> RunState:
     return state._replace(ranks=upgrade_ranks(state.ranks, folder, scenario_data))
 
 
-def is_final_checkpoint(state: RunState, schedule: Schedule, *, is_real: bool) -> bool:
-    """Whether a schedule leaves no step after a checkpoint; only checkpoints of real runs record the time."""
-    time = state.time if is_real else 0.0
-    return schedule.is_end(state.step, time, None) or schedule.is_stopped(state.evals)
+def may_pass_target(experiment: Experiment, *, is_real: bool) -> bool:
+    """Whether a run trains on while it is evaluated, so that a checkpoint may lie past the step that met its target."""
+    return is_real and not experiment.strategy.is_lock_step
+
+
+def is_final_checkpoint(state: RunState, experiment: Experiment, *, is_real: bool) -> bool:
+    """Whether a run has no step left after a checkpoint; only checkpoints of real runs record the time."""
+    schedule = experiment.task.schedule
+    if schedule.is_end(state.step, state.time if is_real else 0.0, None):
+        return True
+    return schedule.is_stopped(state.evals) and not may_pass_target(experiment, is_real=is_real)
 
 
 def describe_interruption(was: str, state: RunState | None, reached: int, num_ranks: int) -> dict[str, Any]:

@@ -21,7 +21,6 @@ from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system.streams import occupy_standard_streams
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import ProgressCallback
 from psgdsim.data.sites.agreement import read_agreement
 from psgdsim.data.sites.report import partial_hash_warnings
@@ -44,6 +43,7 @@ from psgdsim.runs.restarts import (
     describe_interruption,
     is_final_checkpoint,
     last_checkpoint,
+    may_pass_target,
     read_interruptions,
     upgrade_checkpoint,
     write_interruptions,
@@ -298,17 +298,17 @@ def _starting_state(
     """
     if last is None:
         return None
-    schedule = prepared.experiment.task.schedule
+    experiment, is_real = prepared.experiment, prepared.workload.mode == "real"
     is_extension = has_new_rules and run.summary["steps"] < last.step  # a failed one has left this checkpoint
     if run.summary["status"] == "completed" and not is_extension:
-        refuse_if_ended(run.folder, replace(prepared.experiment, resumed=last))
-    elif _is_past_end(last, schedule):
+        refuse_if_ended(run.folder, replace(experiment, resumed=last))
+    elif _is_past_end(last, experiment, is_real=is_real):
         raise ScenarioError(
             f"{run.folder}: the run is already past its limit at its checkpoint of step {last.step}; "
             f"{cli_or_python('--set', 'let overrides= set')} a later one"
         )
-    elif prepared.workload.mode == "real" or has_new_rules:
-        while last is not None and is_final_checkpoint(last, schedule, is_real=prepared.workload.mode == "real"):
+    elif is_real or has_new_rules:
+        while last is not None and is_final_checkpoint(last, experiment, is_real=is_real):
             last = last_checkpoint(run.folder, before=last.step)
     return last
 
@@ -338,7 +338,7 @@ def _refuse_long_repeat(folder: Path, step: int, experiment: Experiment) -> None
 def _has_short_round(run: StoredRun, state: RunState, prepared: PreparedRun) -> bool:
     """Whether an old limit has ended a round of local steps early, and the run is to continue beyond that."""
     experiment = prepared.experiment
-    if is_final_checkpoint(state, experiment.task.schedule, is_real=False):
+    if is_final_checkpoint(state, experiment, is_real=False):
         return False
     if prepared.workload.mode == "real":
         is_old_limit = state.step == run.summary["steps"] and run.summary.get("ended_by") in _LIMIT_KEYS
@@ -348,13 +348,18 @@ def _has_short_round(run: StoredRun, state: RunState, prepared: PreparedRun) -> 
     return has_short_round(state, experiment)
 
 
-def _is_past_end(state: RunState, schedule: Schedule) -> bool:
-    """Whether a schedule ends a run before the step of a checkpoint."""
+def _is_past_end(state: RunState, experiment: Experiment, *, is_real: bool) -> bool:
+    """Whether a run's rules end it before the step of a checkpoint."""
 
     def earlier() -> Iterator[dict[str, Any]]:
         return (row for row in state.evals if row["step"] < state.step)
 
-    return state.step > schedule.last_step or schedule.is_target_met(earlier()) or schedule.is_stalled(earlier())
+    schedule = experiment.task.schedule
+    if state.step > schedule.last_step:
+        return True
+    if may_pass_target(experiment, is_real=is_real):
+        return False
+    return schedule.is_target_met(earlier()) or schedule.is_stalled(earlier())
 
 
 def _earlier_totals(run: StoredRun, step: int) -> RunTotals:

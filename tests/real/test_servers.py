@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +15,7 @@ from rank_plugins import slow_score
 
 import psgdsim
 from psgdsim.base.errors import RankFailed
+from psgdsim.core import run_checkpoints
 from psgdsim.real.worker import snapshots
 
 pytestmark = pytest.mark.real
@@ -114,11 +116,36 @@ def test_a_target_ends_an_asynchronous_run(tmp_path):
     assert result.summary["ended_by"] == "target_accuracy"
 
 
-def test_slow_evaluations_do_not_hold_up_an_asynchronous_server(tmp_path):
+@pytest.mark.parametrize("need", [{"target_accuracy": 1.0}, {"checkpoint": {"every": "15 steps"}}], ids=str)
+def test_slow_evaluations_do_not_hold_up_an_asynchronous_server(need, tmp_path):
     evaluate = {"every": "2 steps", "metrics": ["slow_score"]}
-    result = run(tmp_path, "async", plugins=["rank_plugins.slow_score"], evaluate=evaluate, target_accuracy=1.0)
+    result = run(tmp_path, "async", plugins=["rank_plugins.slow_score"], evaluate=evaluate, **need)
     assert list(result.evals["step"]) == list(range(2, 21, 2))
     assert result.summary["time_s"] < 5 * slow_score.SECONDS  # nine evaluations come before the end
+    if "checkpoint" in need:
+        saved = run_checkpoints.load_lazily(result.folder, 15)
+        assert [row["step"] for row in saved.evals] == list(range(2, 15, 2))
+
+
+def test_slow_evaluations_leave_a_checkpoint_past_the_target_from_which_the_run_resumes(tmp_path):
+    def copy_as_killed(stage):
+        if stage == "saving":
+            shutil.copytree(tmp_path / "run", tmp_path / "killed")
+
+    scenario = SMALL | {
+        "strategy": {"kind": "parameter_server", "sync": "async"},
+        "plugins": ["rank_plugins.slow_score"],
+        "evaluate": {"every": "2 steps", "metrics": ["slow_score"]},
+        "checkpoint": {"every": "3 steps", "keep": 9},
+        "target_accuracy": 0.01,
+    }
+    whole = psgdsim.run(scenario, mode="real", out=tmp_path / "run", stage=copy_as_killed)
+    assert whole.summary["target_reached"]["step"] == 2
+    run_checkpoints.remove_after(tmp_path / "killed", 3)
+    resumed = psgdsim.resume(tmp_path / "killed")
+    assert resumed.summary["resumed"][0]["after_step"] == 3
+    assert resumed.summary["target_reached"] == whole.summary["target_reached"]
+    assert resumed.summary["ended_by"] == "target_accuracy"
 
 
 def test_time_ends_an_asynchronous_run(tmp_path):
