@@ -141,7 +141,7 @@ class RecentStates:
 
 @contextlib.asynccontextmanager
 async def saving_on_exit(
-    folder: Path | None, save: Callable[[], None], on_notice: Callable[[], None] | None = None
+    folder: Path | None, save: Callable[[], None] | None, on_notice: Callable[[], None] | None = None
 ) -> AsyncIterator[None]:
     """Save if a block is interrupted: by an error, by cancellation, or by the end of the process.
 

@@ -59,6 +59,7 @@ from psgdsim.runs.results.identity import (
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.results.provenance import is_outdated, psgdsim_versions
 from psgdsim.runs.results.read import merge_user_objects
+from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.results.totals import RunTotals
 from psgdsim.runs.run import raise_if_failed
 from psgdsim.runs.strategy_workload import check_collectives
@@ -180,6 +181,7 @@ def _resume(
     if mode == "real":
         loss = describe_interruption(before.summary["status"], state, reached, resolved.num_ranks)
         start = start._replace(interruptions=(*read_interruptions(path), loss))
+        start = start._replace(warnings=(*start.warnings, *_inherited_warnings(before, state)))
         if machines is None and (move := _move_warning(before, resolved)):
             start = start._replace(move_warning=Diagnostic("changed-machines", move))
             logger.info(start.move_warning)
@@ -204,6 +206,11 @@ def _log_starting_point(path: Path, state: RunState | None, mode: str) -> None:
         if has_different_calls(state):  # the simulator says that it starts over
             return
     logger.info(f"{path}: resumes after step {state.step}")
+
+
+def _inherited_warnings(run: StoredRun, state: RunState | None) -> list[Diagnostic]:
+    """Return the warnings about a real run's earlier times, with which its clock continues."""
+    return [] if state is None else read_remarks(run.summary, "emulation-too-slow")
 
 
 def _move_warning(run: StoredRun, resolved: Scenario) -> str:

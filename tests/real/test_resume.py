@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from builders.finished_run import accept_edits
 from builders.scenarios import PATIENT, small_scenario, star
 
 import psgdsim
@@ -115,6 +116,35 @@ def test_a_run_is_saved_when_it_is_time(tmp_path: Path, bin_folder: Path) -> Non
             assert time.monotonic() < end
             time.sleep(0.05)
         process.terminate()
+
+
+@pytest.mark.parametrize("checkpoint", [None, {"every": "1 h"}], ids=["unsaved", "saved"])
+def test_sigterm_to_all_processes_keeps_the_results(checkpoint: Any, tmp_path: Path, bin_folder: Path) -> None:
+    """`timeout` and `scancel` signal the ranks too."""
+    file, out = tmp_path / "scenario.json", tmp_path / "run"
+    file.write_text(json.dumps({**SCENARIO, "max_steps": 10**9, "checkpoint": checkpoint}))
+    command = [bin_folder / "psgdsim", "run", str(file), "--mode", "real", "--out", str(out)]
+    with subprocess.Popen(command, start_new_session=True) as process:
+        try:
+            evals = out / "live" / "evals.csv"
+            while not (evals.exists() and len(evals.read_text().splitlines()) > 1):
+                assert process.poll() is None
+                time.sleep(0.05)
+        finally:
+            os.killpg(process.pid, signal.SIGTERM)
+    run = psgdsim.load_run(out)
+    assert (process.returncode, run.summary["status"]) == (128 + signal.SIGTERM, "stopped")
+    assert run.summary["steps"] >= 20
+    assert "missing-results" not in run.summary.get("remark_codes", ())
+    assert run.params is not None
+
+
+def test_a_resumed_emulation_has_no_time_if_its_first_part_fell_behind(tmp_path: Path) -> None:
+    run = psgdsim.run(SCENARIO | {"max_steps": 10}, mode="real", out=tmp_path / "run")
+    late = {"remarks": ["this machine was too slow"], "remark_codes": ["emulation-too-slow"]}
+    (run.folder / "summary.json").write_text(json.dumps(run.summary | late))
+    accept_edits(run.folder)
+    assert "emulation-too-slow" in psgdsim.resume(run.folder, overrides="max_steps=12").summary["remark_codes"]
 
 
 def test_asynchronous_server_resumes_from_its_saved_model(tmp_path: Path) -> None:

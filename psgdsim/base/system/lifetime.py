@@ -14,11 +14,14 @@ from typing import Final
 
 from psgdsim.base.lazy import psutil
 from psgdsim.base.system import signals
-from psgdsim.base.system.platforms import IS_LINUX
+from psgdsim.base.system.platforms import IS_LINUX, IS_WINDOWS
 from psgdsim.base.system.processes import PARENT_VARIABLE
 
 FINAL_SAVE_TIMEOUT: Final = 60
 """How long a terminating process may take to save its state [s]."""
+
+STOP_WAIT: Final = 2
+"""How long a process that has got SIGTERM waits for the coordinator to end the run in order [s]."""
 
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
 
@@ -51,52 +54,93 @@ def _terminate_after_exit(pid: int) -> None:
     signals.send(os.getpid(), signals.TERMINATE)
 
 
-@contextlib.asynccontextmanager
-async def save_on_termination(
-    save: Callable[[], None], on_notice: Callable[[], None] | None = None
-) -> AsyncIterator[None]:
-    """Call a function if a block is cut short: by an exception, by SIGTERM, or by the end of this process's parent.
+class _Termination:
+    """How a process saves and ends after SIGTERM; see `save_on_termination`."""
 
-    With `on_notice`, the first SIGTERM only calls `on_notice` in the event loop, and the block continues.
-    """
-    loop, has_notice = asyncio.get_running_loop(), False
-    is_saving = is_ending = False
+    def __init__(self, save: Callable[[], None], on_notice: Callable[[], None] | None) -> None:
+        self._save = save
+        self._on_notice = on_notice
+        self._loop = asyncio.get_running_loop()
+        self._parent = os.getppid()
+        self._timers = contextlib.ExitStack()
+        self._is_saving = False
+        self._is_ending = False
+        self._has_signal = False
+
+    def on_signal(self, _signum: int) -> None:
+        """Handle SIGTERM."""
+        is_first, self._has_signal = not self._has_signal, True
+        if is_first and self._on_notice is not None:
+            self._loop.call_soon_threadsafe(self._on_notice)
+        elif is_first and self._may_be_stopped_in_order:
+            self._timers.enter_context(signals.call_after(STOP_WAIT, self._end))
+        else:
+            self._end()
+
+    @property
+    def _may_be_stopped_in_order(self) -> bool:
+        """Whether the coordinator may have got the same signal, as from `timeout` or `scancel`."""
+        is_orphan = os.getppid() != self._parent
+        return not (is_orphan or self._is_saving or IS_WINDOWS)
+
+    def _end(self) -> None:
+        self._is_ending = True
+        self._limit_saving()
+        if not self._is_saving:
+            with self._saving():
+                self._save()
+
+    async def save_after_error(self) -> None:
+        """Save in a thread, so that heartbeats continue."""
+        with self._saving():
+            if self._has_signal:
+                self._limit_saving()
+            await asyncio.to_thread(self._save)
+
+    def _limit_saving(self) -> None:
+        """Stop waiting, and let no disk that hangs keep the process."""
+        self._timers.close()
+        self._timers.enter_context(signals.kill_after(FINAL_SAVE_TIMEOUT))
 
     @contextlib.contextmanager
-    def saving() -> Iterator[None]:
-        nonlocal is_saving
-        is_saving = True
+    def _saving(self) -> Iterator[None]:
+        self._is_saving = True
         try:
             yield
         finally:
-            is_saving = False
-            if is_ending:
+            self._is_saving = False
+            if self._is_ending:
                 signals.exit_by_signal(signals.TERMINATE)
 
-    def end(_signum: int) -> None:
-        nonlocal is_ending, has_notice
-        if on_notice is not None and not has_notice:
-            has_notice = True
-            loop.call_soon_threadsafe(on_notice)
-            return
-        is_ending = True
-        stack.enter_context(signals.kill_after(FINAL_SAVE_TIMEOUT))  # a disk that hangs must not keep the process
-        if not is_saving:
-            with saving():
-                save()
+    def close(self) -> None:
+        """Cancel the timers; a process that was told to end has only the time left to send its results."""
+        self._timers.close()
+        if self._has_signal and self._on_notice is None and not IS_WINDOWS:
+            signal.alarm(FINAL_SAVE_TIMEOUT)
 
+
+@contextlib.asynccontextmanager
+async def save_on_termination(
+    save: Callable[[], None] | None, on_notice: Callable[[], None] | None = None
+) -> AsyncIterator[None]:
+    """Call `save`, if any, if a block is cut short: by an exception, by SIGTERM, or by the end of the parent process.
+
+    After the first SIGTERM, the block continues for `STOP_WAIT`. With `on_notice`, that signal only calls `on_notice`
+    in the event loop.
+    """
+    termination = _Termination(save or (lambda: None), on_notice)
     with contextlib.ExitStack() as stack:
+        stack.callback(termination.close)
         if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-            stack.enter_context(signals.route_interrupts(end, [signal.SIGTERM]))
-            stack.callback(_set_parent_death_signal, signals.KILL)
-            _set_parent_death_signal(signal.SIGTERM)
+            stack.enter_context(signals.route_interrupts(termination.on_signal, [signal.SIGTERM]))
+            if save is not None:  # otherwise it may be killed, which ends even a frozen process
+                stack.callback(_set_parent_death_signal, signals.KILL)
+                _set_parent_death_signal(signal.SIGTERM)
         try:
             yield
         except (Exception, asyncio.CancelledError):
-            with saving():
-                if has_notice:
-                    stack.enter_context(signals.kill_after(FINAL_SAVE_TIMEOUT))
-                await asyncio.to_thread(save)  # heartbeats continue meanwhile
+            if save is not None:
+                await termination.save_after_error()
             raise
 
 

@@ -120,6 +120,23 @@ def kill_after(seconds: int) -> Iterator[None]:
         yield
 
 
+@contextlib.contextmanager
+def call_after(seconds: int, function: Callable[[], None]) -> Iterator[None]:
+    """Interrupt the main thread with a function if a block takes longer than `seconds`; Windows cannot."""
+
+    def ring(_signum: int, _frame: object) -> None:
+        signal.signal(signal.SIGALRM, before)  # the function may use `kill_after`
+        function()
+
+    before = signal.signal(signal.SIGALRM, ring)
+    signal.alarm(seconds)
+    try:
+        yield
+    finally:
+        signal.alarm(0)
+        signal.signal(signal.SIGALRM, before)
+
+
 def signed_exit_code(exit_code: int) -> int:
     """Return an exit code that is negative after a signal; Windows reports unsigned codes."""
     return exit_code - 2**32 if exit_code >= 2**32 - _MAX_SIGNAL else exit_code

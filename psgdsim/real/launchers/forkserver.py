@@ -106,6 +106,7 @@ class ForkServer:
             end.setblocking(False)
         signal.set_wakeup_fd(self._wakeup_writer.fileno())
         signal.signal(signal.SIGCHLD, lambda *_: None)
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)  # if the whole group gets it, the ranks must live to report
         while True:
             ready, _, _ = select.select([self._channel, self._wakeup_reader], [], [])
             if self._wakeup_reader in ready:
@@ -154,6 +155,7 @@ class ForkServer:
         """Set up the new process as requested, and release the fork server's resources."""
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
         self._wakeup_reader.close()
         self._wakeup_writer.close()
         for stream in (1, 2):

@@ -100,9 +100,7 @@ class CheckpointSender:
         if is_saved:
             self._last_steps = RecentStates(folder, welcome.run_id, len(self._counting_ranks), log, is_only_last=False)
             return saving_on_exit(folder, self._last_steps.save)
-        if folder is None:
-            return contextlib.nullcontext()
-        return saving_on_exit(folder, partial(save_tail, folder, log))
+        return saving_on_exit(folder, None if folder is None else partial(save_tail, folder, log))
 
     def cancel_save_on_exit(self) -> None:
         """Save nothing on exit, because the other workers have the model."""
