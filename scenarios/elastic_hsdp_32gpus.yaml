@@ -14,7 +14,7 @@ strategy: {kind: all_reduce, shard: {stage: 3, group: 8}, chunk: 2 MiB, on_peer_
 compute: {kind: constant, time: 2 s}
 hosts:
   ranks_per_host: 8
-  loopback: {bandwidth: 450 GB/s, latency: 2 us, per_rank: true}
+  loopback: {bandwidth: 450 GB/s}
 topology: {kind: star, bandwidth: 400 Gbit/s, latency: 5 us}
 faults:
   - {kind: crash, rank: 11, at: 7 min, restart_after: 2 min}    # its whole group, workers 8 to 15, drops out

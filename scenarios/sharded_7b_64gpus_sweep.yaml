@@ -13,7 +13,7 @@ strategy: {kind: all_reduce, shard: {stage: 3, group: 32}, channels: 2, chunk: 1
 compute: {kind: flops, device: h100, tokens: 16384, context: 4096}
 hosts:
   ranks_per_host: 8
-  loopback: {bandwidth: 450 GB/s, latency: 2 us, per_rank: true}
+  loopback: {bandwidth: 450 GB/s}
 topology: {kind: dumbbell, bandwidth: 1600 Gbit/s, latency: 2 us, bottleneck_bandwidth: 100 Gbit/s, bottleneck_latency: 10 ms}
 network: {tcp: unlimited}   # RDMA, also between the sites
 trace: steps

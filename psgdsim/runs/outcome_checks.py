@@ -77,7 +77,7 @@ def validate_outcome(experiment: Experiment, mode: Mode, outcome: Outcome) -> No
         outcome.error = outcome.error or _unused_codec_error(experiment, outcome)
         outcome.error = outcome.error or _skipped_workers_error(experiment, outcome)
         _log_unscored_server(experiment)
-    elif _is_rank_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
+    elif _is_rank_loss(outcome.error) and not (experiment.strategy.recovery.survives_loss or outcome.restarts):
         kind, reason = experiment.scenario.strategy.kind, experiment.strategy.recovery.needs_all
         outcome.error.add_note(f"strategy {kind!r} cannot continue without a rank: {reason}")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
+from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
 
 from pydantic import (
     BaseModel,
@@ -14,16 +14,13 @@ from pydantic import (
     PlainSerializer,
     PlainValidator,
     Strict,
-    TypeAdapter,
     WithJsonSchema,
-    WrapSerializer,
-    WrapValidator,
 )
 
 from psgdsim.base import units
 from psgdsim.base.errors import PsgdsimError, format_count
 from psgdsim.base.parts.aliases import RejectedAlias, UnitAlias, also_called
-from psgdsim.base.parts.settings import Count, DataPath, Section, Share
+from psgdsim.base.parts.settings import Count, DataPath, Section, Share, or_auto
 from psgdsim.base.units import Duration, Size, Throughput
 from psgdsim.core.compute_times.devices import DEFAULT_DEVICE
 from psgdsim.core.network_model import NetworkModel
@@ -45,23 +42,12 @@ _EVENTS = Field(strict=False, max_length=MAX_EVENTS)
 _INTERVAL = re.compile(r"\s*([1-9][0-9]{0,11})\s+(epoch|step)s?\s*")
 
 
-def _or_auto(quantity: Any) -> Any:
-    """Return the type of a key that is a quantity or `auto`; an error speaks only of the quantity."""
-    adapter = TypeAdapter(quantity)
-    return Annotated[
-        quantity,
-        WrapValidator(lambda value, validate: value if value == "auto" else validate(value)),
-        WrapSerializer(lambda value, write: value if value == "auto" else write(value)),
-        WithJsonSchema({"anyOf": [{"const": "auto"}, adapter.json_schema()]}),
-    ]
-
-
 if TYPE_CHECKING:
     RateOrAuto = float | Literal["auto"] | None
     DurationOrAuto = float | Literal["auto"]
 else:
-    RateOrAuto = _or_auto(Annotated[Throughput, Field(gt=0)] | None)
-    DurationOrAuto = _or_auto(Duration)
+    RateOrAuto = or_auto(Annotated[Throughput, Field(gt=0)] | None)
+    DurationOrAuto = or_auto(Duration)
 
 
 class Interval(BaseModel):

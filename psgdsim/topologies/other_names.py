@@ -19,7 +19,7 @@ NAMES: Final = FamilyAliases(
         "infiniband ib roce": _suggest_star("200 Gbit/s", "2 us"),
         "nvlink": RejectedAlias(
             "NVLink joins the workers inside a host",
-            top_level="hosts: {ranks_per_host: 8, loopback: {bandwidth: 450 GB/s, per_rank: true}}",
+            top_level="hosts: {ranks_per_host: 8, loopback: {bandwidth: 450 GB/s}}",
         ),
         "wifi wireless": RejectedAlias(
             "workers on one radio channel share it", "{kind: shared_medium, bandwidth: 100 Mbit/s, latency: 5 ms}"
@@ -27,7 +27,7 @@ NAMES: Final = FamilyAliases(
         "hierarchical two_level multi_node cluster": RejectedAlias(
             "topology joins the hosts, and hosts says what is inside each",
             "{kind: star, bandwidth: 25 Gbit/s, latency: 10 us}",
-            "hosts: {ranks_per_host: 4, loopback: {bandwidth: 300 GB/s, per_rank: true}}",
+            "hosts: {ranks_per_host: 4, loopback: {bandwidth: 300 GB/s}}",
         ),
         "erdos_renyi random random_regular expander exponential small_world hypercube": RejectedAlias(
             "topology is the physical network, and a gossip strategy has its own graph; for example,",

@@ -5,31 +5,51 @@ from __future__ import annotations
 import functools
 import math
 from dataclasses import replace
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from pydantic import Field, Strict
 
 from psgdsim.base.parts.aliases import also_called
-from psgdsim.base.parts.settings import Section
+from psgdsim.base.parts.settings import Section, or_auto
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart
 from psgdsim.topologies.host_kinds import HostCount, HostKind, HostLayout, apply_host_kinds, check_kinds, lay_out_hosts
 
+DEVICE_LATENCY: Final = "2 us"
+"""The one-way latency between the devices of a host."""
+
+if TYPE_CHECKING:
+    BandwidthOrAuto = float | Literal["auto"] | None
+else:
+    BandwidthOrAuto = or_auto(Annotated[Bandwidth, Field(gt=0)] | None)
+
 
 class Loopback(Section):
-    """The connection between the ranks of one host: one shared link, or a link in and out for each rank.
+    """The connection between the ranks of one host: a link in and out for each rank, or one shared link.
 
     With `per_rank`, the CPU time of `message_overhead` and the TCP limit of `loss` also apply per rank, not per host.
     """
 
-    bandwidth: Annotated[Bandwidth, Field(gt=0)] | None = Field(
-        default=None,
-        description="bandwidth shared by all messages within one host, unless per_rank; null for no limit",
+    bandwidth: BandwidthOrAuto = Field(
+        default="auto", description="in each direction; auto for the link of compute's device, null for no limit"
     )
-    latency: Duration = Field(default="0 s", description="one-way latency within one host")
+    latency: Duration = Field(default=DEVICE_LATENCY, description="one-way latency within one host")
     per_rank: bool = Field(
-        default=False, description="whether each rank has this bandwidth for itself in each direction, as with NVLink"
+        default=True, description="whether each rank has this bandwidth for itself, as with NVLink, or all share it"
     )
+
+    @property
+    def capacity(self) -> float:
+        """The bandwidth [bit/s]; `auto` has no limit until a device has replaced it."""
+        return math.inf if self.bandwidth is None or self.bandwidth == "auto" else self.bandwidth
+
+    @property
+    def is_free(self) -> bool:
+        """Whether the link neither limits nor delays anything."""
+        return self.bandwidth is None and self.latency == 0
+
+
+_FREE_LOOPBACK: Final = Loopback.model_construct(bandwidth=None, latency=0.0, per_rank=False)
 
 
 @also_called(keys={"nproc_per_node gpus_per_node gpus_per_host workers_per_host": "ranks_per_host"})
@@ -49,7 +69,7 @@ class Hosts(Section):
     )
     loopback: Loopback | None = Field(
         default=None,
-        description="the link between the ranks of one host; null for that of compute's device, {} for no limit",
+        description="the link between the ranks of one host; null for its defaults",
     )
     kinds: Annotated[tuple[HostKind, ...], Strict(strict=False)] = Field(
         default=(), description="groups of identical hosts, in order; a run takes the first that it needs"
@@ -73,7 +93,17 @@ class Hosts(Section):
     @property
     def link_within(self) -> Loopback:
         """The key `loopback`; one that neither the scenario nor a device has supplied has no limit."""
-        return self.loopback or Loopback()
+        return self.loopback or _FREE_LOOPBACK
+
+    @property
+    def takes_device_link(self) -> bool:
+        """Whether the scenario leaves the bandwidth within a host to the device."""
+        return self.loopback is None or self.loopback.bandwidth == "auto"
+
+    def with_device_link(self, bandwidth: float) -> Hosts:
+        """Return these hosts with the bandwidth of a device's link [byte/s] between their ranks."""
+        loopback = (self.loopback or Loopback()).model_copy(update={"bandwidth": 8 * bandwidth})
+        return self.model_copy(update={"loopback": loopback})
 
     @property
     def has_own_links(self) -> bool:
@@ -93,8 +123,6 @@ class Hosts(Section):
         max_hosts = part.limit if part.max_hosts is None else part.max_hosts
         if max_hosts is not None and len(layout.kinds) > max_hosts:
             raise ValueError(self._format_capacity_error(layout, num_servers, max_hosts))
-        if self.link_within.per_rank and self.link_within.bandwidth is None:
-            raise ValueError("hosts.loopback.per_rank: expected a bandwidth beside it, such as 450 GB/s")
         return layout
 
     def _format_capacity_error(self, layout: HostLayout, num_servers: int, max_hosts: int) -> str:
@@ -131,13 +159,15 @@ class Hosts(Section):
         if self.ranks_per_host == 1 and layout.homes[-1] == num_ranks - 1:
             return base
         base = replace(base, host_of=layout.homes.__getitem__)
+        if self.link_within.is_free:
+            return base
         return self._with_rank_links(base, num_ranks) if self.link_within.per_rank else self._with_loopbacks(base)
 
     def _with_rank_links(self, base: Topology, num_ranks: int) -> Topology:
         """Join the ranks of each host by a non-blocking switch, which messages between hosts do not cross."""
         first, num_hosts = len(base.links), len(base.hosts)
         host_ids = (*range(num_hosts), *map(base.host_of, range(num_ranks)))
-        rate, latency = self.link_within.bandwidth or math.inf, self.link_within.latency
+        rate, latency = self.link_within.capacity, self.link_within.latency
         links = []
         for rank, host in enumerate(host_ids[num_hosts:]):
             name, switch = f"rank{rank}", f"{base.hosts[host]}.switch"
@@ -160,10 +190,8 @@ class Hosts(Section):
         )
 
     def _with_loopbacks(self, base: Topology) -> Topology:
-        """Add a loopback link to each host, unless the link would neither limit nor delay anything."""
-        if self.link_within == Loopback():
-            return base
-        rate = math.inf if self.link_within.bandwidth is None else self.link_within.bandwidth
+        """Add a loopback link to each host."""
+        rate = self.link_within.capacity
         loopbacks = (Link(f"{host}.loopback", rate, self.link_within.latency, host, host) for host in base.hosts)
         first = len(base.links)
         return replace(

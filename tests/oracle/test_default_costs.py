@@ -72,7 +72,15 @@ def test_the_devices_of_a_host_have_their_link():
     alone = step_time(compute=compute, world_size=1)
     shared = {"compute": compute, "world_size": 8, "hosts": {"ranks_per_host": 8}}
     assert step_time(**shared) - alone == pytest.approx(2 * 7 / 8 * NBYTES / 32e9, rel=0.02)
-    assert step_time("hosts.loopback={}", **shared) == pytest.approx(alone)
+    assert step_time("hosts.loopback={bandwidth: null, latency: 0 s}", **shared) == pytest.approx(alone)
+
+
+def test_one_key_of_the_link_in_a_host_leaves_the_others_their_defaults():
+    shared = {"compute": {"kind": "flops", "device": "rtx4090"}, "world_size": 8, "hosts": {"ranks_per_host": 8}}
+    default = step_time(**shared)
+    assert step_time("hosts.loopback.bandwidth=32 GB/s", **shared) == pytest.approx(default)
+    assert step_time("hosts.loopback.latency=2 us", **shared) == pytest.approx(default)
+    assert step_time("hosts.loopback.per_rank=false", **shared) > 4 * default
 
 
 def test_a_server_reads_its_gradients_at_the_assumed_rate():

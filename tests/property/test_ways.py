@@ -58,7 +58,7 @@ RANDOM = {"compute": {"kind": "shifted_exponential", "shift": "50 ms", "mean": "
 DISTURBANCES = {
     "calm": {},
     "stragglers": RANDOM,
-    "shared_hosts": RANDOM | {"hosts": {"ranks_per_host": 2, "loopback": {"bandwidth": "1 Gbit/s", "latency": "0 s"}}},
+    "shared_hosts": RANDOM | {"hosts": {"ranks_per_host": 2, "loopback": {"bandwidth": "1 Gbit/s", "per_rank": False}}},
     "max_time": RANDOM | {"max_time": "950 ms"},
     "freeze": {"faults": [{"kind": "freeze", "rank": 1, "at": "450 ms", "for": "200 ms"}]},
     "crash": SAVED | {"faults": [{"kind": "crash", "rank": 1, "at": "in a transfer", "restart_after": "300 ms"}]},

@@ -3,9 +3,19 @@
 from __future__ import annotations
 
 import os
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    TypeAdapter,
+    WithJsonSchema,
+    WrapSerializer,
+    WrapValidator,
+)
 
 Count = Annotated[int, Field(ge=1)]
 FloatType = Literal["float32", "bfloat16", "float16"]
@@ -34,6 +44,17 @@ Label = Annotated[str, BeforeValidator(_label_text, json_schema_input_type=str |
 
 Scale = tuple[float, Positive]
 """A mean and a standard deviation."""
+
+
+def or_auto(quantity: Any) -> Any:
+    """Return the type of a key that is a quantity or `auto`; an error speaks only of the quantity."""
+    adapter = TypeAdapter(quantity)
+    return Annotated[
+        quantity,
+        WrapValidator(lambda value, validate: value if value == "auto" else validate(value)),
+        WrapSerializer(lambda value, write: value if value == "auto" else write(value)),
+        WithJsonSchema({"anyOf": [{"const": "auto"}, adapter.json_schema()]}),
+    ]
 
 
 class Settings(BaseModel):

@@ -20,7 +20,6 @@ from psgdsim.planning.estimates.arguments import (
     split_by_site,
 )
 from psgdsim.planning.estimates.gpu_types import GpuType, read_gpu_type
-from psgdsim.scenario.building.costs import DEVICE_LATENCY
 from psgdsim.scenario.building.network import MIN_WAN_LATENCY
 from psgdsim.scenario.fields import MAX_WORLD_SIZE
 
@@ -110,7 +109,7 @@ class GpuCluster:
         }
 
     def _hosts_keys(self, speeds: Sequence[float]) -> dict[str, Any]:
-        loopback = {"bandwidth": self._gpu_bandwidth, "latency": TIME.format(DEVICE_LATENCY), "per_rank": True}
+        loopback = {"bandwidth": self._gpu_bandwidth}
         keys: dict[str, Any] = (
             {"ranks_per_host": self.per_machine, "loopback": loopback} if self.per_machine > 1 else {}
         )

@@ -26,7 +26,6 @@ from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.network import read_network
 from psgdsim.runs.results.progress import count_samples, is_emulated
 from psgdsim.runs.results.summary import redundancy_factor
-from psgdsim.scenario.building.costs import with_device_links
 from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, Experiment, build_network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.non_defaults import non_default_settings
@@ -232,7 +231,7 @@ def _build_topology(data: Mapping[str, Any], summary: Mapping[str, Any]) -> Topo
     part = read_spec(FAMILIES["topologies"], data["topology"]).build()
     hosts = Hosts.model_validate(data.get("hosts", {}))
     if link := summary.get("assumed", {}).get("loopback"):
-        hosts = with_device_links(hosts, THROUGHPUT.parse(link))
+        hosts = hosts.with_device_link(THROUGHPUT.parse(link))
     placed = hosts.place(part, num_servers)
     return placed.build(summary["world_size"] + num_servers)
 

@@ -120,7 +120,7 @@ class MeasuredCluster:
         yield from self._guess_comments()
         yield "hosts:"
         if self.loopback is not None:
-            yield f"  loopback: {{bandwidth: {format_quantity(BANDWIDTH, self.loopback.uplink)}, per_rank: true}}"
+            yield f"  loopback: {{bandwidth: {format_quantity(BANDWIDTH, self.loopback.uplink)}}}"
         yield "  kinds:"
         for host in self.hosts.hosts:
             link = self.links[host.name]

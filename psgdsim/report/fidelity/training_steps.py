@@ -134,7 +134,7 @@ def _scaling_measurements(rows: Sequence[_Row]) -> Iterator[Measurement]:
 
 def _micro_batch(row: _Row, source: str, compute: Mapping[str, Any], perfect: float) -> Measurement:
     """Return the measurement of one micro-batch; all micro-batches of a step send the same bytes."""
-    loopback = {"bandwidth": NVLINK[row["gpu"].partition("_")[0]], "per_rank": True}
+    loopback = {"bandwidth": NVLINK[row["gpu"].partition("_")[0]], "latency": "0 s"}
     settings = {
         "strategy": {**NCCL["strategy"], "shard": {"stage": 3 if row["sharding"] == "FULL_SHARD" else 2}},
         "hosts": {"ranks_per_host": 8, "loopback": loopback},

@@ -18,11 +18,12 @@ def assumed_costs(experiment: Experiment, outcome: Outcome) -> dict[str, str]:
     if (device := experiment.compute.device) is not None and device.name is not None:
         assumed["compute"] = f"{time_text(experiment.compute.mean)} on {device.name}"
     has_coded = any(report.seconds["encode"] for report in outcome.reports)
+    has_coded &= bool(outcome.engine) or not experiment.task.codec.is_identity  # emulated ranks time even a copy
     if has_coded and experiment.codec_device is not None:
         assumed["codec"] = _device_text(experiment.codec_device)
     if scenario.server_rate == "auto" and costs.server_rate and experiment.strategy.num_servers:
         assumed["server_rate"] = THROUGHPUT.format(costs.server_rate)
-    if scenario.hosts.loopback is None and _shares_hosts(experiment):
+    if scenario.hosts.takes_device_link and _shares_hosts(experiment):
         assumed["loopback"] = THROUGHPUT.format(experiment.compute.device_link)
     if checkpoint is not None and checkpoint.write_rate == "auto" and costs.write_rate:
         assumed["write_rate"] = THROUGHPUT.format(costs.write_rate)

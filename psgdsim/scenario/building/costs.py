@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.task import Task
 from psgdsim.scenario.schema import Scenario
-from psgdsim.topologies.placement import Hosts, Loopback
+from psgdsim.topologies.placement import Hosts
 
 SERVER_RATE: Final = 10e9
 """The assumed speed at which a server reads gradients and models in its host's memory [byte/s]."""
@@ -20,9 +20,6 @@ MIN_STORAGE_TIME: Final = 0.01
 
 STARTUP_TIME: Final = 10.0
 """The assumed time in which the processes of a restart import their libraries, connect and compile [s]."""
-
-DEVICE_LATENCY: Final = 2e-6
-"""The one-way latency between the devices of a host [s]."""
 
 Stated = float | Literal["auto"] | None
 
@@ -62,13 +59,7 @@ def stated_or(stated: Stated, assumed: float | None) -> float | None:
 
 
 def simulated_hosts(scenario: Scenario) -> Hosts:
-    """Return the scenario's hosts; without a `loopback`, their ranks have the links of the device."""
-    if scenario.hosts.loopback is not None:
+    """Return the scenario's hosts; without a stated bandwidth, their ranks have the links of the device."""
+    if not scenario.hosts.takes_device_link:
         return scenario.hosts
-    return with_device_links(scenario.hosts, scenario.compute.build().device_link)
-
-
-def with_device_links(hosts: Hosts, bandwidth: float) -> Hosts:
-    """Return hosts in which each rank has a link of its own to the others [byte/s]."""
-    loopback = Loopback.model_construct(bandwidth=8 * bandwidth, latency=DEVICE_LATENCY, per_rank=True)
-    return hosts.model_copy(update={"loopback": loopback})
+    return scenario.hosts.with_device_link(scenario.compute.build().device_link)

@@ -23,7 +23,8 @@ def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
         yield from (no_effect(key, f"with {strategy.kind}, which has no server") for key in is_set if is_set[key])
     shares_hosts = hosts.ranks_per_host > 1 or (has_servers and hosts.servers == "beside")
     shares_hosts |= any((kind.ranks or 1) > 1 for kind in hosts.kinds)
-    if hosts.link_within != Loopback() and not shares_hosts:
+    states_link = not hosts.link_within.is_free and hosts.link_within != Loopback()
+    if states_link and not shares_hosts:
         yield no_effect("hosts.loopback", "with one rank per host: set hosts.ranks_per_host")
     if hosts.kinds:
         yield from _host_kind_warnings(scenario)

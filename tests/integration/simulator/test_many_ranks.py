@@ -31,7 +31,7 @@ JOB = sized_scenario(
     compute={"kind": "lognormal", "median": "1 s", "sigma": 0.05},
 )  # fmt: skip
 TWO_SITES = JOB["topology"] | {"kind": "dumbbell", "bottleneck_bandwidth": "5 Gbit/s", "bottleneck_latency": "5 ms"}
-LOOPBACK = {"hosts": {"ranks_per_host": 8, "loopback": {"bandwidth": "10 GB/s"}}}
+LOOPBACK = {"hosts": {"ranks_per_host": 8, "loopback": {"bandwidth": "10 GB/s", "per_rank": False}}}
 HSDP = {"strategy": {"kind": "all_reduce", "shard": {"group": 4}}}
 TRAINED = {"model": {"kind": "quadratic", "dim": 100}}
 

@@ -135,7 +135,7 @@ def test_servers_live_beside_workers(num_workers, num_servers, settings, hosts):
 
 
 def test_a_server_has_the_speed_of_its_host_and_its_loopback():
-    kinds, loopback = [HostKind(count=1, speed=2.0)], Loopback(latency="1 ms")
+    kinds, loopback = [HostKind(count=1, speed=2.0)], Loopback(latency="1 ms", per_rank=False)
     _, topology = place(3, 1, servers="beside", kinds=kinds, loopback=loopback)
     assert [topology.speed(rank) for rank in range(4)] == [2.0, 1.0, 1.0, 2.0]
     [link] = topology.route(topology.host_of(0), topology.host_of(3))

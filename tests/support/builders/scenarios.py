@@ -28,7 +28,7 @@ def with_ideal_costs(scenario: Mapping[str, Any]) -> dict[str, Any]:
     has_device = isinstance(compute, Mapping) and (compute.get("kind") == "flops" or "device" in compute)
     ideal = {"server_rate": None, **({} if has_device else {"codec_rate": None}), **ideal}
     if isinstance(hosts := scenario.get("hosts"), Mapping):
-        ideal["hosts"] = {"loopback": {}, **hosts}
+        ideal["hosts"] = {"loopback": {"bandwidth": None, "latency": "0 s"}, **hosts}
     if isinstance(checkpoint := scenario.get("checkpoint"), Mapping):
         ideal["checkpoint"] = {"write_rate": None, "read_rate": None, **checkpoint}
         ideal["real"] = {"startup_time": "0 s", **scenario.get("real", {})}

@@ -45,7 +45,7 @@ SECTIONS: list[tuple[float, dict[str, list[Any]]]] = [
             "hosts.servers": ["beside"],
             "hosts.loopback.bandwidth": ["10 MB/s", "1 GB/s"],
             "hosts.loopback.latency": ["10 us"],
-            "hosts.loopback.per_rank": [True],
+            "hosts.loopback.per_rank": [False],
             "hosts.kinds": [
                 [{"count": 1, "speed": 0.5}],
                 [{"count": 1, "uplink": "1 Mbit/s"}, {"count": None, "downlink": "5 Mbit/s", "ranks": 2}],

@@ -48,7 +48,7 @@ FAMILIES = {
 HOSTS: dict[str, dict[str, Any]] = {
     "single": {},
     "nvlink": {"ranks_per_host": 4, "loopback": {"bandwidth": "100 GB/s", "latency": "2 us", "per_rank": True}},
-    "loopback": {"ranks_per_host": 4, "loopback": {"bandwidth": "10 GB/s", "latency": "2 us"}},
+    "loopback": {"ranks_per_host": 4, "loopback": {"bandwidth": "10 GB/s", "per_rank": False}},
 }
 COMPUTE: dict[str, dict[str, Any]] = {
     "constant": {"kind": "constant", "time": "1 s"},

@@ -96,7 +96,7 @@ def test_four_rows_give_the_latency() -> None:
 
 def test_four_rows_give_a_fixed_time_that_does_not_shrink_with_the_batch() -> None:
     steps = {1: 2.3, 2: 1.3, 3: 0.3 + 2 / 3 + 1.6 / 3, 4: 0.8 + 0.6}
-    changes = ["global_batch_size=48", "hosts={ranks_per_host: 2, loopback: {}}"]
+    changes = ["global_batch_size=48", "hosts={ranks_per_host: 2, loopback: {bandwidth: null, latency: 0 s}}"]
     fit = fit_steps(JOB, steps, overrides=changes, leave_out=False)
     assert fit.settings["compute"]["rows"] == JOB["batch_size"]
     assert _values(fit) == pytest.approx((2 * 8 / 48, 2e9), rel=2e-3)
@@ -112,7 +112,7 @@ def test_four_rows_give_a_fixed_time_that_does_not_shrink_with_the_batch() -> No
         ("seed=0", {1: 1.0, 2: 0.5}, "set global_batch_size"),
         ("seed=0", {1: 1.0, 2: 1.01}, "The bandwidth exceeds the scenario's 10 Gbit/s"),
         ("strategy.double_buffer=true", {2: 0.8, 3: 3.2 / 3}, "The compute time is only a bound"),
-        ("hosts.ranks_per_host=2", {1: 0.5, 2: 0.9}, "bandwidth within a host 4 Gbit/s"),
+        ("hosts.ranks_per_host=2", {1: 0.5, 2: 0.9}, "bandwidth within a host 2 Gbit/s"),
     ],
 )
 def test_a_fit_says_what_its_rows_cannot_tell(override: str, steps: dict[int, float], note: str) -> None:

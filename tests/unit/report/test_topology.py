@@ -101,7 +101,9 @@ def test_parallel_cables_lie_side_by_side():
 
 
 def test_loopbacks_are_not_drawn_and_ranks_share_a_square():
-    hosts = Hosts(ranks_per_host=2, loopback={"bandwidth": "1 Gbit/s"}, kinds=({"count": 1, "speed": 0.5},))
+    hosts = Hosts(
+        ranks_per_host=2, loopback={"bandwidth": "1 Gbit/s", "per_rank": False}, kinds=({"count": 1, "speed": 0.5},)
+    )
     network = hosts.place(star(1e9, 1e-3)).build(5)
     assert len(drawn_cables(network)) == 3
     axes = plot_topology(network, 5)

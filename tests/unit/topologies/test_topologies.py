@@ -303,7 +303,7 @@ def test_ranks_fill_hosts_in_order():
 
 
 def test_loopback_is_a_link_of_each_host():
-    loopback = {"bandwidth": "8 Gbit/s", "latency": "1 us"}
+    loopback = {"bandwidth": "8 Gbit/s", "latency": "1 us", "per_rank": False}
     topology = Hosts(ranks_per_host=2, loopback=loopback).place(star(GIGA, MILLI)).build(4)
     loops = [topology.links[link] for host in (0, 1) for link in topology.route(host, host)]
     assert [(link.name, link.bandwidth, link.latency) for link in loops] == [
@@ -352,7 +352,11 @@ def test_wrong_hosts(tiny, changes, message):
 
 
 def test_hosts_survive_being_written_and_read(tiny):
-    hosts = {"ranks_per_host": 2, "loopback": {"bandwidth": "10 Gbit/s"}, "kinds": [{"count": 1, "speed": 0.5}]}
+    hosts = {
+        "ranks_per_host": 2,
+        "loopback": {"bandwidth": "10 Gbit/s"},
+        "kinds": [{"count": 1, "speed": 0.5}],
+    }
     scenario = from_dict({**tiny, "hosts": hosts})
     assert loads(dump(scenario)) == scenario
     assert placed_topology(scenario).build(3).speed(1) == 0.5
@@ -375,9 +379,9 @@ def test_ranks_of_one_host_talk_over_its_loopback_only(tiny, tmp_path):
     tiny["strategy"] = {"kind": "all_reduce", "algorithm": "broadcast"}
     tiny["compute"] = {"kind": "constant", "time": "0 s"}
     tiny["topology"] = {"kind": "star", "bandwidth": "1 kbit/s", "latency": "1 h"}
-    tiny["hosts"] = {"ranks_per_host": 2}
+    tiny["hosts"] = {"ranks_per_host": 2, "loopback": {"bandwidth": None, "latency": "0 s"}}
     assert run_time(tiny, tmp_path, "free") == 0.0
-    tiny["hosts"]["loopback"] = {"bandwidth": "1 Mbit/s", "latency": "1 s"}
+    tiny["hosts"]["loopback"] = {"bandwidth": "1 Mbit/s", "latency": "1 s", "per_rank": False}
     result = psgdsim.run(tiny, out=tmp_path / "limited")
     nbytes = result.summary["bytes"]["total"]  # both ranks' messages share the loopback at once
     assert result.summary["time_s"] == pytest.approx(1 + 8 * nbytes / 1e6, rel=1e-12)
@@ -413,7 +417,6 @@ def test_a_ring_inside_a_host_uses_all_links_at_once(tiny, tmp_path, trace):
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"hosts": {"loopback": {"per_rank": True}}}, "hosts.loopback.per_rank: expected a bandwidth"),
         ({"hosts": NVLINK, "faults": [{"kind": "cut", "ranks": [0], "at": "1 s"}]}, "expected whole hosts"),
     ],
 )

@@ -82,7 +82,7 @@ def _is_link_rate(key: str) -> bool:
 
 def loopback(resolved: Scenario) -> FitParameter | None:
     """Return the bandwidth between the ranks of a host, if a host has several."""
-    rates = {"hosts.loopback.bandwidth": resolved.hosts.link_within.bandwidth or MAX_BANDWIDTH}
+    rates = {"hosts.loopback.bandwidth": min(resolved.hosts.link_within.capacity, MAX_BANDWIDTH)}
     return _bandwidth_unknown("bandwidth within a host", rates) if resolved.hosts.ranks_per_host > 1 else None
 
 
