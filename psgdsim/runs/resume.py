@@ -561,5 +561,6 @@ def _updated_scenario_text(folder: Path, original: RunIdentity | None, now: Scen
         return write({"name": now.name, **new})
     text = stored_text(file)
     changed = {key: new.get(key) for key in sorted(CHANGEABLE_ON_RESUME) if new.get(key) != original.settings.get(key)}
-    data = {key: value for key, value in (parse(text, str(file)).data | changed).items() if value is not None}
+    removed = {key for key, value in changed.items() if value is None}  # any other null, as of a rate, is a setting
+    data = {key: value for key, value in (parse(text, str(file)).data | changed).items() if key not in removed}
     return write(data) if changed else text

@@ -103,7 +103,7 @@ CASES: dict[str, dict[str, Any]] = {
     "sgp": {"strategy": {"kind": "sgp"}},
     "sgp_late": {"strategy": {"kind": "sgp", "tau": 2}},
 }
-ON_EVENTS = {"direct", "server_change", "server_rate", "ring_freeze", "ring_change", "shards", "tree"}
+ON_EVENTS = {"direct", "server_change", "ring_freeze", "ring_change", "shards", "tree"}
 ON_EVENTS |= {"gossip_uneven", "sgp", "sgp_late"}
 """The cases whose times the group clock would have to estimate."""
 

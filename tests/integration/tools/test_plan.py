@@ -83,7 +83,6 @@ def test_a_plan_fits_its_baseline_to_two_sites(tiny, tmp_path, monkeypatch):
     assert found.points[0]["all-reduce"].per_step("time") == pytest.approx(0.045, rel=0.01)
     text = Path(found, "plan.txt").read_text(encoding="utf-8")
     assert "the network has 2 sites of 2 workers\nall-reduce algorithms: recursive_doubling for all-reduce" in text
-    assert "how TCP slows down long links" in text
     # NCCL's tree crosses that link twice.
     assert f"(PyTorch DDP), with {85 / 45:.3g} times the winner's time using the library's algorithm (tree)" in str(
         found

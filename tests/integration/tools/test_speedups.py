@@ -90,7 +90,7 @@ def test_a_sweep_with_a_straggler_and_a_time_limit_has_a_short_baseline_without_
 
 
 def test_speedup_plot_requires_a_compute_time(tmp_path):
-    untimed = {key: value for key, value in SIZED.items() if key != "compute"}
+    untimed = SIZED | {"compute": {"kind": "constant", "time": "0 s"}}
     with pytest.raises(PsgdsimError, match="give the scenario a `compute`"):
         psgdsim.sweep(untimed, {"world_size": [2, 3]}, out=tmp_path, jobs=1).plot("speedup")
 
