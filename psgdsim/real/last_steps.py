@@ -88,6 +88,7 @@ class RecentStates:
         self._keeps_only_last = is_only_last or num_ranks == 1
         self._states: deque[_HeldStep] = deque()
         self._awaiting_evaluation: _HeldStep | None = None
+        self._last_ended_step = 0
         self._rows: tuple[RowLink, list[Row]] = RowLink(), []  # one attribute, because another thread reads both
         self.evals: list[dict[str, Any]] = []
 
@@ -102,6 +103,7 @@ class RecentStates:
         structure, leaves = to_outline(state)  # the program may change its containers
         log = self._log.as_saved()
         self._rows = log.stored, log.rows
+        self._last_ended_step = step
         held = _HeldStep(step, structure, leaves, {**log.counters(), "num_rows": log.num_rows}, log.rows[-1], personal)
         if not self._states:
             self._states = deque(maxlen=self._num_steps(held.nbytes))
@@ -136,7 +138,8 @@ class RecentStates:
         steps = {held.step: held.content() for held in list(self._states)[-num:]}
         identity = {"run_id": self._run_id, "rank": self._log.rank, "num_ranks": self._num_ranks}
         link, rows = self._rows
-        return {**identity, "steps": steps, **series_state(link, plain_rows(rows, trees.to_host)), "evals": self.evals}
+        results = {**series_state(link, plain_rows(rows, trees.to_host)), "evals": self.evals}
+        return {**identity, "steps": steps, "last_ended_step": self._last_ended_step, **results}
 
 
 @contextlib.asynccontextmanager
@@ -216,7 +219,7 @@ def _last_step(rank: Any) -> int:
 
 def _last_ended_step(rank: Any) -> int:
     """Return the last step that a rank has ended, even if it could not save that step."""
-    return int(max([_last_step(rank), *(row["step"] for row in rank["rows"])]))
+    return int(rank.get("last_ended_step", _last_step(rank)))
 
 
 def _resumable_step(ranks: Sequence[Any]) -> tuple[int, Sequence[Any]]:
