@@ -32,6 +32,8 @@ def evaluation_time(experiment: Experiment, rank: int) -> EvaluationTime:
     is_needed_soon = task.schedule.has_target or task.schedule.is_saved
     if is_needed_soon and experiment.strategy.is_lock_step:  # the clocks pause, so waiting costs no time
         return "at once"
+    if task.schedule.is_saved and experiment.is_protected:  # it is not timed, and a repeated round would cost epsilon
+        return "at once"
     needs_workers = task.measures.needs_replicas or bool(task.dataset.sites)  # sites may be gone afterwards
     if not (is_needed_soon or needs_workers):
         return "afterwards"
