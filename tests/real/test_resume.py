@@ -161,6 +161,19 @@ def test_asynchronous_server_resumes_from_its_saved_model(tmp_path: Path) -> Non
     assert again.evals["train_loss"][1] < before
 
 
+def test_the_progress_of_a_resumed_server_counts_the_earlier_bytes_of_its_workers(tmp_path: Path) -> None:
+    # The second half lasts several heartbeats, because those of the workers come later than the server's.
+    slow = ["real.emulate=user", "compute={kind: constant, time: 20 ms}", "checkpoint.every=60 steps"]
+    psgdsim.run({**SCENARIO, "strategy": "asgd", "codec": IDENTITY}, mode="real", out=tmp_path, overrides=slow)
+    per_step = []
+
+    def progress(_time, step, _last_step, _loss, nbytes):
+        per_step.append(nbytes / step)
+
+    total = psgdsim.resume(tmp_path, overrides="max_steps=120", progress=progress).summary["bytes"]["total"]
+    assert pytest.approx(total / 120, rel=0.15) in per_step
+
+
 def test_a_checkpoint_of_ranks_that_run_freely_has_the_evaluations_before_it(tmp_path: Path) -> None:
     scenario = {**SCENARIO, "strategy": {"kind": "parameter_server", "sync": "async"}, "codec": IDENTITY}
     changes = ["max_steps=20", "evaluate.every=5 steps", "checkpoint={every: 10 steps, keep: 2}"]

@@ -23,22 +23,37 @@ NUM_RECENT_STEPS: Final = 20
 
 
 class LiveRunStatus:
-    """The coordinator's results so far (see `trace.PartialResults`)."""
+    """The coordinator's results so far (see `trace.PartialResults`).
 
-    def __init__(self, membership: Membership, training: TrainingController, rows: StepRowStore) -> None:
+    `uncounted_steps` are those before a checkpoint that holds only the servers, so the workers' counts lack them.
+    """
+
+    def __init__(
+        self, membership: Membership, training: TrainingController, rows: StepRowStore, uncounted_steps: int = 0
+    ) -> None:
         self._membership, self._training = membership, training
-        self._rows = rows
+        self._rows, self._uncounted_steps = rows, uncounted_steps
         self._num_returned: dict[RowSeries, int] = {}  # the number of rows already returned
 
     @property
     def sent_nbytes(self) -> int:
-        """The total sent by all ranks [byte]."""
-        return sum(member.progress.nbytes for member in self._membership.workers.values())
+        """The total sent by all ranks, with their earlier processes and attempts [byte]."""
+        members = self._membership.workers.values()
+        total = sum(member.nbytes_before + member.progress.nbytes for member in members)
+        counted_steps = self._lead_progress.step - self._uncounted_steps
+        if counted_steps <= 0:
+            return total
+        by_workers = sum(member.nbytes_before + member.progress.nbytes for member in members if not member.is_server)
+        return total + by_workers * self._uncounted_steps // counted_steps
+
+    @property
+    def _lead_progress(self) -> Heartbeat:
+        lead = self._membership.workers.get(self._training.lead_rank)
+        return Heartbeat() if lead is None else lead.progress
 
     def state(self) -> dict[str, Any]:
         """Return the run's progress."""
-        first = self._membership.workers.get(self._training.lead_rank)
-        progress = Heartbeat() if first is None else first.progress
+        progress = self._lead_progress
         ranks = sorted(self._membership.workers.items())
         return {
             "steps": progress.step,

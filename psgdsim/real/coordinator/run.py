@@ -211,7 +211,9 @@ class Coordinator:
             lambda: self._training.counting_ranks,
             self._confirm_saved,
         )
-        self._live_status = LiveRunStatus(self._membership, self._training, self._rows)
+        resumed = experiment.resumed
+        uncounted_steps = resumed.step if resumed is not None and experiment.is_server_driven else 0
+        self._live_status = LiveRunStatus(self._membership, self._training, self._rows, uncounted_steps)
         model_holders = [*experiment.counting_ranks, *experiment.strategy.replicas(experiment.world_size)]
         self._collector = ReportCollector(
             self._group.supervisor, self._training, model_holders, scores_mean=experiment.task.measures.scores_mean

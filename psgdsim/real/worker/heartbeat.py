@@ -19,15 +19,14 @@ def make_heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heart
     """Return a heartbeat with a rank's progress."""
     if node is None:
         return messages.Heartbeat()
-    last: dict[str, Any] = node.log.rows[-1] if node.log.rows else {"step": 0, "time": 0.0}
-    rows = []
-    if node.phase == TRAINING:  # the row of the warm-up is no part of the run
-        rows = arrays_to_numbers(node.log.new_rows(MAX_ROWS))
+    is_training = node.phase == TRAINING  # the step of the warm-up is no part of the run
+    last: dict[str, Any] = node.log.rows[-1] if is_training and node.log.rows else {"step": 0, "time": 0.0}
+    rows = arrays_to_numbers(node.log.new_rows(MAX_ROWS)) if is_training else []
     return messages.Heartbeat(
         step=last["step"],
         time=last["time"],
         loss=_scalar_or_none(last.get("loss")),
-        nbytes=node.log.sent_nbytes,
+        nbytes=node.log.sent_nbytes if is_training else 0,
         state=node.state if is_running else "ended",
         waits=node.waits[:MAX_WAITS],
         messages_sent=node.messages_sent,

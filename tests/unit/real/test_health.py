@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from clusters.quiet_group import group
 
+from psgdsim.real.control.messages import Heartbeat
 from psgdsim.real.coordinator import health
 
 
@@ -28,3 +29,13 @@ def test_health_state_lists_slow_silent_and_lost_ranks(monkeypatch: pytest.Monke
     for rank in (0, 2, 4):
         ranks.workers[rank].last_heartbeat = now
     assert known.state()["trouble"] == {"1": "lost", "2": "2.7 times slower", "3": "silent for 3 s"}
+
+
+def test_the_bytes_include_those_of_replaced_processes_and_of_uncounted_steps() -> None:
+    ranks = group(2).membership
+    for member in ranks.workers.values():
+        member.progress = Heartbeat(step=30, nbytes=100)
+    ranks.workers[1].nbytes_before = 50
+    training: Any = SimpleNamespace(lead_rank=0)
+    assert health.LiveRunStatus(ranks, training, None).sent_nbytes == 250
+    assert health.LiveRunStatus(ranks, training, None, uncounted_steps=20).sent_nbytes == 750

@@ -132,6 +132,16 @@ def test_rows_sent_in_a_heartbeat_hold_floats_not_arrays():
     assert run(1, program)[0] == [(1.0, float)]
 
 
+def test_a_heartbeat_reports_no_progress_in_the_warm_up():
+    async def program(node):
+        await node.checkpoint(1, [])
+        node.phase = WARM_UP
+        beat = heartbeat.make_heartbeat(node, is_running=True)
+        return beat.step, beat.time, beat.rows
+
+    assert run(1, program)[0] == [(0, 0.0, [])]
+
+
 def test_warm_up_step_counts_as_the_last_step():
     async def main():
         async with Cluster(1) as cluster:
