@@ -18,6 +18,9 @@ from psgdsim.topologies.host_kinds import HostCount, HostKind, HostLayout, apply
 DEVICE_LATENCY: Final = "2 us"
 """The one-way latency between the devices of a host."""
 
+MACHINE_BANDWIDTH: Final = 400e9
+"""The default of a machine's link, and all that one measured cluster got from a faster link [bit/s]."""
+
 if TYPE_CHECKING:
     BandwidthOrAuto = float | Literal["auto"] | None
 else:

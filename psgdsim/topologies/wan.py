@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence, Sized
 from itertools import permutations
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final, Literal, TypeVar
 
 from pydantic import Discriminator, Field, Tag
 
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
+from psgdsim.topologies.placement import MACHINE_BANDWIDTH, BandwidthOrAuto
 from psgdsim.topologies.wiring import NodePath, TopologyBuilder, check_count, link_capacity
 
 Count = Annotated[int, Field(ge=1, le=10_000)]
@@ -57,7 +58,7 @@ def wan(
         Discriminator(_bandwidth_form),
     ],
     latency: Annotated[_Matrices[Duration] | Annotated[Duration, _SCALAR_TAG], _FORM_DISCRIMINATOR],
-    local_bandwidth: Bandwidth | None = None,
+    local_bandwidth: BandwidthOrAuto = "auto",
     local_latency: Duration = 0.0,
     multicast: Multicast = "unicast",
     *,
@@ -74,7 +75,8 @@ def wan(
         bandwidth: that of all links between sites, or a matrix with the bandwidth from site i to site j in entry
             [i][j]; null for no limit. The diagonal is ignored. With `per_site`, it may be a list with each site's.
         latency: the one-way latency between any two sites, or a matrix like that of `bandwidth`.
-        local_bandwidth: bandwidth of each host's link, per direction; null for no limit.
+        local_bandwidth: bandwidth of each host's link, per direction; null for no limit. `auto` is 400 Gbit/s, and no
+            limit for a host that is alone at its site.
         local_latency: one-way latency of each host's link.
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
@@ -91,9 +93,15 @@ def wan(
         has_matrix = "matrix" in (_bandwidth_form(bandwidth), _bandwidth_form(latency))
         per_site = not has_matrix and (len(names) > 2 or _bandwidth_form(bandwidth) == "list")
     links = (_backbone_links if per_site else _pairwise_links)(names, bandwidth, latency)
-    local = (link_capacity(local_bandwidth, "local_bandwidth"), local_latency)
+    local = [(_host_capacity(local_bandwidth, count), local_latency) for count in counts for _ in range(count)]
     transit = (BACKBONE,) if per_site else ()
     return TopologyPart(lambda _: _build_wan(names, counts, links, transit, local, multicast), multicast, num_hosts)
+
+
+def _host_capacity(bandwidth: float | Literal["auto"] | None, num_at_site: int) -> float:
+    if bandwidth == "auto":
+        bandwidth = MACHINE_BANDWIDTH if num_at_site > 1 else None  # the link of a lone host is that of its site
+    return link_capacity(bandwidth, "local_bandwidth")
 
 
 def _router_name(site: str) -> str:
@@ -156,16 +164,16 @@ def _build_wan(
     counts: tuple[int, ...],
     links: _SiteLinks,
     transit: tuple[str, ...],
-    local: tuple[float, float],
+    local: Sequence[tuple[float, float]],
     multicast: Multicast,
 ) -> Topology:
-    """Return the network; routes between sites pass the switches `transit`, and `local` is each host's link."""
+    """Return the network; routes between sites pass the switches `transit`, and `local` has each host's link."""
     hosts = tuple(f"{site}.host{i}" for site, count in zip(sites, counts, strict=True) for i in range(count))
     routers = [_router_name(site) for site in sites]
     router_of = [router for router, count in zip(routers, counts, strict=True) for _ in range(count)]
     wiring = TopologyBuilder()
-    for host, router in zip(hosts, router_of, strict=True):
-        wiring.add_cable(host, router, *local)
+    for host, router, cable in zip(hosts, router_of, local, strict=True):
+        wiring.add_cable(host, router, *cable)
     for ends, link in links.items():
         wiring.add_link(*ends, *link)
 

@@ -111,6 +111,15 @@ def test_sites_share_their_one_link_as_in_an_estimate():
     assert step_time("topology.per_site=false", **job) == pytest.approx(0.3 + sending / 3, rel=1e-3)
 
 
+def test_hosts_that_share_a_site_have_the_links_of_an_estimate(tmp_path):
+    site = {"kind": "wan", "sites": 1, "hosts_per_site": 4, "bandwidth": None, "latency": "0 s"}
+    summary = psgdsim.run(JOB | {"topology": site}, out=tmp_path).summary
+    assert summary["time_s"] / 4 - 0.3 == pytest.approx(1.5 * 8 * NBYTES / 400e9 / GOODPUT, rel=1e-3)
+    assert summary["assumed"]["local_bandwidth"] == "400 Gbit/s"
+    assert step_time(topology=site | {"local_bandwidth": None}) == pytest.approx(0.3)
+    assert step_time(topology=site | {"sites": 4, "hosts_per_site": 1}) == pytest.approx(0.3)
+
+
 def test_a_codec_takes_time_beside_a_stated_compute_time():
     top_k = {"kind": "top_k", "ratio": 0.01}
     assert step_time(codec=top_k) > 0.3 + NBYTES / 2039e9  # it must at least read the gradient

@@ -22,13 +22,11 @@ from psgdsim.planning.estimates.arguments import (
 from psgdsim.planning.estimates.gpu_types import GpuType, read_gpu_type
 from psgdsim.scenario.building.network import MIN_WAN_LATENCY
 from psgdsim.scenario.fields import MAX_WORLD_SIZE
+from psgdsim.topologies.placement import MACHINE_BANDWIDTH
 
 T = TypeVar("T")
 
 GPUS_PER_MACHINE: Final = 8
-
-MACHINE_BANDWIDTH: Final = 400e9
-"""The default of a machine's link, and all that one measured cluster got from a faster link [bit/s]."""
 
 SITE_BANDWIDTH: Final = 10e9
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import numpy as np
+
 from psgdsim.base.units import BANDWIDTH, THROUGHPUT, time_text
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.building.network import window_limit
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.schema import Scenario
+from psgdsim.topologies.placement import MACHINE_BANDWIDTH
 
 
 def assumed_costs(experiment: Experiment, outcome: Outcome) -> dict[str, str]:
@@ -34,7 +37,7 @@ def assumed_costs(experiment: Experiment, outcome: Outcome) -> dict[str, str]:
     if isinstance(experiment.network.tcp, str) and experiment.network.tcp != scenario.network.tcp:
         assumed["tcp"] = experiment.network.tcp
         assumed |= _binding_window(experiment)
-    return assumed | _free_sites(scenario)
+    return assumed | _links_within_sites(scenario)
 
 
 def _binding_window(experiment: Experiment) -> dict[str, str]:
@@ -49,11 +52,11 @@ def _binding_window(experiment: Experiment) -> dict[str, str]:
     return {"window": f"{window / 2**20:g} MiB, or {BANDWIDTH.format(float(f'{rate:.3g}'))} per connection"}
 
 
-def _free_sites(scenario: Scenario) -> dict[str, str]:
+def _links_within_sites(scenario: Scenario) -> dict[str, str]:
     keys = scenario.topology.parameters
-    if scenario.topology.kind != "wan" or keys["local_bandwidth"] is not None or keys["hosts_per_site"] == 1:
+    if scenario.topology.kind != "wan" or keys["local_bandwidth"] != "auto" or np.max(keys["hosts_per_site"]) == 1:
         return {}
-    return {"local_bandwidth": "unlimited"}
+    return {"local_bandwidth": BANDWIDTH.format(MACHINE_BANDWIDTH)}
 
 
 def _device_text(device: Accelerator) -> str:
