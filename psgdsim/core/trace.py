@@ -333,6 +333,10 @@ class RankLog:
         self._charge_elapsed()
         return RankLogSnapshot(self.clock(), self.sent_nbytes, self._seconds[:], self.samples)
 
+    def begin_step(self) -> None:
+        """Begin the current step now; the time before counts only in the rank's totals."""
+        self._at_step_start = self.moment().seconds
+
     def close_step(self, step: int, moment: RankLogSnapshot | None = None) -> dict[str, Any]:
         """End the current step, now or at an earlier `moment` within the step, and return the step's row."""
         self._count_open_samples()  # the shares of a user's kernels need not add up to 1

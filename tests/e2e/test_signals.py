@@ -103,6 +103,32 @@ def test_a_second_signal_ends_a_phase_besides_training(execute: Execute, phase: 
     assert ended.returncode == 128 + 15, ended.stderr
 
 
+LATE_SIGNAL = """
+import asyncio
+from psgdsim.base.system.lifetime import report_despite_termination, save_on_termination
+
+async def train():
+    async with save_on_termination(lambda: {is_saving} and signal.raise_signal(signal.SIGTERM)):
+        raise ConnectionError
+
+with report_despite_termination(lambda: {is_reporting}):
+    try:
+        asyncio.run(train())
+    except ConnectionError:
+        signal.raise_signal(signal.SIGTERM)
+"""
+
+
+@pytest.mark.parametrize(
+    ("is_saving", "is_reporting", "code"), [(True, True, 0), (False, True, 0), (False, False, 128 + 15)]
+)
+def test_a_rank_that_was_told_to_stop_outlives_a_late_signal(
+    execute: Execute, *, is_saving: bool, is_reporting: bool, code: int
+) -> None:
+    ended = execute(LATE_SIGNAL.format(is_saving=is_saving, is_reporting=is_reporting))
+    assert ended.returncode == code, ended.stderr
+
+
 SLOW_SAVE = """
 from psgdsim.runs import execute
 from psgdsim.sim.simulation import Simulation

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import signal
@@ -11,6 +12,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 from builders.finished_run import accept_edits
 from builders.scenarios import PATIENT, small_scenario, star
@@ -118,9 +120,25 @@ def test_a_run_is_saved_when_it_is_time(tmp_path: Path, bin_folder: Path) -> Non
         process.terminate()
 
 
-@pytest.mark.parametrize("checkpoint", [None, {"every": "1 h"}], ids=["unsaved", "saved"])
-def test_sigterm_to_all_processes_keeps_the_results(checkpoint: Any, tmp_path: Path, bin_folder: Path) -> None:
-    """`timeout` and `scancel` signal the ranks too."""
+def signal_job(pid: int, delay: float) -> None:
+    """Send SIGTERM to a process, and after a delay [s] to its descendants."""
+    descendants = psutil.Process(pid).children(recursive=True)
+    os.kill(pid, signal.SIGTERM)
+    time.sleep(delay)
+    for process in descendants:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            process.terminate()
+
+
+@pytest.mark.parametrize(
+    ("checkpoint", "delay"),
+    [(None, 0), ({"every": "1 h"}, 0), ({"every": "1 h"}, 0.015)],
+    ids=["unsaved", "saved", "late"],
+)
+def test_sigterm_to_all_processes_keeps_the_results(
+    checkpoint: Any, delay: float, tmp_path: Path, bin_folder: Path
+) -> None:
+    """`timeout` and `scancel` signal the ranks too, and perhaps after the coordinator has told them to stop."""
     file, out = tmp_path / "scenario.json", tmp_path / "run"
     file.write_text(json.dumps({**SCENARIO, "max_steps": 10**9, "checkpoint": checkpoint}))
     command = [bin_folder / "psgdsim", "run", str(file), "--mode", "real", "--out", str(out)]
@@ -131,7 +149,7 @@ def test_sigterm_to_all_processes_keeps_the_results(checkpoint: Any, tmp_path: P
                 assert process.poll() is None
                 time.sleep(0.05)
         finally:
-            os.killpg(process.pid, signal.SIGTERM)
+            signal_job(process.pid, delay)
     run = psgdsim.load_run(out)
     assert (process.returncode, run.summary["status"]) == (128 + signal.SIGTERM, "stopped")
     assert run.summary["steps"] >= 20
@@ -159,6 +177,10 @@ def test_asynchronous_server_resumes_from_its_saved_model(tmp_path: Path) -> Non
     assert again.evals["step"].tolist() == [20, 40]
     assert again.evals["train_loss"][0] == before
     assert again.evals["train_loss"][1] < before
+    steps = again.steps
+    for rank in range(2):  # a new process has not waited through the earlier attempt
+        seconds = sum(steps[f"{name}_s"][steps["rank"] == rank].sum() for name in ("compute", "transfer", "wait"))
+        assert seconds <= steps["time"][steps["rank"] == rank].max() + 0.005
 
 
 def test_the_progress_of_a_resumed_server_counts_the_earlier_bytes_of_its_workers(tmp_path: Path) -> None:

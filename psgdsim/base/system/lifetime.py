@@ -72,16 +72,18 @@ class _Termination:
         is_first, self._has_signal = not self._has_signal, True
         if is_first and self._on_notice is not None:
             self._loop.call_soon_threadsafe(self._on_notice)
-        elif is_first and self._may_be_stopped_in_order:
-            self._timers.enter_context(signals.call_after(STOP_WAIT, self._end))
-        else:
+        elif not (is_first and self._may_be_stopped_in_order):
             self._end()
+        elif self._is_saving:  # the coordinator's order has overtaken the signal
+            self._limit_saving()
+        else:
+            self._timers.enter_context(signals.call_after(STOP_WAIT, self._end))
 
     @property
     def _may_be_stopped_in_order(self) -> bool:
         """Whether the coordinator may have got the same signal, as from `timeout` or `scancel`."""
         is_orphan = os.getppid() != self._parent
-        return not (is_orphan or self._is_saving or IS_WINDOWS)
+        return not (is_orphan or IS_WINDOWS)
 
     def _end(self) -> None:
         self._is_ending = True
@@ -119,6 +121,39 @@ class _Termination:
             signal.alarm(FINAL_SAVE_TIMEOUT)
 
 
+class _ReportingGuard:
+    """The handler of `report_despite_termination`."""
+
+    def __init__(self, is_reporting: Callable[[], bool]) -> None:
+        self._is_reporting = is_reporting
+
+    def __call__(self, _signum: int, _frame: object) -> None:
+        if self._is_reporting():
+            signal.alarm(FINAL_SAVE_TIMEOUT)
+        else:
+            signals.exit_by_signal(signals.TERMINATE)
+
+
+def _may_handle_termination() -> bool:
+    """Return whether this thread can handle SIGTERM without displacing a user's handler."""
+    handler = signal.getsignal(signal.SIGTERM)
+    is_ours = handler == signal.SIG_DFL or isinstance(handler, _ReportingGuard)
+    return is_ours and threading.current_thread() is threading.main_thread()
+
+
+@contextlib.contextmanager
+def report_despite_termination(is_reporting: Callable[[], bool]) -> Iterator[None]:
+    """Within a block, let SIGTERM leave a process that is reporting the time to finish.
+
+    A signal to a whole job may reach a rank only after the coordinator has had it, and has asked for the results.
+    """
+    with contextlib.ExitStack() as stack:
+        if _may_handle_termination() and not IS_WINDOWS:
+            before = signal.signal(signal.SIGTERM, _ReportingGuard(is_reporting))
+            stack.callback(signal.signal, signal.SIGTERM, before)
+        yield
+
+
 @contextlib.asynccontextmanager
 async def save_on_termination(
     save: Callable[[], None] | None, on_notice: Callable[[], None] | None = None
@@ -131,7 +166,7 @@ async def save_on_termination(
     termination = _Termination(save or (lambda: None), on_notice)
     with contextlib.ExitStack() as stack:
         stack.callback(termination.close)
-        if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        if _may_handle_termination():
             stack.enter_context(signals.route_interrupts(termination.on_signal, [signal.SIGTERM]))
             if save is not None:  # otherwise it may be killed, which ends even a frozen process
                 stack.callback(_set_parent_death_signal, signals.KILL)

@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 
 from psgdsim.base.errors import PeerLost, ProtocolError, PsgdsimError, SiteError
 from psgdsim.base.output.log import logger
+from psgdsim.base.system.lifetime import report_despite_termination
 from psgdsim.base.types import Params
 from psgdsim.base.xla.buffer_pool import BUFFER_POOL
 from psgdsim.real import inputs
@@ -111,6 +112,8 @@ class RankSession:
         self._connector: PeerConnector | None = None
         self._group_pool: ProcessGroupPool | None = None
         self._node: RealNode | None = None
+        self._has_run_ended = False  # whether the coordinator has said so
+        self._until_dismissed = contextlib.ExitStack()
         self._active_node: RealNode | None = None  # the node that heartbeats describe: the warm-up's, and then `_node`
         self._stop_decider: StopDecider | None = None
         self._snapshots: SnapshotQueue | None = None
@@ -155,6 +158,7 @@ class RankSession:
             raise CoordinatorLost(f"lost the coordinator: {error}") from None
         finally:
             await cancel_tasks(main, listening)
+            self._until_dismissed.close()
             parts = self._snapshots, self._parcels, self._group_pool, self._evaluations, self._connector, self._mesh
             for closing in parts:
                 if closing is not None:
@@ -203,6 +207,7 @@ class RankSession:
             if isinstance(message, messages.Shutdown) and self._views.has_notice and self._checkpoints is not None:
                 self._checkpoints.cancel_save_on_exit()
             if isinstance(message, messages.AbortRun | messages.Shutdown):
+                self._has_run_ended = True
                 return message
             self._dispatch(message)
 
@@ -333,6 +338,7 @@ class RankSession:
             self._rejoin(node)
         initial = await self._get_ready(welcome, experiment, node, side_node)
 
+        self._until_dismissed.enter_context(report_despite_termination(lambda: self._has_run_ended))
         async with self._checkpoints.saving_on_exit(welcome, node.log, self._views.give_notice):
             if initial is not None:
                 await self._send_evaluation(0, 0.0, initial)
@@ -422,6 +428,8 @@ class RankSession:
         if start.is_late:
             self._deadline.is_late = True
         self._clock.start(start.time)
+        if not node.log.rows:  # the run's earlier time is no part of a new process's first step
+            node.log.begin_step()
         return initial
 
     def _check_servers(self, experiment: Experiment) -> None:
