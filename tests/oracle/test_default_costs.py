@@ -120,6 +120,19 @@ def test_hosts_that_share_a_site_have_the_links_of_an_estimate(tmp_path):
     assert step_time(topology=site | {"sites": 4, "hosts_per_site": 1}) == pytest.approx(0.3)
 
 
+def test_the_links_of_devices_have_no_window(tmp_path):
+    hosts = {"ranks_per_host": 4, "loopback": {"bandwidth": None}}
+    assert "window" not in psgdsim.run(JOB | {"hosts": hosts}, out=tmp_path).summary["assumed"]
+
+
+def test_an_explanation_tells_the_links_within_sites_from_those_between_them(tmp_path):
+    wan = {"kind": "wan", "sites": 4, "hosts_per_site": 4, "bandwidth": "100 Gbit/s", "latency": "0 s"}
+    strategy = {"kind": "all_reduce", "algorithm": "hierarchical", "group_size": 4}
+    run = psgdsim.run(JOB | {"world_size": 16, "topology": wan, "strategy": strategy}, out=tmp_path)
+    links = [bound.what for bound in psgdsim.explain(run).bounds if bound.what.startswith("link")]
+    assert sorted("backbone" in name for name in links) == [False, True]
+
+
 def test_a_codec_takes_time_beside_a_stated_compute_time():
     top_k = {"kind": "top_k", "ratio": 0.01}
     assert step_time(codec=top_k) > 0.3 + NBYTES / 2039e9  # it must at least read the gradient

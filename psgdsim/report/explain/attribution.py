@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
@@ -64,6 +65,11 @@ class NetworkAttribution:
     @cached_property
     def _link_ends(self) -> dict[str, tuple[str, str]]:
         return {link.name: (link.src, link.dst) for link in self._topology.links}
+
+    @cached_property
+    def speed_classes(self) -> dict[str, float]:
+        """A number for each link, by name, that is equal only for bandwidths within a factor of two."""
+        return {link.name: round(math.log2(link.bandwidth), 0) for link in self._topology.links}
 
     def split_message(self, piece: PathSegment) -> Iterator[CauseInterval]:
         """Yield the latency of a message, then the busiest link of its route, or an outage on it."""

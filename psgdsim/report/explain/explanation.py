@@ -290,7 +290,8 @@ def explain(record: RunTrace) -> Explanation:
     pause = _final_pause(record, last)
     intervals += pause
     is_sample = len(record.events) < record.servers.start and any(piece.ties for piece in path)
-    names = _name_causes(intervals, _slow_ranks(record, path), is_sample=is_sample)
+    speed_classes = record.network.speed_classes if record.network else {}
+    names = _name_causes(intervals, _slow_ranks(record, path), speed_classes, is_sample=is_sample)
     advice = {name: _cause_advice(record, cause, name) for cause, name in names.items()}
     total, rounds = Counter[str](), defaultdict[int, Counter[str]](Counter)
     for start, end, cause in intervals:
@@ -453,9 +454,13 @@ def _slow_ranks(record: RunTrace, path: Iterable[PathSegment]) -> dict[str, _Gra
 
 
 def _name_causes(
-    intervals: Iterable[causes.CauseInterval], slow: Mapping[str, _GradientTimes], *, is_sample: bool
+    intervals: Iterable[causes.CauseInterval],
+    slow: Mapping[str, _GradientTimes],
+    speed_classes: Mapping[str, float],
+    *,
+    is_sample: bool,
 ) -> dict[causes.BottleneckCause, str]:
-    """Name each cause; ranks or links with similar shares of the same cause get one common name."""
+    """Name each cause; ranks, or links of one speed, with similar shares of the same cause get one common name."""
     kinds = defaultdict[str, Counter[causes.BottleneckCause]](Counter)
     names: dict[causes.BottleneckCause, str] = {}
     for start, end, cause in intervals:
@@ -466,8 +471,11 @@ def _name_causes(
     for kind, times in kinds.items():
         least = max(MIN_SEPARATE_SHARE, 1.5 / len(times)) * times.total()
         alone = [cause for cause, time in times.items() if time >= least or len(times) == 1]
-        others = [cause for cause, _ in times.most_common() if cause not in alone]
-        for group in filter(None, (*([cause] for cause in alone), others)):
+        alike = defaultdict[float | None, list[causes.BottleneckCause]](list)
+        for cause, _ in times.most_common():
+            if cause not in alone:
+                alike[speed_classes.get(cause.owner)].append(cause)
+        for group in (*([cause] for cause in alone), *alike.values()):
             name = _format_cause(kind, [cause.owner for cause in group], is_sample=is_sample)
             if kind == causes.GRADIENTS:
                 name += f", {_GradientTimes.total(slow[cause.owner] for cause in group)}"

@@ -46,7 +46,8 @@ def _binding_window(experiment: Experiment) -> dict[str, str]:
     window = None if tcp is None else tcp.largest_window
     if window is None or sum(experiment.clock_task.backward.leaf_nbytes) < window:
         return {}
-    rate = window_limit(experiment.topology.build(experiment.num_ranks), experiment.num_ranks, window)
+    between_hosts = experiment.topology.build(experiment.num_ranks).by_host  # the links of devices have no TCP
+    rate = window_limit(between_hosts, experiment.num_ranks, window)
     if rate is None:
         return {}
     return {"window": f"{window / 2**20:g} MiB, or {BANDWIDTH.format(float(f'{rate:.3g}'))} per connection"}
