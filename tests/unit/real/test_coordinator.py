@@ -51,7 +51,9 @@ def test_progress_is_that_of_rank_0_with_the_bytes_of_all():
     run = conductor(lambda *values: told.append(values))
     beats = [Heartbeat(step=2, time=1.5, loss=0.5, nbytes=nbytes) for nbytes in (10, 20)]
     zero, one = (
-        SimpleNamespace(name=f"rank {i}", is_lost=False, is_rejoining=False, is_server=False, progress=beat)
+        SimpleNamespace(
+            name=f"rank {i}", is_lost=False, is_rejoining=False, is_server=False, progress=beat, nbytes_before=0
+        )
         for i, beat in enumerate(beats)
     )
     run._membership.workers |= {0: zero, 1: one}
