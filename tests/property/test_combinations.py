@@ -192,6 +192,7 @@ def _check_script(case: Case) -> None:
     kept = {key: case.scenario[key] for key in OF_SCRIPTS if key in case.scenario} | {"max_steps": 3}
     kept["faults"] = [fault for fault in case.scenario.get("faults", ()) if fault["kind"] == "slow"]
     kept["network"] = {"tcp": "none"} | kept.get("network", {})  # by default, each has the TCP of its own library
+    kept["execution"] = "exact"  # many workers would get estimates
     chunk = "1 MiB" if kept["network"]["tcp"] == "gloo" else None  # as that preset gives a strategy
     record = alike(
         kept["world_size"], [BatchLoad(0, 0), work(1), call("all_reduce", 4 * 3072), Wait(1)], steps=3, loads=[0.5]
